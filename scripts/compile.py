@@ -23,7 +23,7 @@ MODULES = (
     "http/connection http/frames http/hpack http/http2 http/requests http/stream",
     "mvcc/encoding mvcc/keyspace mvcc/lmdb_backend mvcc/ranges mvcc/store mvcc/table mvcc/validate",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
-    "rpc/app rpc/framing rpc/cancellation rpc/method rpc/inline_call",
+    "rpc/app rpc/framing rpc/cancellation rpc/method rpc/unary_call",
     "replica/alarms replica/apply replica/background replica/leadership replica/proposals replica/quota",
     "replica/reads replica/replica replica/timings",
     "peer/codec peer/connection",

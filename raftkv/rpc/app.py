@@ -1,8 +1,9 @@
 """The ASGI application: each HTTP request is one call.
 
-A unary call needs no task and only one write if the server supports it (`raftkv.rpc.inline_call`). Otherwise, it runs
-in the task of the request and needs three sends. A streaming call has one more task, which reads the requests and
-cancels the handler when the client disconnects. It is not needed if all requests have arrived and the server does that.
+Every unary call is a `UnaryCall`. It needs no task if raftkv's server has received its whole request (`try_inline`);
+otherwise, the task of the request reads the message first. A streaming call has one more task, which reads the requests
+and cancels the handler when the client disconnects. It is not needed if all requests have arrived and the server does
+that.
 
 A unary handler is only cancelled after the client disconnects if the server cancels the request's task, as raftkv's
 does. Most handlers finish before that, and a proposal cannot be withdrawn.
@@ -46,20 +47,17 @@ from raftkv.rpc.inflight import (
     too_many_streams,
     with_body_deadline,
 )
-from raftkv.rpc.inline_call import InlineCall
 from raftkv.rpc.method import ClientVersionCounter, Context, Kind, Method, MethodCounters
 from raftkv.rpc.requests import UNCOUNTED_BYTES, Requests
 from raftkv.rpc.responses import (
     EMPTY_BODY,
-    HEADERS,
-    OK,
     START,
     forward,
     send_all_but_last,
     send_error,
-    send_response,
     send_status,
 )
+from raftkv.rpc.unary_call import UnaryCall
 from raftkv.status import Code, StatusError
 
 _GRPC_TYPE = re.compile(rb"application/grpc(?![^+; ])", re.IGNORECASE)
@@ -141,12 +139,18 @@ class App:
             or self._load.bytes >= self._load.max_bytes
         ):
             return False
-        if self._client_versions is not None:
-            self._client_versions.count(headers, True)
-        InlineCall(method, request, self._max_send_bytes, self._load).start(
-            message, headers.get(b"grpc-timeout"), self._deadlines
-        )
+        try:
+            context = _context(scope, headers)
+        except StatusError:
+            return False
+        self._count_start(method, headers)
+        UnaryCall(method, request, self._max_send_bytes, self._load).start(message, context, self._deadlines)
         return True
+
+    def _count_start(self, method: Method, headers: dict[bytes, bytes]) -> None:
+        method.calls.started += 1
+        if self._client_versions is not None:
+            self._client_versions.count(headers, method.kind is Kind.UNARY)
 
     def _not_grpc(self, scope: Scope, content_type: bytes) -> tuple[int, bytes, Headers] | None:
         """Return the HTTP response to a request that is not a gRPC call; None for a gRPC call."""
@@ -188,49 +192,47 @@ class App:
             return
         direct: Stream | None = scope["extensions"].get(DIRECT)
         is_unary = method.kind is Kind.UNARY
-        method.calls.started += 1
-        if self._client_versions is not None:
-            self._client_versions.count(headers, is_unary)
+        self._count_start(method, headers)
         is_stream = method.limited and not (is_unary and _body_complete(scope))
         counts = is_stream and not scope.get(COUNTED_STREAM)
         load.streams += counts
         responses = StreamResponses(send, self._max_send_bytes, method.calls, load, direct)
-        code = Code.CANCELED
+        code: Code | None = Code.CANCELED
         try:
             with TaskCancelScope() as cancel_scope:
                 encoding = headers.get(b"grpc-encoding", b"")
                 if encoding and encoding not in (b"identity", b"gzip"):
                     text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding.decode("latin-1")}"'
                     raise StatusError(Code.UNIMPLEMENTED, text)
-                timeout = headers.get(b"grpc-timeout")
-                deadline = None if timeout is None else deadline_of(timeout)
-                context = Context(scope["headers"], scope.get("client"), deadline, scope.get(CERTIFICATE_USER, ""))
+                context = _context(scope, headers)
                 if load.bytes >= load.max_bytes and path not in self._urgent:
                     load.refused_calls += 1
                     raise inflight_bytes_exceeded()
                 if is_stream:
                     self._check_streams(path)
-                if deadline is not None:
-                    self._deadlines.add(deadline, cancel_scope)
+                if context.deadline is not None:
+                    self._deadlines.add(context.deadline, cancel_scope)
                 if is_unary:
-                    response = await self._unary(method, receive, direct, encoding, context)
+                    message = await self._read_request(receive, direct, encoding)
                 else:
                     context.cancel_scope = cancel_scope
                     await self._stream(method, receive, direct, encoding, context, responses)
-            code = Code.OK
-            if not is_unary:
+            if is_unary:
+                # From here on, the call counts its own status.
+                code = None
+                call = UnaryCall(method, direct, self._max_send_bytes, load)
+                await call.serve(message, context, self._deadlines, send)
+            else:
+                code = Code.OK
                 await send_status(send, None, started=True)
-            elif (
-                direct is None or isinstance(response, ChunkedMessage) or not direct.try_respond(HEADERS, response, OK)
-            ):
-                await send_response(send, response, load)
         except Disconnected:
             pass
         except Exception as error:
             code = await send_error(send, error, method, started=responses.started)
         finally:
             load.streams -= counts
-            method.calls.handled[code] += 1
+            if code is not None:
+                method.calls.handled[code] += 1
 
     def _check_streams(self, path: str) -> None:
         """Raise RESOURCE_EXHAUSTED if too many streams are open."""
@@ -249,27 +251,10 @@ class App:
             text = f"unknown service {service}"
         return StatusError(Code.UNIMPLEMENTED, text)
 
-    # Unary calls
-
-    async def _unary(
-        self, method: Method, receive: Receive, direct: Stream | None, encoding: bytes, context: Context
-    ) -> bytes | ChunkedMessage:
-        """Read the request, run the handler, and return the response."""
+    async def _read_request(self, receive: Receive, direct: Stream | None, encoding: bytes) -> bytes:
+        """Read the request of a unary call, which may be compressed and arrive in several pieces."""
         if direct is not None and not direct.request_ended:
             receive = with_body_deadline(receive)
-        request = await self._read_request(receive, encoding)
-        size, load = len(request), self._load
-        method.calls.received += 1
-        method.calls.received_bytes += size
-        load.bytes += size
-        try:
-            response = await method.handler(request, context)
-        finally:
-            load.bytes -= size
-        return method.encode_response(response, self._max_send_bytes, load)
-
-    async def _read_request(self, receive: Receive, encoding: bytes) -> bytes:
-        """Read the request of a unary call, which may be compressed and arrive in several pieces."""
         deframer = Deframer(encoding, self._max_receive_bytes)
         messages: list[bytes] = []
         reservation = ByteReservation(self._load)
@@ -286,8 +271,6 @@ class App:
         if len(messages) != 1:
             raise StatusError(Code.INTERNAL, f"grpc: a unary call has one request message, not {len(messages)}")
         return messages[0]
-
-    # Streaming calls
 
     async def _stream(
         self,
@@ -399,6 +382,13 @@ class StreamResponses:
         assert self._direct is not None
         self._direct.write(messages.data)
         self._count(len(messages.data), messages.count)
+
+
+def _context(scope: Scope, headers: dict[bytes, bytes]) -> Context:
+    """Return the context of a call. Raise StatusError if its timeout is 0 or malformed."""
+    timeout = headers.get(b"grpc-timeout")
+    deadline = None if timeout is None else deadline_of(timeout)
+    return Context(scope["headers"], scope.get("client"), deadline, scope.get(CERTIFICATE_USER, ""))
 
 
 def _stopping() -> StatusError:
