@@ -2,8 +2,6 @@
 
 from collections.abc import Awaitable, Callable
 
-from google.protobuf.message import Message
-
 from raftkv import errors
 from raftkv.api.access import authenticate, caller
 from raftkv.api.messages import RequestLimits, decode, encode
@@ -12,11 +10,10 @@ from raftkv.replica.replica import Replica
 from raftkv.rpc import Context
 
 
-def _change(operation: str, kind: type[Message]) -> Callable[["AuthService", bytes, Context], Awaitable[list[bytes]]]:
+def _change(operation: str) -> Callable[["AuthService", bytes, Context], Awaitable[list[bytes]]]:
     """Return the handler of an RPC whose requests are proposed unchanged."""
 
     def change(service: "AuthService", request: bytes, context: Context) -> Awaitable[list[bytes]]:
-        decode(kind, request)
         return service.propose(operation, request, context)
 
     return change
@@ -35,15 +32,15 @@ class AuthService:
             raise errors.RequestTooLarge
         return self._replica.propose(operation, request, context.caller)
 
-    auth_enable = _change("auth_enable", rpc_pb2.AuthEnableRequest)
-    auth_disable = _change("auth_disable", rpc_pb2.AuthDisableRequest)
-    user_delete = _change("user_delete", rpc_pb2.AuthUserDeleteRequest)
-    user_grant_role = _change("user_grant_role", rpc_pb2.AuthUserGrantRoleRequest)
-    user_revoke_role = _change("user_revoke_role", rpc_pb2.AuthUserRevokeRoleRequest)
-    role_add = _change("role_add", rpc_pb2.AuthRoleAddRequest)
-    role_delete = _change("role_delete", rpc_pb2.AuthRoleDeleteRequest)
-    role_grant_permission = _change("role_grant_permission", rpc_pb2.AuthRoleGrantPermissionRequest)
-    role_revoke_permission = _change("role_revoke_permission", rpc_pb2.AuthRoleRevokePermissionRequest)
+    auth_enable = _change("auth_enable")
+    auth_disable = _change("auth_disable")
+    user_delete = _change("user_delete")
+    user_grant_role = _change("user_grant_role")
+    user_revoke_role = _change("user_revoke_role")
+    role_add = _change("role_add")
+    role_delete = _change("role_delete")
+    role_grant_permission = _change("role_grant_permission")
+    role_revoke_permission = _change("role_revoke_permission")
 
     async def authenticate(self, request: bytes, context: Context) -> list[bytes]:
         """Log in: return a token for a user name and password."""

@@ -18,6 +18,7 @@ from raftkv.mvcc import validate
 from raftkv.mvcc.interval import interval
 from raftkv.mvcc.ranges import can_scan
 from raftkv.pb import rpc_pb2
+from raftkv.replica.proposals import Proposal
 from raftkv.replica.replica import Replica
 from raftkv.rpc import ChunkedMessage, Context, Deferred, Response
 
@@ -138,22 +139,25 @@ class KVService:
 
     def put(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
         """Write a key."""
-        validate.check_put(decode(rpc_pb2.PutRequest, request))
-        return self._propose_write("put", request, context, validate.PUT_OVERHEAD_BYTES + len(request))
+        proposal = self._replica.proposals.prepare("put", request, context.caller)
+        validate.check_put(proposal.request)
+        return self._submit(proposal, len(request), validate.PUT_OVERHEAD_BYTES + len(request))
 
     def delete_range(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
         """Delete the keys in a range."""
-        validate.check_delete_range(decode(rpc_pb2.DeleteRangeRequest, request))
-        return self._propose("delete_range", request, context)
+        proposal = self._replica.proposals.prepare("delete_range", request, context.caller)
+        validate.check_delete_range(proposal.request)
+        return self._submit(proposal, len(request))
 
     def txn(self, request: bytes, context: Context) -> Awaitable[list[bytes]] | Deferred:
         """Run a transaction. A read-only one does not go through the log."""
-        wanted = decode(rpc_pb2.TxnRequest, request)
-        validate.check_txn(wanted, self._max_txn_ops)
         replica = self._replica
+        proposal = replica.proposals.prepare("txn", request, context.caller)
+        wanted: rpc_pb2.TxnRequest = proposal.request
+        validate.check_txn(wanted, self._max_txn_ops)
         cost_bytes = validate.put_cost(wanted)
         if cost_bytes or not validate.txn_is_read_only(wanted):
-            return self._propose_write("txn", request, context, cost_bytes)
+            return self._submit(proposal, len(request), cost_bytes)
         serializable = validate.txn_is_serializable(wanted)
         read = partial(self._read_txn, wanted, context)
         if self._is_large(*_ranges(wanted)):
@@ -180,29 +184,23 @@ class KVService:
 
     async def compact(self, request: bytes, context: Context) -> list[bytes]:
         """Compact the history. With `physical`, respond after this member has removed the old versions."""
-        wanted = decode(rpc_pb2.CompactionRequest, request)
-        response = await self._propose("compaction", request, context)
-        if wanted.physical:
+        proposal = self._replica.proposals.prepare("compaction", request, context.caller)
+        response = await self._submit(proposal, len(request))
+        if proposal.request.physical:
             await self._replica.compaction.wait()
         return response
 
-    def _propose_write(
-        self, operation: str, request: bytes, context: Context, cost_bytes: int
-    ) -> Awaitable[list[bytes]]:
-        if self._replica.quota.admits(cost_bytes):
-            return self._propose(operation, request, context)
-        return self._propose_if_admitted(operation, request, context, cost_bytes)
-
-    async def _propose_if_admitted(
-        self, operation: str, request: bytes, context: Context, cost_bytes: int
-    ) -> list[bytes]:
-        await self._replica.admit(cost_bytes)
-        return await self._propose(operation, request, context)
-
-    def _propose(self, operation: str, request: bytes, context: Context) -> Awaitable[list[bytes]]:
-        if len(request) > self._max_request_bytes:
+    def _submit(self, proposal: Proposal, request_bytes: int, cost_bytes: int = 0) -> Awaitable[list[bytes]]:
+        """Check the quota and the size of a write, in etcd's order, and propose it."""
+        if not self._replica.quota.admits(cost_bytes):
+            return self._submit_if_admitted(proposal, request_bytes, cost_bytes)
+        if request_bytes > self._max_request_bytes:
             raise errors.RequestTooLarge
-        return self._replica.propose(operation, request, context.caller)
+        return self._replica.submit(proposal)
+
+    async def _submit_if_admitted(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> list[bytes]:
+        await self._replica.admit(cost_bytes)
+        return await self._submit(proposal, request_bytes)
 
 
 def _ranges(wanted: rpc_pb2.TxnRequest) -> Iterator[rpc_pb2.RangeRequest]:

@@ -52,7 +52,6 @@ class LeaseService:
 
     async def lease_revoke(self, request: bytes, context: Context) -> list[bytes]:
         """Revoke a lease and delete its keys."""
-        decode(rpc_pb2.LeaseRevokeRequest, request)
         return await self._replica.propose("lease_revoke", request, context.caller)
 
     async def lease_keep_alive(self, requests: Incoming, context: Context) -> AsyncIterator[bytes]:

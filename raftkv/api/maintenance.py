@@ -43,7 +43,6 @@ class MaintenanceService:
 
     async def alarm(self, request: bytes, context: Context) -> list[bytes]:
         """List, raise or disarm alarms. All of these go through the log."""
-        decode(rpc_pb2.AlarmRequest, request)
         return await self._replica.propose("alarm", request, context.caller)
 
     async def status(self, request: bytes, context: Context) -> list[bytes]:

@@ -8,7 +8,7 @@ skip an entry nor apply it twice.
 import math
 import struct
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftkv.auth import AuthStore
@@ -22,14 +22,13 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.alarms import Alarms
 from raftkv.replica.membership import Membership
-from raftkv.replica.proposals import Proposals
+from raftkv.replica.proposals import Proposal, Proposals, decode_proposals
 from raftkv.replica.timings import Timings
 from raftkv.status import StatusError
 
 _APPLIED = b"applied"
 LONG_KEYS = 5000
 """Number of keys whose deletion in one revision, and so in one event loop iteration, takes tens of milliseconds."""
-_DELETING = frozenset({"delete_range", "lease_revoke", "lease_expiry"})
 _APPLIED_FORMAT = struct.Struct(">QQ")
 
 
@@ -154,9 +153,8 @@ class Applier:
                 raise RuntimeError(f"entry {entry.index} to apply after {self.index}")
             changes_members = entry.kind is EntryKind.CONF_CHANGE
             data = b"" if changes_members else entry.data
-            proposals = log_pb2.Batch.FromString(data).proposals if data else ()
-            names = [proposal.WhichOneof("operation") for proposal in proposals]
-            if until_long and not _DELETING.isdisjoint(names) and self._are_long(proposals):
+            proposals = self._proposals.take_decoded(data) or decode_proposals(data)
+            if until_long and self._are_long(proposals):
                 break
             if entry.term > self.term:
                 self._proposals.term_applied(entry.term)
@@ -164,42 +162,42 @@ class Applier:
             if changes_members:
                 self._change_members(entry)
             else:
-                self._apply_batch(proposals, names)
+                self._apply_batch(proposals)
             applied += 1
-            operations += len(names)
+            operations += len(proposals)
         if applied:
             set_applied_position(self._store, self.index, self.term)
         return applied
 
-    def _are_long(self, proposals: Iterable[log_pb2.Proposal]) -> bool:
+    def _are_long(self, proposals: Sequence[Proposal]) -> bool:
         """Whether these proposals delete so many keys that heartbeats would be delayed."""
         size = 0
         for proposal in proposals:
-            if proposal.HasField("delete_range"):
-                size += self._store.count(interval(proposal.delete_range.key, proposal.delete_range.range_end))
-            else:
-                ended = [proposal.lease_revoke.ID, *proposal.lease_expiry.ids]
+            if proposal.operation == "delete_range":
+                size += self._store.count(interval(proposal.request.key, proposal.request.range_end))
+            elif proposal.operation in ("lease_revoke", "lease_expiry"):
+                ended = [proposal.message.lease_revoke.ID, *proposal.message.lease_expiry.ids]
                 size += sum(len(self._leases.keys_of(lease_id)) for lease_id in ended)
         return size >= LONG_KEYS
 
-    def _apply_batch(self, proposals: Iterable[log_pb2.Proposal], names: Iterable[str | None]) -> None:
+    def _apply_batch(self, proposals: Sequence[Proposal]) -> None:
         operations, waiting, store, headers = self._operations, self._proposals, self._store, self._headers
         clock, times = self._clock, self._timings.applied
         started = clock()
-        for proposal, name in zip(proposals, names, strict=True):
-            if name is None:
-                raise RuntimeError(f"entry {self.index} holds an operation this version does not know")
+        for proposal in proposals:
+            name = proposal.operation
             try:
                 if self.auth.enabled:
-                    self.authorizer.check_proposal(name, proposal)
-                self.alarms.check(name, proposal)
-                body = operations[name](getattr(proposal, name))
+                    self.authorizer.check_proposal(name, proposal.message)
+                self.alarms.check(name, proposal.message)
+                body = operations[name](proposal.request)
             except StatusError as error:
                 ok = False
                 waiting.reject(proposal.id, error)
             else:
                 ok = True
-                waiting.resolve(proposal.id, [headers.encode(store.revision, self.term), body or b""])
+                if waiting.awaits(proposal.id):
+                    waiting.resolve(proposal.id, [headers.encode(store.revision, self.term), body or b""])
             ended = clock()
             times[name, ok].observe(ended - started)
             started = ended

@@ -1,8 +1,9 @@
 """Proposals on their way through the log, and the calls that wait for them.
 
-A proposal wraps the client's own request bytes (`raftkvpb.Proposal`), so nothing is encoded twice. All proposals that
-wait at the same time become one `raftkvpb.Batch`, the data of a single log entry. Each carries an ID, by which the
-member that made it finds the waiting call when the entry is applied.
+A proposal wraps the client's own request bytes (`raftkvpb.Proposal`), so nothing is encoded twice. It is decoded once,
+for the checks of the request and for applying it. All proposals that wait at the same time become one `raftkvpb.Batch`,
+the data of a single log entry. Each carries an ID, by which the member that made it finds the waiting call when the
+entry is applied.
 
 A client's operation takes effect at most once. A proposal is submitted to the leader of one term, and only that leader
 accepts it. Terms never decrease along the log. Once an entry of a later term has been applied and the proposal has not,
@@ -15,8 +16,7 @@ import random
 import struct
 from collections import deque
 from collections.abc import Callable
-
-from google.protobuf.message import DecodeError
+from typing import Any, Final
 
 from raftkv import errors
 from raftkv.auth import Caller
@@ -24,13 +24,14 @@ from raftkv.mvcc.encoding import varint
 from raftkv.pb import log_pb2
 from raftkv.raft import ProposalDropped
 from raftkv.replica.timings import SlowRequestLog, Timings
-from raftkv.status import Code, StatusError
+from raftkv.rpc.framing import decode
+from raftkv.status import StatusError
 
-_TAGS = {field.name: varint(field.number << 3 | 2) for field in log_pb2.Proposal.DESCRIPTOR.fields}
+_TAGS: Final = {field.name: varint(field.number << 3 | 2) for field in log_pb2.Proposal.DESCRIPTOR.fields}
 """Encoded tag of each operation in `raftkvpb.Proposal`, and of `caller`."""
-_ID = struct.Struct("<BQ")
-_ID_TAG = log_pb2.Proposal.ID_FIELD_NUMBER << 3 | 1
-_PROPOSAL_TAG = b"\x0a"
+_ID: Final = struct.Struct("<BQ")
+_ID_TAG: Final = log_pb2.Proposal.ID_FIELD_NUMBER << 3 | 1
+_PROPOSAL_TAG: Final = b"\x0a"
 
 
 def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Caller | None = None) -> bytes:
@@ -43,36 +44,46 @@ def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Ca
     return b"".join((_PROPOSAL_TAG, varint(len(head) + len(request)), head, request))
 
 
+class Proposal:
+    """A decoded operation of a log entry."""
+
+    __slots__ = ("framed", "id", "message", "operation", "request")
+
+    def __init__(self, id: int, operation: str, message: log_pb2.Proposal, framed: bytes = b"") -> None:
+        self.id = id
+        self.operation = operation
+        """Name of the field of `message` that holds the request."""
+        self.message = message
+        self.request: Any = getattr(message, operation)
+        self.framed = framed
+        """The encoded proposal, if this member made it."""
+
+
+def decode_proposals(data: bytes) -> list[Proposal]:
+    """Return the proposals of a log entry. Raise RuntimeError if this version does not know one of them."""
+    proposals = []
+    # Iterating over a repeated field ends with an IndexError, which costs more than a copy.
+    for message in log_pb2.Batch.FromString(data).proposals[:]:
+        operation = message.WhichOneof("operation")
+        if operation is None:
+            raise RuntimeError("a log entry holds an operation this version does not know")
+        proposals.append(Proposal(message.id, operation, message))
+    return proposals
+
+
 class _Call:
     """A call that waits for its proposal."""
 
-    __slots__ = ("deadline", "framed", "future", "handed_over", "id", "operation", "term")
+    __slots__ = ("deadline", "future", "handed_over", "proposal", "term")
 
-    def __init__(
-        self, id: int, operation: str, future: asyncio.Future[list[bytes]], deadline: float, framed: bytes
-    ) -> None:
-        self.id = id
-        self.operation = operation
+    def __init__(self, proposal: Proposal, future: asyncio.Future[list[bytes]], deadline: float) -> None:
+        self.proposal = proposal
         self.future = future
         self.deadline = deadline
-        self.framed = framed
         self.term = 0
         """Term of the leader that has the proposal; 0 while it is queued."""
         self.handed_over = 0.0
         """When the leader got it (loop time, seconds)."""
-
-
-def _readable(data: bytes) -> bool:
-    """Whether an entry's data can be decoded. Committed entries must be applied, or every member would stop for good.
-
-    Inside an entry a request is nested two messages deeper. It may decode alone and still exceed the limit there;
-    unknown fields count as well.
-    """
-    try:
-        log_pb2.Batch.FromString(data)
-    except DecodeError:
-        return False
-    return True
 
 
 class Proposals:
@@ -106,27 +117,41 @@ class Proposals:
         """Number of calls that ended without an answer from the log."""
         self._queued: deque[_Call] = deque()
         self._waiting: dict[int, _Call] = {}
+        self._submitted: deque[tuple[bytes, list[Proposal]]] = deque()
+        """Cache of the batches submitted since the last tick, encoded and decoded."""
         self.pending_bytes = 0
         self.max_pending_bytes = max_pending_bytes
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def add(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
-        """Queue an operation. The future returns the pieces of the encoded response once it is applied.
+    def awaits(self, proposal_id: int) -> bool:
+        """Return whether a call waits for this proposal."""
+        return proposal_id in self._waiting
+
+    def prepare(self, operation: str, request: bytes, caller: Caller | None = None) -> Proposal:
+        """Wrap and decode a request, so that it can be checked before it is queued. Raise INTERNAL if it is malformed.
+
+        It is decoded as part of an entry, where it is nested two messages deeper. A request that exceeds protobuf's
+        limit only there would be committed but could not be applied, and every member would stop for good.
+        """
+        self._next_id += 1
+        framed = encode_proposal(self._next_id, operation, request, caller)
+        return Proposal(self._next_id, operation, decode(log_pb2.Batch, framed).proposals[0], framed)
+
+    def add(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
+        """Queue a prepared proposal. The future returns the pieces of the encoded response once it is applied.
 
         Raises:
             RequestTooManyRequests: `max_pending_bytes` are waiting already.
         """
-        if self.pending_bytes + len(request) > self.max_pending_bytes:
+        pending_bytes = self.pending_bytes + len(proposal.framed)
+        if pending_bytes > self.max_pending_bytes:
             raise errors.RequestTooManyRequests
-        self._next_id += 1
-        framed = encode_proposal(self._next_id, operation, request, caller)
+        self.pending_bytes = pending_bytes
         future: asyncio.Future[list[bytes]] = self._loop.create_future()
-        call = _Call(self._next_id, operation, future, self._loop.time() + self.timeout_seconds, framed)
-        self._waiting[call.id] = call
+        call = self._waiting[proposal.id] = _Call(proposal, future, self._loop.time() + self.timeout_seconds)
         self._queued.append(call)
-        self.pending_bytes += len(framed)
         return future
 
     # Submission to a leader
@@ -144,17 +169,16 @@ class Proposals:
         """
         while self._queued:
             batch = self._take_batch(max_bytes)
-            data = b"".join(call.framed for call in batch)
-            if not _readable(data):
-                batch = self._reject_unreadable(batch)
-                data = b"".join(call.framed for call in batch)
             if not batch:
                 continue
+            proposals = [call.proposal for call in batch]
+            data = b"".join([proposal.framed for proposal in proposals])
             try:
                 propose(data)
             except ProposalDropped:
                 self._queued.extendleft(reversed(batch))
                 return
+            self._submitted.append((data, proposals))
             now = self._loop.time()
             for call in batch:
                 call.term = term
@@ -167,22 +191,18 @@ class Proposals:
             call = self._queued[0]
             if call.future.done():
                 # Its time is up, or the client is gone. After a long election this may be most of the queue.
-                self._remove(call.id, answered=False)
+                self._remove(call.proposal.id, answered=False)
             else:
-                size += len(call.framed)
+                size += len(call.proposal.framed)
                 if batch and size > max_bytes:
                     break
                 batch.append(call)
             self._queued.popleft()
         return batch
 
-    def _reject_unreadable(self, batch: list[_Call]) -> list[_Call]:
-        """Reject the calls whose requests could not be read back from the log, and return the others."""
-        for call in batch:
-            if not _readable(call.framed):
-                error = StatusError(Code.INTERNAL, "grpc: error unmarshalling request: it is nested too deeply")
-                self.reject(call.id, error)
-        return [call for call in batch if not call.future.done()]
+    def take_decoded(self, data: bytes) -> list[Proposal] | None:
+        """Return the proposals of a log entry if this member has recently submitted it."""
+        return self._submitted.popleft()[1] if self._submitted and self._submitted[0][0] == data else None
 
     def term_applied(self, term: int) -> None:
         """Queue again what was submitted to leaders before `term`: an entry of that term is about to be applied, so it
@@ -211,14 +231,14 @@ class Proposals:
 
     def _fail(self, call: _Call, error: StatusError) -> None:
         self.failed += 1
-        self.reject(call.id, error, answered=False)
+        self.reject(call.proposal.id, error, answered=False)
 
     def _remove(self, proposal_id: int, *, answered: bool = True) -> _Call | None:
         call = self._waiting.pop(proposal_id, None)
         if call is not None:
-            self.pending_bytes -= len(call.framed)
+            self.pending_bytes -= len(call.proposal.framed)
             seconds = self._loop.time() - call.deadline + self.timeout_seconds
-            self._timings.requests[call.operation, answered].observe(seconds)
+            self._timings.requests[call.proposal.operation, answered].observe(seconds)
         return call
 
     def report(self, slow: SlowRequestLog, started: float) -> None:
@@ -227,7 +247,7 @@ class Proposals:
         call, self._oldest = self._oldest, None
         if call is not None:
             added = call.deadline - self.timeout_seconds
-            slow.applied(call.framed, added=added, handed_over=call.handed_over, started=started)
+            slow.applied(call.proposal.framed, added=added, handed_over=call.handed_over, started=started)
 
     def entries_skipped(self, error: Callable[[], StatusError]) -> None:
         """End all submitted calls, because a snapshot replaces entries that were never seen here.
@@ -241,6 +261,8 @@ class Proposals:
 
     def expire(self, now: float, error: Callable[[], StatusError]) -> None:
         """End every call whose deadline has passed. A proposal that is still queued then is never made."""
+        # A batch that was lost would stay at the front of the cache.
+        self._submitted.clear()
         while self._waiting:
             call = next(iter(self._waiting.values()))
             if call.deadline > now:
@@ -248,7 +270,7 @@ class Proposals:
             self._fail(call, error())
         # Without a leader nothing is removed from the queue: drop the calls that have ended.
         if len(self._queued) > 2 * len(self._waiting) + 1000:
-            self._queued = deque(call for call in self._queued if call.id in self._waiting)
+            self._queued = deque(call for call in self._queued if call.proposal.id in self._waiting)
 
     def fail_all(self, error: Callable[[], StatusError]) -> None:
         """End every waiting call when the member stops."""

@@ -37,7 +37,7 @@ from raftkv.replica.leases import LeaseManager
 from raftkv.replica.member_changes import MemberChanges
 from raftkv.replica.membership import Membership, encode_conf_state
 from raftkv.replica.ports import Ports, ReplicaOptions
-from raftkv.replica.proposals import Proposals
+from raftkv.replica.proposals import Proposal, Proposals
 from raftkv.replica.quota import Quota
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.snapshot_files import LoadedStore
@@ -198,9 +198,13 @@ class Replica:
             Stopped: this member has failed or is closed.
         The future raises the error of the operation, or `Timeout` or a subclass if the outcome is unknown.
         """
+        return self.submit(self.proposals.prepare(operation, request, caller))
+
+    def submit(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
+        """Like `propose`, for a request that was decoded with `Proposals.prepare` and then checked."""
         if self.stopped:
             raise errors.Stopped
-        future = self.proposals.add(operation, request, caller)
+        future = self.proposals.add(proposal)
         self.wake()
         return future
 

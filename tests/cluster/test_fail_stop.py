@@ -104,7 +104,7 @@ def test_a_stopped_member_rejects_requests(tmp_path: Path) -> None:
 def test_expired_proposals_are_removed_from_the_queue() -> None:
     async def scenario() -> None:
         proposals = Proposals(asyncio.get_running_loop(), 1, random.Random(1), timeout_seconds=0.0)
-        waiting = [proposals.add("put", b"") for _ in range(2_000)]
+        waiting = [proposals.add(proposals.prepare("put", b"")) for _ in range(2_000)]
         proposals.expire(asyncio.get_running_loop().time() + 1, errors.Timeout)
         assert not proposals.queued
         assert {type(future.exception()) for future in waiting} == {errors.Timeout}

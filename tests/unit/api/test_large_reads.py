@@ -1,6 +1,7 @@
 """Large reads run in slices. However many there are, lease renewals and messages of peers only wait for one slice."""
 
 import asyncio
+import random
 from collections.abc import Callable, Coroutine, Iterator
 from itertools import pairwise
 from types import SimpleNamespace
@@ -16,6 +17,7 @@ from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
 from raftkv.mvcc.ranges import RangePart
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.replica.proposals import Proposals
 from raftkv.replica.replica import Replica
 from raftkv.replica.timings import Timings
 from raftkv.rpc import ChunkedMessage, Context
@@ -50,6 +52,7 @@ class World:
             header=lambda: b"\x0a\x00",
             slow_requests=slow,
             timings=Timings(),
+            proposals=Proposals(cast(Any, None), 1, random.Random(1), timeout_seconds=1.0),
         )
         self.service = KVService(cast(Replica, replica), RequestLimits(max_request_bytes=SLICE_BYTES))
 

@@ -60,7 +60,7 @@ class Member:
 
     def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
         self.proposed.set()
-        return self.proposals.add(operation, request, caller)
+        return self.proposals.add(self.proposals.prepare(operation, request, caller))
 
     async def admit(self, cost_bytes: int) -> None:
         if cost_bytes > self.quota:

@@ -32,6 +32,11 @@ class Answers:
     def reject(self, proposal_id: int, error: StatusError) -> None:
         self.error = error
 
+    def awaits(self, proposal_id: int) -> bool:
+        return True
+
+    def take_decoded(self, data: bytes) -> None: ...
+
     def term_applied(self, term: int) -> None: ...
 
 

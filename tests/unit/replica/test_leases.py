@@ -57,6 +57,11 @@ class Waiting:
         if call is not None and not call.done():
             call.set_exception(error)
 
+    def awaits(self, proposal_id: int) -> bool:
+        return True
+
+    def take_decoded(self, data: bytes) -> None: ...
+
     def term_applied(self, term: int) -> None: ...
 
 

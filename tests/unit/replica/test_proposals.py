@@ -6,7 +6,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.replica.proposals import Proposals
+from raftkv.replica.proposals import Proposals, encode_proposal
 from raftkv.status import Code, StatusError
 
 
@@ -29,17 +29,25 @@ def test_a_request_that_could_not_be_decoded_from_the_log_is_not_proposed() -> N
 
     async def main() -> None:
         proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
-        calls = [proposals.add("put", put(key, depth)) for key, depth in ((b"a", 0), (b"b", deepest), (b"c", 1))]
+        assert proposals.prepare("put", put(b"a", 1)).request.key == b"a"
+        with pytest.raises(StatusError) as refused:
+            proposals.prepare("put", put(b"b", deepest))
+        assert refused.value.code is Code.INTERNAL
+        assert not proposals.queued
+        assert proposals.pending_bytes == 0
+
+    asyncio.run(main())
+
+
+def test_only_the_same_entry_reuses_the_decoded_requests() -> None:
+    async def main() -> None:
+        proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+        own = proposals.prepare("put", put(b"own"))
+        proposals.add(own)
         entries: list[bytes] = []
         proposals.hand_over(3, 1 << 20, entries.append)
-        batch = log_pb2.Batch.FromString(b"".join(entries))
-        assert [proposal.put.key for proposal in batch.proposals] == [b"a", b"c"]
-        with pytest.raises(StatusError) as refused:
-            await calls[1]
-        assert refused.value.code is Code.INTERNAL
-        assert not calls[0].done()
-        assert not calls[2].done()
-        assert proposals.pending_bytes == len(entries[0])
+        assert proposals.take_decoded(encode_proposal(own.id, "put", put(b"not"))) is None
+        assert proposals.take_decoded(entries[0]) == [own]
 
     asyncio.run(main())
 
@@ -49,9 +57,9 @@ def test_a_proposal_that_a_snapshot_may_contain_is_not_repeated() -> None:
 
     async def main() -> None:
         proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
-        handed_over = proposals.add("put", put(b"a"))
+        handed_over = proposals.add(proposals.prepare("put", put(b"a")))
         proposals.hand_over(3, 1 << 20, lambda _: None)
-        queued = proposals.add("put", put(b"b"))
+        queued = proposals.add(proposals.prepare("put", put(b"b")))
         proposals.entries_skipped(errors.Timeout)
         proposals.term_applied(4)
         with pytest.raises(errors.Timeout):
@@ -78,9 +86,9 @@ def test_cancelled_proposals_are_not_handed_to_a_leader() -> None:
 
     async def main() -> None:
         proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
-        lost = proposals.add("put", put(b"lost"))
+        lost = proposals.add(proposals.prepare("put", put(b"lost")))
         proposals.hand_over(3, 1 << 20, lambda _: None)
-        queued = [proposals.add("put", put(key)) for key in (b"a", b"b", b"c")]
+        queued = [proposals.add(proposals.prepare("put", put(key))) for key in (b"a", b"b", b"c")]
         lost.cancel()
         queued[1].cancel()
         assert len(proposals) == 4, "the cancelled proposal that the leader has may still be applied"

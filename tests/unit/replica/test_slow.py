@@ -40,7 +40,7 @@ def test_the_oldest_request_of_a_slow_batch_is_logged_with_its_phases(caplog: py
         proposals = p.Proposals(clock, 1, random.Random(1), timeout_seconds=7.0)  # type: ignore[arg-type]
         batches: list[bytes] = []
         for key in (b"first", b"second"):
-            proposals.add("put", rpc_pb2.PutRequest(key=key, value=SECRET).SerializeToString())
+            proposals.add(proposals.prepare("put", rpc_pb2.PutRequest(key=key, value=SECRET).SerializeToString()))
             clock.now += 0.01
         clock.now += 0.02
         proposals.hand_over(1, 1 << 20, batches.append)

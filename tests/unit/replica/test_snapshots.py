@@ -32,7 +32,10 @@ class Died(BaseException):
 class IgnoredProposals:
     """Ignores the outcome of proposals, because no call waits for them."""
 
-    def resolve(self, *_: object) -> None: ...
+    def awaits(self, *_: object) -> bool:
+        return False
+
+    def take_decoded(self, *_: object) -> None: ...
 
     def reject(self, *_: object) -> None: ...
 
