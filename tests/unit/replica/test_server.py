@@ -336,6 +336,7 @@ def test_a_compaction_that_begins_as_another_ends_is_completed(iterations: int, 
         for _ in range(20):
             await asyncio.sleep(0)
         assert server.store.compacted_revision == 6
+        await server.compaction.wait()
         assert not server.store.compacting
 
     asyncio.run(scenario())
