@@ -154,6 +154,10 @@ class KVService:
         replica = self._replica
         proposal = replica.proposals.prepare("txn", request, context.caller)
         wanted: rpc_pb2.TxnRequest = proposal.request
+        simple = validate.as_compare_and_put(wanted)
+        if simple is not None:
+            proposal.request = simple
+            return self._submit(proposal, len(request), simple.check(self._max_txn_ops))
         validate.check_txn(wanted, self._max_txn_ops)
         cost_bytes = validate.put_cost(wanted)
         if cost_bytes or not validate.txn_is_read_only(wanted):

@@ -6,14 +6,17 @@ differs.
 """
 
 from collections.abc import Iterable
+from typing import Final
 
 from raftkv.pb import kv_pb2
 
-FIELD_2 = b"\x12"
-FIELD_3 = b"\x1a"
+FIELD_2: Final = b"\x12"
+FIELD_3: Final = b"\x1a"
 
-_SMALL = [bytes([value]) if value < 128 else bytes([value & 127 | 128, value >> 7]) for value in range(1 << 14)]
+_SMALL: Final = [bytes([value]) if value < 128 else bytes([value & 127 | 128, value >> 7]) for value in range(1 << 14)]
 """Precomputed varints of one and two bytes: most lengths and versions."""
+_LOW: Final = [bytes([value & 127 | 128, value >> 7 | 128]) for value in range(1 << 14)]
+"""The first two bytes of longer varints."""
 
 
 def varint(value: int) -> bytes:
@@ -22,10 +25,7 @@ def varint(value: int) -> bytes:
         return _SMALL[value]
     if 0 <= value < 1 << 28:
         # The fast path for most revisions.
-        low, high = value & 127 | 128, value >> 7 & 127 | 128
-        if value < 1 << 21:
-            return bytes((low, high, value >> 14))
-        return bytes((low, high, value >> 14 & 127 | 128, value >> 21))
+        return _LOW[value & 0x3FFF] + _SMALL[value >> 14]
     value &= (1 << 64) - 1
     out = bytearray()
     while value >= 128:
@@ -47,8 +47,7 @@ def bytes_field(tag: bytes, value: bytes) -> bytes:
 
 def encode_kv(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> bytes:
     """Encode a KeyValue."""
-    tail = b"\x10" + varint(create) + b"\x18" + varint(mod) + b"\x20" + varint(version)
-    parts = [b"\x0a", varint(len(key)), key, tail]
+    parts = [b"\x0a", varint(len(key)), key, b"\x10", varint(create), b"\x18", varint(mod), b"\x20", varint(version)]
     if value:
         parts += (b"\x2a", varint(len(value)), value)
     if lease:
@@ -74,53 +73,65 @@ def encode_tombstones(keys: Iterable[bytes], mod: int) -> list[bytes]:
 
 def decode_varint(data: bytes, offset: int) -> tuple[int, int]:
     """Return the integer at `offset`, and the offset after it."""
-    value = shift = 0
-    while True:
-        byte = data[offset]
+    byte = data[offset]
+    value, shift = byte & 127, 7
+    while byte > 127:
         offset += 1
+        byte = data[offset]
         value |= (byte & 127) << shift
-        if byte < 128:
-            return value, offset
         shift += 7
+    return value, offset + 1
 
 
 def decode_kv(encoded_kv: bytes) -> kv_pb2.KeyValue:
     """Decode a KeyValue."""
-    _, start = decode_varint(encoded_kv, 1)
-    return kv_pb2.KeyValue.FromString(encoded_kv[start:])
+    return kv_pb2.KeyValue.FromString(encoded_kv[_after_varint(encoded_kv, 1) :])
 
 
 def kv_key(encoded_kv: bytes) -> bytes:
     """Return the key of an encoded KeyValue, without decoding the rest."""
-    _, start = decode_varint(encoded_kv, 1)
-    length, start = decode_varint(encoded_kv, start + 1)
+    length, start = decode_varint(encoded_kv, _after_varint(encoded_kv, 1) + 1)
     return encoded_kv[start : start + length]
+
+
+def _after_varint(data: bytes, offset: int) -> int:
+    while data[offset] > 127:
+        offset += 1
+    return offset + 1
+
+
+def _after_key(encoded_kv: bytes) -> int:
+    """Return the offset of the create revision. It is followed by mod revision and version, each with its tag."""
+    at = 3
+    while encoded_kv[at - 2] > 127:
+        at += 1
+    length = encoded_kv[at]
+    if length < 128:
+        return at + length + 2
+    length, at = decode_varint(encoded_kv, at)
+    return at + length + 1
 
 
 def kv_mod_revision(encoded_kv: bytes) -> int:
     """Return the mod revision of an encoded KeyValue, without decoding the rest."""
-    at = 2
-    while encoded_kv[at - 1] > 127:
-        at += 1
-    length, at = decode_varint(encoded_kv, at + 1)
-    # The key is followed by a tag, the create revision and another tag.
-    at += length + 1
-    while encoded_kv[at] > 127:
-        at += 1
-    return decode_varint(encoded_kv, at + 2)[0]
+    return decode_varint(encoded_kv, _after_varint(encoded_kv, _after_key(encoded_kv)) + 1)[0]
+
+
+def kv_metadata(encoded_kv: bytes) -> tuple[int, int, int]:
+    """Return create revision, version and lease of an encoded KeyValue, without copying its value."""
+    create, at = decode_varint(encoded_kv, _after_key(encoded_kv))
+    version, at = decode_varint(encoded_kv, _after_varint(encoded_kv, at + 1) + 1)
+    if at < len(encoded_kv) and encoded_kv[at] == 0x2A:
+        length, at = decode_varint(encoded_kv, at + 1)
+        at += length
+    return create, version, kv_pb2.KeyValue.FromString(encoded_kv[at:]).lease if at < len(encoded_kv) else 0
 
 
 def without_value(encoded_kv: bytes) -> bytes:
     """Return the encoded KeyValue with an empty value."""
-    _, start = decode_varint(encoded_kv, 1)
-    length, at = decode_varint(encoded_kv, start + 1)
-    at += length
-    # Skip the create revision, mod revision and version, each with its tag.
+    start, at = _after_varint(encoded_kv, 1), _after_key(encoded_kv) - 1
     for _ in range(3):
-        at += 1
-        while encoded_kv[at] > 127:
-            at += 1
-        at += 1
+        at = _after_varint(encoded_kv, at + 1)
     if encoded_kv[at : at + 1] != b"\x2a":
         return encoded_kv
     length, value = decode_varint(encoded_kv, at + 1)

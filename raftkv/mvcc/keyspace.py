@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Protocol
+from typing import Final, Protocol
 
 from raftkv import errors
 from raftkv.mvcc import encoding as enc
@@ -22,11 +22,11 @@ from raftkv.mvcc.interval import Interval
 from raftkv.mvcc.table import ConsistentScan, KeyLifetimes, ShardedDict, SortedTable
 from raftkv.pb import kv_pb2, rpc_pb2
 
-REVISION = struct.Struct(">QI")
+REVISION: Final = struct.Struct(">QI")
 _NUMBER = struct.Struct(">Q")
 _CURRENT = b"revision"
 _COMPACTED = b"compacted"
-DELETED = b"d"
+DELETED: Final = b"d"
 """First byte of a tombstone's record. The record of a put is its encoded KeyValue, which starts with another byte."""
 
 COMPACTION_KEYS = 100
@@ -47,6 +47,8 @@ of these. Otherwise a million deleted keys would be three million more objects f
 loop.
 """
 FEW_VERSIONS = 8
+Previous = bytes | Callable[[], bytes | None] | None
+"""The encoded version that a change replaced, or a function that reads it when it is needed."""
 
 
 @dataclass(slots=True)
@@ -72,19 +74,19 @@ class StoreCounters:
         return self.puts + self.delete_ranges + self.ranges
 
 
-@dataclass(slots=True, eq=False)
 class Event:
     """One change of one key. Its encoded forms are shared by all watchers."""
 
-    revision: int
-    deleted: bool
-    key: bytes
-    encoded_kv: bytes
-    """The new version; for a deletion, only key and mod revision."""
-    previous: bytes | Callable[[], bytes | None] | None
-    """The encoded version that the change replaced, or a function that reads it when it is needed."""
-    _plain: bytes = b""
-    _with_previous: bytes = b""
+    __slots__ = ("_plain", "_with_previous", "deleted", "encoded_kv", "key", "previous", "revision")
+
+    def __init__(self, revision: int, deleted: bool, key: bytes, encoded_kv: bytes, previous: Previous) -> None:
+        self.revision = revision
+        self.deleted = deleted
+        self.key = key
+        self.encoded_kv = encoded_kv
+        """The new version; for a deletion, only key and mod revision."""
+        self.previous = previous
+        self._plain = self._with_previous = b""
 
     def encoded(self, with_previous: bool) -> bytes:
         """Return the event as field 11 of a WatchResponse."""
@@ -202,8 +204,9 @@ class Keyspace:
 
     def check_put(self, request: rpc_pb2.PutRequest) -> None:
         """Raises: KeyNotFound, LeaseNotFound; in etcd's order."""
-        self.counts.ranges += request.prev_kv or request.ignore_value or request.ignore_lease
-        if (request.ignore_value or request.ignore_lease) and request.key not in self._newest:
+        needs_key = request.ignore_value or request.ignore_lease
+        self.counts.ranges += needs_key or request.prev_kv
+        if needs_key and request.key not in self._newest:
             raise errors.KeyNotFound
         if request.lease and (self.leases is None or not self.leases.exists(request.lease)):
             raise errors.LeaseNotFound
@@ -375,9 +378,8 @@ class Keyspace:
 
     # Writes, called by `Writer`
 
-    def record_put(self, key: bytes, encoded_kv: bytes, main: int, sub: int) -> None:
-        """Store a new version."""
-        newest = self._newest.get(key)
+    def record_put(self, key: bytes, encoded_kv: bytes, newest: bytes | None, main: int, sub: int) -> None:
+        """Store a new version of a key, whose newest version so far is given."""
         for scan in self._scans:
             scan.before_change(key, newest)
         if newest is None:

@@ -11,16 +11,17 @@ anything change.
 import operator
 from collections.abc import Callable, Iterator, Sequence
 from itertools import repeat
-from typing import Any
+from typing import Any, Final
 
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.interval import interval
 from raftkv.mvcc.keyspace import Event
 from raftkv.mvcc.ranges import RangeReader
-from raftkv.mvcc.validate import txn_is_read_only
+from raftkv.mvcc.validate import CompareAndPut, as_compare_and_put, txn_is_read_only
 from raftkv.pb import kv_pb2, rpc_pb2
 
 _Compare = rpc_pb2.Compare
+_SUCCEEDED: Final = b"\x10\x01"
 _MISSING = kv_pb2.KeyValue()
 _FIELDS: dict[int, str] = {
     _Compare.VERSION: "version",
@@ -58,21 +59,20 @@ class Writer:
         keyspace = self._keyspace
         key, value, lease = request.key, request.value, request.lease
         previous = keyspace.newest(key)
-        create, version, old_lease = self._main, 1, 0
+        create, version, old_lease = self._main, 0, 0
         if previous is not None:
-            old = enc.decode_kv(previous)
-            create, version, old_lease = old.create_revision, old.version + 1, old.lease
+            create, version, old_lease = enc.kv_metadata(previous)
             if request.ignore_value:
-                value = old.value
-            if request.ignore_lease:
+                value = enc.decode_kv(previous).value
+            if lease != old_lease and request.ignore_lease:
                 lease = old_lease
         if lease != old_lease and keyspace.leases is not None:
             if old_lease:
                 keyspace.leases.detach(old_lease, key)
             if lease:
                 keyspace.leases.attach(lease, key)
-        encoded_kv = enc.encode_kv(key, create, self._main, version, value, lease)
-        keyspace.record_put(key, encoded_kv, self._main, len(self._events))
+        encoded_kv = enc.encode_kv(key, create, self._main, version + 1, value, lease)
+        keyspace.record_put(key, encoded_kv, previous, self._main, len(self._events))
         keyspace.counts.puts += 1
         keyspace.counts.put_bytes += len(key) + len(value)
         self._events.append(Event(self._main, False, key, encoded_kv, previous))
@@ -95,7 +95,7 @@ class Writer:
         encoded_kvs = keyspace.record_deletes(keys, self._main, len(self._events))
         if keyspace.leases:
             for key, encoded_kv in zip(keys, encoded_kvs, strict=True):
-                if lease := enc.decode_kv(encoded_kv).lease:
+                if lease := enc.kv_metadata(encoded_kv)[2]:
                     keyspace.leases.detach(lease, key)
         keyspace.counts.deletes += len(keys)
         tombstones = enc.encode_tombstones(keys, self._main)
@@ -175,7 +175,7 @@ class Txn(Writer):
 
     def _execute(self, request: rpc_pb2.TxnRequest, branches: Iterator[bool]) -> bytes:
         succeeded = next(branches)
-        parts = [b"\x10\x01"] if succeeded else []
+        parts = [_SUCCEEDED] if succeeded else []
         for op in request.success if succeeded else request.failure:
             kind = op.WhichOneof("request")
             if kind == "request_range":
@@ -187,9 +187,7 @@ class Txn(Writer):
             else:
                 tag, pieces = b"\x22", [self._execute(op.request_txn, branches)]
             # As in etcd, the header of a nested transaction is empty.
-            header = b"" if kind == "request_txn" else b"\x18" + enc.varint(self.revision)
-            body = b"".join((enc.bytes_field(b"\x0a", header), *pieces))
-            parts.append(enc.bytes_field(b"\x1a", enc.bytes_field(tag, body)))
+            parts.append(_response_op(tag, 0 if kind == "request_txn" else self.revision, b"".join(pieces)))
         return b"".join(parts)
 
 
@@ -222,13 +220,39 @@ class Store(RangeReader):
         writer.delete(keys)
         writer.commit()
 
-    def txn(self, request: rpc_pb2.TxnRequest) -> bytes:
+    def txn(self, request: rpc_pb2.TxnRequest | CompareAndPut) -> bytes:
         """Run a transaction and return the body of the TxnResponse.
 
         Raises:
             LeaseNotFound, KeyNotFound, Compacted, FutureRev: in the branch that would run; nothing has changed.
         """
-        return Txn(self).run(request)
+        if not isinstance(request, CompareAndPut):
+            simple = as_compare_and_put(request)
+            return Txn(self).run(request) if simple is None else self.txn(simple)
+        current = self._newest.get(request.key)
+        if request.mod_revision != (0 if current is None else enc.kv_mod_revision(current)):
+            return Txn(self).run(request.txn)
+        self.counts.ranges += 1
+        body = self.put(request.put)
+        if body:
+            return _SUCCEEDED + _response_op(b"\x12", self.revision, body)
+        revision = enc.varint(self.revision)
+        return _PUT_SUCCEEDED[len(revision)] + revision
+
+
+def _response_op(tag: bytes, revision: int, body: bytes) -> bytes:
+    """Encode an element of `TxnResponse.responses`. Its header has only the revision, unless that is 0."""
+    header = enc.int_field(b"\x18", revision)
+    size = 2 + len(header) + len(body)
+    length = enc.varint(size)
+    outer = enc.varint(1 + len(length) + size)
+    return b"".join((b"\x1a", outer, tag, length, b"\x0a", enc.varint(len(header)), header, body))
+
+
+_PUT_SUCCEEDED: Final = {
+    size: _SUCCEEDED + _response_op(b"\x12", 128 ** (size - 1), b"")[:-size] for size in range(1, 10)
+}
+"""The response to a `CompareAndPut` up to the revision at its end, by the size of that revision in bytes."""
 
 
 def satisfies(kv: kv_pb2.KeyValue, compare: rpc_pb2.Compare) -> bool:

@@ -9,7 +9,7 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import compress, islice
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from sortedcontainers import SortedDict, SortedList
 
@@ -17,8 +17,8 @@ from raftkv.mvcc.interval import Interval, contains
 
 V = TypeVar("V")
 
-SHARDS = 256
-_MASK = SHARDS - 1
+SHARDS: Final = 256
+_MASK: Final = SHARDS - 1
 
 
 class ShardedDict(Generic[V]):

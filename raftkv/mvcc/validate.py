@@ -2,16 +2,19 @@
 
 from collections.abc import Sequence
 from itertools import chain
+from typing import Final
 
 from raftkv import errors
 from raftkv.mvcc.interval import Interval, contains, interval
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code, StatusError
 
-_SORT_ORDERS = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
-_SORT_TARGETS = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
+_SORT_ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
+_SORT_TARGETS: Final = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
+_MOD: Final = rpc_pb2.Compare.MOD
+_EQUAL: Final = rpc_pb2.Compare.EQUAL
 
-PUT_OVERHEAD_BYTES = 256
+PUT_OVERHEAD_BYTES: Final = 256
 LEASE_BYTES = 64
 
 
@@ -70,6 +73,47 @@ def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
         # A single operation cannot write a key twice, unless it is a transaction.
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
             _check_writes(branch)
+
+
+class CompareAndPut:
+    """A transaction that puts one key if the mod revision of one key has a given value.
+
+    Kubernetes creates and updates all objects like this. Each access to a nested protobuf message creates a Python
+    object, so the parts are looked up once, and checked and applied without the loops for transactions in general.
+    """
+
+    __slots__ = ("key", "mod_revision", "put", "txn")
+
+    def __init__(self, txn: rpc_pb2.TxnRequest, key: bytes, mod_revision: int, put: rpc_pb2.PutRequest) -> None:
+        self.txn = txn
+        self.key = key
+        self.mod_revision = mod_revision
+        self.put = put
+
+    def check(self, max_ops: int) -> int:
+        """Check the transaction like `check_txn`, and return its `put_cost`."""
+        failure, put = self.txn.failure, self.put
+        if max_ops < 1 or (failure and not (len(failure) == 1 and _is_plain_get(failure[0].request_range))):
+            check_txn(self.txn, max_ops)
+            return put_cost(self.txn)
+        check_put(put)
+        return PUT_OVERHEAD_BYTES + len(put.key) + len(put.value)
+
+
+def _is_plain_get(request: rpc_pb2.RangeRequest) -> bool:
+    return bool(request.key) and not request.sort_order and not request.sort_target
+
+
+def as_compare_and_put(request: rpc_pb2.TxnRequest) -> CompareAndPut | None:
+    """Return the parts of a transaction if it has this form, whatever its failure branch is."""
+    compares, success = request.compare, request.success
+    if len(compares) != 1 or len(success) != 1:
+        return None
+    compare, put = compares[0], success[0].request_put
+    key = compare.key
+    if compare.target != _MOD or compare.result != _EQUAL or compare.range_end or not key or not put.key:
+        return None
+    return CompareAndPut(request, key, compare.mod_revision, put)
 
 
 def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int) -> None:

@@ -55,6 +55,7 @@ class Proposal:
         """Name of the field of `message` that holds the request."""
         self.message = message
         self.request: Any = getattr(message, operation)
+        """The request, or an equivalent form of it that the store accepts."""
         self.framed = framed
         """The encoded proposal, if this member made it."""
 
