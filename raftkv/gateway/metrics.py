@@ -32,7 +32,7 @@ from raftkv.raft import Role
 from raftkv.replica.replica import Replica
 from raftkv.replica.timings import TransferTimings
 from raftkv.rpc import ClientVersionCounter, Method
-from raftkv.rpc.method import MethodCounters
+from raftkv.rpc.counters import MethodCounters
 from raftkv.status import GO_NAMES
 from raftkv.wal.disk import DiskTimes
 

@@ -190,7 +190,7 @@ class Connection(Http2Connection[Stream]):
         data, size = self._received, len(frames.PREFACE)
         if not data.startswith(frames.PREFACE[: len(data)]):
             raise ProtocolError(ErrorCode.PROTOCOL_ERROR, "invalid HTTP/2 connection preface")
-        if len(data) < size + frames.FRAME_HEADER.size:
+        if len(data) < size + frames.FRAME_HEADER_BYTES:
             return False
         if data[size + 3] != frames.SETTINGS:
             raise ProtocolError(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")

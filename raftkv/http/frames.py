@@ -4,29 +4,37 @@ import struct
 from collections.abc import Iterable
 from enum import IntEnum
 from functools import lru_cache
+from typing import Final
 
 from raftkv.http.asgi import Headers
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
-END_STREAM = ACK = 0x1
-END_HEADERS, PADDED, HAS_PRIORITY = 0x4, 0x8, 0x20
+# The compiled form inlines constants that are `Final`.
+DATA: Final = 0
+HEADERS: Final = 1
+PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(2, 10)
+ACK: Final = 0x1
+END_STREAM: Final = 0x1
+END_HEADERS: Final = 0x4
+PADDED: Final = 0x8
+HAS_PRIORITY: Final = 0x20
 HEADER_TABLE_SIZE, ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE = 1, 2, 3, 4, 5
 MAX_HEADER_LIST_SIZE = 6
 
 DEFAULT_WINDOW = 65_535
 DEFAULT_TABLE_BYTES = 4096
-FRAME_BYTES = 16_384
+FRAME_BYTES: Final = 16_384
 """Largest frame payload that both sides send: every endpoint must accept it, and we never announce a larger one."""
 MAX_FRAME_BYTES = (1 << 24) - 1
-MAX_WINDOW = (1 << 31) - 1
-STREAM_MASK = MAX_WINDOW
+MAX_WINDOW: Final = (1 << 31) - 1
+STREAM_MASK: Final = MAX_WINDOW
 
 _MAX_CACHED_BYTES = 256
 
-FRAME_HEADER = struct.Struct(">BHBBI")
+FRAME_HEADER: Final = struct.Struct(">BHBBI")
 """Payload size (upper 8 bits, lower 16 bits), type, flags, stream."""
+FRAME_HEADER_BYTES: Final = 9
 SETTING = struct.Struct(">HI")
 
 

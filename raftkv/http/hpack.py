@@ -4,6 +4,7 @@ It is several times as fast as the hpack library. It uses the library's constant
 """
 
 from collections import deque
+from typing import Final
 
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 from hpack.table import HeaderTable
@@ -12,10 +13,10 @@ from raftkv.http.frames import DEFAULT_TABLE_BYTES, ErrorCode, ProtocolError
 
 Header = tuple[bytes, bytes]
 
-ENTRY_BYTES = 32
+ENTRY_BYTES: Final = 32
 """Overhead of a table entry, in addition to its name and value (RFC 7541, section 4.1)."""
 _STATIC: tuple[Header, ...] = ((b"", b""), *((bytes(name), bytes(value)) for name, value in HeaderTable.STATIC_TABLE))
-_FIRST_DYNAMIC = len(_STATIC)
+_FIRST_DYNAMIC: Final = len(_STATIC)
 _MAX_SIZE_UPDATES = 64
 """Maximum table size updates in a block. Two serve every purpose; an endless series would take long to read."""
 _MAX_NUMBER = 1 << 28
@@ -50,7 +51,7 @@ class Decoder:
         while at < end:
             byte = block[at]
             if byte & 0x80:
-                index, at = _number(block, at, 0x7F)
+                index, at = (byte & 0x7F, at + 1) if byte < 0xFF else _number(block, at, 0x7F)
                 header = self._entry(index)
             elif byte & 0xE0 == 0x20:
                 if headers:

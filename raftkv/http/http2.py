@@ -107,11 +107,11 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
         """Process complete frames until the budget is used up. Return the rest of the data."""
         start, size = 0, len(data)
         unpack, left = frames.FRAME_HEADER.unpack_from, int(self._budget * FRAMES_PER_WORK)
-        while size - start >= frames.FRAME_HEADER.size:
+        while size - start >= frames.FRAME_HEADER_BYTES:
             high, low, kind, flags, stream = unpack(data, start)
             if high or low > frames.FRAME_BYTES:
                 raise ProtocolError(ErrorCode.FRAME_SIZE_ERROR, f"a frame is larger than {frames.FRAME_BYTES} bytes")
-            payload = start + frames.FRAME_HEADER.size
+            payload = start + frames.FRAME_HEADER_BYTES
             if payload + low > size:
                 break
             start = payload + low

@@ -7,13 +7,15 @@ from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from raftkv.http.asgi import CERTIFICATE_USER, Scope
-from raftkv.http.hpack import Decoder
+from raftkv.http.asgi import CERTIFICATE_USER, Headers, Scope
+from raftkv.http.hpack import ENTRY_BYTES, Decoder
 
 MAX_HEADER_BYTES = 256 << 10
 """Maximum size of a request's headers. Each counts 32 bytes more than its name and value, as in HTTP/2."""
 
 _CACHED_BLOCKS = 256
+_CACHED_LISTS = 16
+_CACHED_LIST_BYTES = 4096
 _CACHED_BLOCK_BYTES = 512
 _FORBIDDEN = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
 _PSEUDO = frozenset((b":method", b":scheme", b":path", b":authority"))
@@ -44,17 +46,37 @@ class HeaderReader:
         self._connection = connection
         self._decoder = Decoder(MAX_HEADER_BYTES)
         self._cache: dict[bytes, Request] = {}
+        self._without_timeout: dict[Headers, Request] = {}
 
     def request(self, block: bytes) -> Request | None:
         """Decode the header block of a request. Return None if it is malformed (RFC 9113, section 8.1.1)."""
         found = self._cache.get(block)
         if found is None:
             version = self._decoder.version
-            found = _request(self._headers(block), self._connection)
+            found = self._parse(self._headers(block))
             small = len(block) < _CACHED_BLOCK_BYTES and len(self._cache) < _CACHED_BLOCKS
             if found is not None and small and self._decoder.version == version:
                 self._cache[block] = found
         return found
+
+    def _parse(self, headers: list[tuple[bytes, bytes]]) -> Request | None:
+        """Validate headers, with a second cache: the calls of a gRPC client differ only in their remaining time."""
+        at = len(headers) - 1
+        while at >= 0 and headers[at][0] != b"grpc-timeout":
+            at -= 1
+        if at < len(_PSEUDO) or not headers[at][1].isalnum():
+            return _request(headers, self._connection)
+        others = tuple(headers[:at] + headers[at + 1 :])
+        found = self._without_timeout.get(others)
+        if found is None:
+            found = _request(others, self._connection)
+            if found is None:
+                return None
+            if len(self._without_timeout) >= _CACHED_LISTS:
+                self._without_timeout.clear()
+            if sum([len(name) + len(value) + ENTRY_BYTES for name, value in others]) < _CACHED_LIST_BYTES:
+                self._without_timeout[others] = found
+        return Request({**found.scope, "headers": [*found.scope["headers"], headers[at]]}, found.content_length)
 
     def trailers(self, block: bytes) -> bool:
         """Decode the trailers of a request, and return whether they are valid."""

@@ -13,7 +13,6 @@ from raftkv.http.frames import (
     FRAME_HEADER,
     HEADERS,
     ErrorCode,
-    cached_header_block,
     header_block,
     header_frames,
 )
@@ -30,7 +29,6 @@ MAX_UNSENT_BYTES = 256 << 10
 ITERATION_BYTES = 512 << 10
 """Response bytes after which an application that never had to wait yields to the event loop; about 0.5 ms of work."""
 
-_OK = header_block(((b":status", b"200"),))
 _INTERNAL_ERROR = ((b":status", b"500"), (b"content-length", b"0"))
 BODILESS = frozenset((204, 304))
 """Statuses whose responses have no body."""
@@ -240,18 +238,17 @@ class Stream(SendQueue):
         if not self.closed:
             self._connection.send(self, body)
 
-    def try_respond(self, headers: Headers, body: bytes, trailers: Headers) -> bool:
-        """Send a complete response with status 200. Return False if flow control does not allow it; then use `send`.
+    def try_respond(self, headers: bytes, body: bytes, trailers: bytes) -> bool:
+        """Send a complete response. Return False if flow control does not allow it; then use `send`.
 
-        Encoded headers and trailers are cached, so pass only a few distinct ones.
+        `headers` and `trailers` are small encoded blocks (`header_block`).
         """
         if self.closed:
             return True
         size = len(body)
         if self._headers is not None or self.started or not self._connection.reserve_window(self, size):
             return False
-        head = self._connection.header_prefix() + _OK + cached_header_block(headers)
-        tail = cached_header_block(trailers)
+        head = self._connection.header_prefix() + headers
         pack, stream = FRAME_HEADER.pack, self.id
         self._connection.write_frames(
             b"".join(
@@ -260,8 +257,8 @@ class Stream(SendQueue):
                     head,
                     pack(0, size, DATA, 0, stream),
                     body,
-                    pack(0, len(tail), HEADERS, END_HEADERS | END_STREAM, stream),
-                    tail,
+                    pack(0, len(trailers), HEADERS, END_HEADERS | END_STREAM, stream),
+                    trailers,
                 )
             )
         )

@@ -16,7 +16,7 @@ from raftkv.auth.authorizer import Authorizer
 from raftkv.auth.passwords import decode_hash
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import META, Store, Tables
-from raftkv.mvcc.encoding import varint
+from raftkv.mvcc.encoding import int_field, varint
 from raftkv.mvcc.interval import interval
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
@@ -51,15 +51,19 @@ class HeaderEncoder:
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
         self._member = b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id)
+        self._revision = self._term = -1
+        self._term_field = b""
+        self._encoded = b""
+        """The last header, which all reads until the next write share."""
 
     def encode(self, revision: int, term: int) -> bytes:
         """Encode a header. A revision or term of 0 is omitted, as in protobuf."""
-        body = self._member
-        if revision:
-            body += b"\x18" + varint(revision)
-        if term:
-            body += b"\x20" + varint(term)
-        return b"\x0a" + varint(len(body)) + body
+        if term != self._term:
+            self._revision, self._term, self._term_field = -1, term, int_field(b"\x20", term)
+        if revision != self._revision:
+            body = self._member + int_field(b"\x18", revision) + self._term_field
+            self._revision, self._encoded = revision, b"\x0a" + varint(len(body)) + body
+        return self._encoded
 
 
 class Applier:

@@ -4,8 +4,9 @@
 """
 
 from raftkv.rpc.app import App
+from raftkv.rpc.counters import ClientVersionCounter
 from raftkv.rpc.framing import ChunkedMessage, FramedMessages, Response
-from raftkv.rpc.method import ClientVersionCounter, Context, Kind, Method
+from raftkv.rpc.method import Context, Kind, Method
 from raftkv.rpc.requests import Incoming, Requests
 from raftkv.rpc.responses import close_stream, respond_after
 from raftkv.rpc.unary_call import Deferred

@@ -30,6 +30,7 @@ from raftkv.http.asgi import (
 from raftkv.http.limits import ServerLoad
 from raftkv.http.stream import Stream
 from raftkv.rpc.cancellation import Deadlines, Disconnected, TaskCancelScope, deadline_of
+from raftkv.rpc.counters import ClientVersionCounter, MethodCounters
 from raftkv.rpc.framing import (
     PIECE_BYTES,
     PREFIX_BYTES,
@@ -47,7 +48,7 @@ from raftkv.rpc.inflight import (
     too_many_streams,
     with_body_deadline,
 )
-from raftkv.rpc.method import ClientVersionCounter, Context, Kind, Method, MethodCounters
+from raftkv.rpc.method import Context, Kind, Method
 from raftkv.rpc.requests import UNCOUNTED_BYTES, Requests
 from raftkv.rpc.responses import (
     EMPTY_BODY,

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -14,8 +14,8 @@ from raftkv.status import Code, StatusError
 
 M = TypeVar("M", bound=Message)
 
-_PREFIX = struct.Struct(">BI")
-PREFIX_BYTES = _PREFIX.size
+_PREFIX: Final = struct.Struct(">BI")
+PREFIX_BYTES: Final = 5
 _GZIP = 31
 PIECE_BYTES = 128 << 10
 """Larger bodies are sent in pieces of this size. Otherwise, a body that a slow client reads would block the other
@@ -117,7 +117,7 @@ def frame_response(message: Response, max_bytes: int) -> bytes | ChunkedMessage:
 def single_message(body: bytes, max_bytes: int) -> bytes | None:
     """Return the message of a body that consists of one uncompressed message, as nearly all unary requests do."""
     size = len(body) - PREFIX_BYTES
-    if body[:1] == b"\0" and int.from_bytes(body[1:PREFIX_BYTES], "big") == size <= max_bytes:
+    if 0 <= size <= max_bytes and body.startswith(_PREFIX.pack(0, size)):
         return body[PREFIX_BYTES:]
     return None
 

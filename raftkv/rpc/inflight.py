@@ -55,6 +55,12 @@ def body_deadline() -> float:
     return asyncio.get_running_loop().time() + BODY_SECONDS
 
 
+async def within(seconds: float, work: Awaitable[T]) -> T:
+    """Wait for `work`, or raise TimeoutError. For compiled modules, which cannot use `async with`."""
+    async with asyncio.timeout(seconds):
+        return await work
+
+
 async def in_time(deadline: float, part: Awaitable[T]) -> T:
     """Wait for a part of a message, or raise DEADLINE_EXCEEDED if the message is not complete in time."""
     try:

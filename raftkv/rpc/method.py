@@ -1,16 +1,15 @@
-"""Methods, whose handlers work on encoded messages, the context of a call, and the counters of calls for metrics."""
+"""Methods, whose handlers work on encoded messages, and the context of a call."""
 
 import base64
 import binascii
-from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from raftkv.http.limits import ServerLoad
-from raftkv.observe.histogram import Histogram
 from raftkv.rpc.cancellation import TaskCancelScope
+from raftkv.rpc.counters import MethodCounters
 from raftkv.rpc.framing import PREFIX_BYTES, ChunkedMessage, FramedMessages, Response, frame_response
 from raftkv.rpc.inflight import check_response_fits
 from raftkv.rpc.requests import Incoming, Requests
@@ -18,43 +17,6 @@ from raftkv.status import Code
 
 if TYPE_CHECKING:
     from raftkv.rpc.app import StreamResponses
-
-
-@dataclass(slots=True)
-class MethodCounters:
-    """Counters of one method. Sizes are those of messages, uncompressed and without their prefixes."""
-
-    started: int = 0
-    handled: list[int] = field(default_factory=lambda: [0] * len(Code))
-    """Finished calls by status code; CANCELED if the client disconnected."""
-    received: int = 0
-    received_bytes: int = 0
-    sent: int = 0
-    sent_bytes: int = 0
-    durations: Histogram | None = None
-    """Durations of the handlers, if they are measured (`with_timing`)."""
-
-
-class ClientVersionCounter:
-    """Counts calls by the value of a header. Clients choose the values, so only the first few are distinguished."""
-
-    __slots__ = ("_header", "counts")
-
-    UNKNOWN = b"unknown"
-    MAX_VALUES = 64
-    MAX_BYTES = 64
-
-    def __init__(self, header: bytes) -> None:
-        """`header` is a lower-case name."""
-        self._header = header
-        self.counts: Counter[tuple[bool, bytes]] = Counter()
-        """Calls by (is unary, value). `UNKNOWN` stands for a missing value, and for all after `MAX_VALUES`."""
-
-    def count(self, headers: Mapping[bytes, bytes], unary: bool) -> None:
-        key = unary, headers.get(self._header, self.UNKNOWN)
-        if key not in self.counts and (len(self.counts) >= self.MAX_VALUES or len(key[1]) > self.MAX_BYTES):
-            key = unary, self.UNKNOWN
-        self.counts[key] += 1
 
 
 class Kind(Enum):

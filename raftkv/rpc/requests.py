@@ -4,18 +4,16 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, MutableMapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, Self
+from typing import Any, NoReturn, Protocol, Self
 
 from raftkv.http.asgi import Receive
 from raftkv.http.limits import ServerLoad
 from raftkv.http.stream import Stream
 from raftkv.rpc.cancellation import Disconnected
+from raftkv.rpc.counters import MethodCounters
 from raftkv.rpc.framing import Deframer
 from raftkv.rpc.inflight import ByteReservation, body_deadline, in_time
 from raftkv.status import Code, StatusError
-
-if TYPE_CHECKING:
-    from raftkv.rpc.method import MethodCounters
 
 READ_AHEAD_BYTES = 1 << 20
 READ_AHEAD_MESSAGES = 1024
@@ -50,7 +48,7 @@ class Requests:
     _deframer: Deframer
     _cancel: Callable[[Exception], None]
     """Called when the client disconnects."""
-    _calls: "MethodCounters"
+    _calls: MethodCounters
     _direct: Stream | None = None
     _reservation: ByteReservation = field(default_factory=lambda: ByteReservation(ServerLoad()))
     """Counts the waiting messages."""

@@ -6,10 +6,10 @@ request has arrived. If it has to wait, a callback continues the call.
 
 import asyncio
 from collections.abc import Callable, Generator
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from raftkv.http.asgi import Send
+from raftkv.http.frames import header_block
 from raftkv.http.limits import ServerLoad
 from raftkv.http.stream import Stream
 from raftkv.rpc.cancellation import CancelScope, Deadlines, Disconnected
@@ -18,19 +18,24 @@ from raftkv.rpc.method import Context, Method
 from raftkv.rpc.responses import HEADERS, OK, send_response, send_status, to_status
 from raftkv.status import Code, StatusError
 
+_HEADERS: Final = header_block(((b":status", b"200"), *HEADERS))
+_TRAILERS: Final = header_block(OK)
+
 Outcome = bytes | ChunkedMessage | StatusError
 """The framed response of a call, or its error."""
 
 
-@dataclass(slots=True)
 class Deferred:
     """A response that is created when a future is done. An exception of the future ends the call.
 
     It replaces a coroutine that awaits the future and then creates the response, and is cheaper.
     """
 
-    future: asyncio.Future[None]
-    create: Callable[[], Response]
+    __slots__ = ("create", "future")
+
+    def __init__(self, future: asyncio.Future[None], create: Callable[[], Response]) -> None:
+        self.future = future
+        self.create = create
 
     def __await__(self) -> Generator[Any, None, Response]:
         yield from self.future.__await__()
@@ -111,7 +116,7 @@ class UnaryCall(CancelScope):
             self._fail(error)
             return
         if isinstance(response, bytes):
-            sent = self._stream is not None and self._stream.try_respond(HEADERS, response, OK)
+            sent = self._stream is not None and self._stream.try_respond(_HEADERS, response, _TRAILERS)
             self._end(Code.OK, None if sent else response)
             return
         self._end(Code.OK, response)

@@ -13,9 +13,9 @@ from h2.settings import SettingCodes
 
 from raftkv.http import HttpServer, ServerLoad, listen
 from raftkv.rpc import App, ChunkedMessage, Context, Deferred, FramedMessages, Method, responses
+from raftkv.rpc.counters import MethodCounters
 from raftkv.rpc.framing import Deframer
 from raftkv.rpc.inflight import BODY_SECONDS, check_response_fits
-from raftkv.rpc.method import MethodCounters
 from raftkv.rpc.requests import Requests
 from raftkv.status import Code, StatusError
 from tests.support import virtual
