@@ -2,7 +2,6 @@
 
 import logging
 import re
-from collections.abc import Iterator
 from dataclasses import asdict, fields
 from typing import get_args
 
@@ -25,14 +24,16 @@ def encode_framed(message: Message) -> bytes:
     return batch.SerializeToString()
 
 
-def decode_batch(batch: bytes) -> Iterator[Message]:
+def decode_batch(batch: bytes) -> list[Message]:
     """Decode the messages of a batch in order, and skip kinds that this version does not know. Raise DecodeError if the
     bytes are not a batch."""
-    for wire in peer_pb2.MessageBatch.FromString(batch).messages:
+    messages = []
+    for wire in peer_pb2.MessageBatch.FromString(batch).messages[:]:
         try:
-            yield decode(wire)
+            messages.append(decode(wire))
         except ValueError as error:
             logger.warning("dropped a message from member %x: %s", wire.sender, error)
+    return messages
 
 
 def encode(message: Message) -> peer_pb2.Message:
@@ -70,7 +71,7 @@ def decode(wire: peer_pb2.Message) -> Message:
     sender, to, term, kind = wire.sender, wire.to, wire.term, wire.WhichOneof("kind")
     if kind == "append_entries":
         append = wire.append_entries
-        entries = [Entry(e.term, e.index, EntryKind(e.kind), e.data) for e in append.entries]
+        entries = [Entry(e.term, e.index, EntryKind(e.kind), e.data) for e in append.entries[:]]
         return AppendEntries(
             sender, to, term, append.prev_log_index, append.prev_log_term, entries, append.commit, append.silent
         )

@@ -9,12 +9,19 @@ contiguous, and Raft repeats what was lost. Without a connection the urgent lane
 because only the latest heartbeat or vote request matters. A loss is reported once, and again only after messages have
 flowed.
 
+A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
+one with the new commit index. The next entry carries that index as well, so during such a series the silent append
+waits up to `COMMIT_DELAY_SECONDS` for it. It does not wait if the follower forwards writes, and any other message
+to the follower ends the wait.
+
 Both sides name the cluster, the sender and the recipient; other callers are refused.
 """
 
 import asyncio
 import logging
+import math
 import random
+import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from urllib.parse import urlsplit
@@ -27,6 +34,7 @@ from raftkv.peer.authentication import REFUSAL_LOG_SECONDS, REMOVED, LogThrottle
 from raftkv.peer.connection import ClientStream, Dialer, Metadata
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.rpc import Context, Requests
+from raftkv.rpc.inflight import within
 from raftkv.status import Code, StatusError
 
 logger = logging.getLogger(__name__)
@@ -43,6 +51,10 @@ CONNECT_SECONDS = 5.0
 BACKOFF_SECONDS = (0.05, 1.0)
 LEAVE_SECONDS = 2.0
 """How long streams to and from a removed member stay open, so that it can learn of its removal."""
+COMMIT_DELAY_SECONDS = 0.002
+"""Maximum time for which a silent append waits to be replaced by the next append."""
+FORWARDING_SECONDS = 1.0
+"""Time after a forwarded write during which the follower is assumed to have clients that wait for commits."""
 
 _BULK = (AppendEntries, Propose)
 
@@ -156,7 +168,7 @@ class PeerTransport:
             stream = self._streams.get(message.to)
             if type(message) is InstallSnapshot:
                 self._on_snapshot(message)
-            elif stream is not None:
+            elif stream is not None and not stream.delay(message):
                 stream.put(message)
                 streams[stream] = None
         for stream in streams:
@@ -220,6 +232,9 @@ class PeerTransport:
             self.malformed[sender] += 1
             logger.error("malformed messages from member %x at %s: %s", sender, address, error)
             raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed message batch") from error
+        for message in messages:
+            if type(message) is Propose and sender in self._streams:
+                self._streams[sender].forwarded_at = time.monotonic()
         if messages:
             self._on_messages(*messages)
 
@@ -244,6 +259,11 @@ class _Stream:
         self._call: ClientStream | None = None
         self._reported = False
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
+        self.forwarded_at = self._committed_at = -math.inf
+        """Times of the last write that the peer forwarded, and of the last silent append (monotonic, seconds)."""
+        self._in_series = False
+        """Whether the last entries closely followed the previous commit."""
+        self._delayed: tuple[Message, asyncio.TimerHandle] | None = None
 
     def start(self) -> None:
         if self.task is None:
@@ -252,6 +272,34 @@ class _Stream:
     @property
     def connected(self) -> bool:
         return self._call is not None
+
+    def delay(self, message: Message) -> bool:
+        """Keep a silent append that the next append is likely to replace. Return False if the message must be sent."""
+        if not isinstance(message, AppendEntries):
+            self._send_delayed()
+            return False
+        now, replaced = time.monotonic(), self._take_delayed()
+        if not message.silent:
+            self._in_series = now - self._committed_at < COMMIT_DELAY_SECONDS
+            return False
+        self._committed_at = now
+        if replaced is not None or not self._in_series or now - self.forwarded_at < FORWARDING_SECONDS:
+            return False
+        self._delayed = message, asyncio.get_running_loop().call_later(COMMIT_DELAY_SECONDS, self._send_delayed)
+        return True
+
+    def _take_delayed(self) -> Message | None:
+        if self._delayed is None:
+            return None
+        message, timer = self._delayed
+        self._delayed = None
+        timer.cancel()
+        return message
+
+    def _send_delayed(self) -> None:
+        if (message := self._take_delayed()) is not None:
+            self.put(message)
+            self.flush()
 
     def put(self, message: Message) -> None:
         """Queue a message, unless its lane is full."""
@@ -341,8 +389,7 @@ class _Stream:
         observe = transport.round_trips[self.peer].observe
         call = ClientStream(MESSAGES, target, transport.metadata(self.peer), self.flush, observe)
         try:
-            async with asyncio.timeout(CONNECT_SECONDS):
-                await transport.dial.connect(url, call)
+            await within(CONNECT_SECONDS, transport.dial.connect(url, call))
             if not call.ended.done():
                 logger.info("connected to member %x at %s", self.peer, target)
                 self._call = call

@@ -56,7 +56,7 @@ class Leader:
         self._transferee: NodeId = NOBODY
         self._transfer_ticks = self._heartbeat_ticks = self._quorum_ticks = 0
         """Ticks since the transfer was requested, since the last heartbeat, and since the quorum was checked."""
-        self._uncommitted_bytes = sum(len(entry.data) for entry in log.slice(log.commit + 1, log.last_index + 1))
+        self._uncommitted_bytes = _data_bytes(log.slice(log.commit + 1, log.last_index + 1))
         self._track_members(active=False)
         # Committing this empty entry commits everything before it (sections 3.6.2 and 6.4). Inherited entries may
         # contain a configuration change, so no new one is proposed before this entry is applied (section 4.1 and its
@@ -243,7 +243,7 @@ class Leader:
         self._out.messages.append(
             AppendEntries(self._id, peer, self._term, prev, prev_term, entries, self._log.commit, silent)
         )
-        progress.sent(prev + len(entries), sum(len(entry.data) for entry in entries))
+        progress.sent(prev + len(entries), _data_bytes(entries))
         return True
 
     def _send_snapshot(self, peer: NodeId, progress: Progress) -> None:
@@ -335,7 +335,7 @@ class Leader:
         behave as if the last acknowledgement had not arrived yet, and heartbeats and appends continue.
         """
         log = self._log
-        if log.decided > log.commit:
+        if log.decided > log.commit or log.commit == log.last_index:
             return False
         index = self._members.current.committed_index(lambda voter: self._progress[voter].match)
         if index <= log.commit or log.term(index) != self._term:
@@ -349,7 +349,7 @@ class Leader:
 
     def _commit(self, index: int) -> None:
         log = self._log
-        self._uncommitted_bytes -= sum(len(entry.data) for entry in log.slice(log.commit + 1, index + 1))
+        self._uncommitted_bytes -= _data_bytes(log.slice(log.commit + 1, index + 1))
         log.commit_to(index)
         if self._early_reads:
             waiting, self._early_reads = self._early_reads, []
@@ -405,3 +405,7 @@ class Leader:
             self._out.read_states.append(ReadState(read.context, read.index))
         else:
             self._out.messages.append(ReadIndexResponse(self._id, read.requester, self._term, read.context, read.index))
+
+
+def _data_bytes(entries: list[Entry]) -> int:
+    return sum([len(entry.data) for entry in entries])

@@ -109,6 +109,8 @@ class Replica:
         self.failed: asyncio.Future[BaseException] = self._loop.create_future()
         self.removed: asyncio.Future[None] = self._loop.create_future()
         """Completes once this member has been removed from its cluster."""
+        self.stopped = False
+        """Whether this member has failed or is closed."""
         self.learner = False
         """Whether this member is a learner: it does not vote, and serves only part of the API."""
         self.current: asyncio.Future[None] = self._loop.create_future()
@@ -323,11 +325,6 @@ class Replica:
         self.wake()
 
     @property
-    def stopped(self) -> bool:
-        """Whether this member has failed or is closed."""
-        return self._closed or self.failed.done()
-
-    @property
     def blank(self) -> bool:
         """Whether this member has neither a term nor a log, and so has never voted or acknowledged anything."""
         return self.node.term == 0 and self.node.log.last_index == 0
@@ -336,6 +333,7 @@ class Replica:
         """Stop for good. A member does not survive a failed fsync or a broken invariant."""
         if not self.failed.done():
             logger.critical("member %x stops: %s", self.node.id, error, exc_info=error)
+            self.stopped = True
             self.failed.set_result(error)
             self._end_requests()
             self.flusher.stop()
@@ -343,7 +341,7 @@ class Replica:
 
     async def close(self) -> None:
         """Stop, flush the store and end every waiting call with `Stopped`."""
-        self._closed = True
+        self._closed = self.stopped = True
         if self._tick_timer is not None:
             self._tick_timer.cancel()
         self.compaction.cancel()

@@ -343,7 +343,7 @@ class Process:
             if target is None:
                 continue
             if cluster.options.on_wire:
-                message = next(codec.decode_batch(codec.encode_framed(message)))
+                message = codec.decode_batch(codec.encode_framed(message))[0]
             # The transport never duplicates a message. Only proposals rely on that.
             once = type(message) is Propose
             deliver, lost = partial(self._deliver, target, message), partial(self._lost, target, message)
