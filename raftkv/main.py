@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, NoReturn
 from raftkv.config import Config, ConfigError, StartError
 from raftkv.config.flags import environment_warnings, parse
 from raftkv.config.tls import tls_warnings
+from raftkv.observe import failpoints
 from raftkv.observe.build_info import VERSION
 
 if TYPE_CHECKING:
@@ -39,7 +40,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         return simulate(arguments[1:])
     try:
         config = parse(arguments, os.environ)
-    except ConfigError as error:
+        failpoints.armed()
+    except (ConfigError, ValueError, OSError) as error:
         return _refuse(error)
     from raftkv.observe.logs import set_up
 

@@ -11,7 +11,6 @@ import itertools
 import logging
 import os
 import random
-import shutil
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
@@ -70,7 +69,7 @@ from raftkv.replica.snapshot_files import StoreCopy, settle_at_start
 from raftkv.rpc import App, ClientVersionCounter, Context, Method, Requests
 from raftkv.status import Code, StatusError
 from raftkv.wal import CorruptLog, Wal, WalContents
-from raftkv.wal.disk import OsDisk
+from raftkv.wal.disk import OsDisk, free_bytes
 
 logger = logging.getLogger(__name__)
 
@@ -374,7 +373,7 @@ class Member:
             auth_threads=self._threads("auth", min(PASSWORD_THREADS, os.cpu_count() or 1)),
             rng=self._rng,
             clock=time.monotonic,
-            free_bytes=lambda: shutil.disk_usage(self.config.data_dir).free,
+            free_bytes=partial(free_bytes, self.config.data_dir),
             is_connected=lambda peer: transport.connected.get(peer, False),
             on_members_changed=lambda: transport.update(membership.peers),
         )

@@ -23,7 +23,7 @@ import lmdb
 
 from raftkv.mvcc.backend import RECORD, REVISIONS, TABLES, Flush
 from raftkv.mvcc.lmdb_file import check_length
-from raftkv.observe.failpoints import failpoint
+from raftkv.observe.failpoints import failpoint, inject
 from raftkv.wal.disk import fsync
 
 _FILE = "data.mdb"
@@ -219,6 +219,7 @@ class LmdbBackend:
         return Flush(partial(self._write, self._frozen))
 
     def _write(self, changes: Overlay) -> None:
+        inject("store-flush")
         try:
             with self._env.begin(write=True) as txn:
                 for name, table in self._tables.items():

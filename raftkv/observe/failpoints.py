@@ -1,36 +1,62 @@
-"""Failpoints: places where a test can kill the process, with `RAFTKV_FAILPOINTS=name=exit,other=exit`.
+"""Failpoints: places where a test can kill, delay or fail a member, with `RAFTKV_FAILPOINTS=name=action,other=action`.
 
-`exit` kills the process immediately, like kill -9. docs/formats.md lists the names, which are not checked. The
-simulation instead arms all failpoints with a function, which may raise.
+With `RAFTKV_FAILPOINTS=@FILE`, the file is read at every failpoint, so a change takes effect immediately without a port
+or a signal. docs/formats.md lists the actions and the names, which are not checked. The simulation instead arms
+failpoints with a function, which may raise.
 """
 
+import errno
 import os
+import re
 import signal
+import time
 from collections.abc import Callable
 
 VARIABLE = "RAFTKV_FAILPOINTS"
+SETTING = os.environ.get(VARIABLE, "")
+"""Empty in production. Frequent operations test it before they call `inject`."""
+_ERRORS = {"enospc": errno.ENOSPC, "eio": errno.EIO}
 
 
-def parse(text: str) -> frozenset[str]:
-    """Return the names of the armed failpoints. Raises ValueError if an item does not have the form `name=exit`."""
-    armed = set()
-    for item in filter(None, text.split(",")):
-        name, _, action = item.partition("=")
-        if not name or action != "exit":
-            raise ValueError(f"{VARIABLE}: {item!r} is not of the form name=exit")
-        armed.add(name)
-    return frozenset(armed)
+def parse(text: str) -> list[tuple[str, str]]:
+    """Return the name and the action of each item. Raises ValueError if one is malformed."""
+    armed = []
+    for item in text.replace(",", " ").split():
+        found = re.fullmatch(r"([^=]+)=(exit|enospc|eio|delay\(\d+(\.\d+)?\))", item)
+        if found is None:
+            raise ValueError(f"{VARIABLE}: {item!r} is not of the form name=exit, =delay(SECONDS), =enospc or =eio")
+        armed.append((found[1], found[2]))
+    return armed
 
 
-_ARMED = parse(os.environ.get(VARIABLE, ""))
+def armed() -> list[tuple[str, str]]:
+    """Return the failpoints that are armed now. A missing file arms none. Raises ValueError or OSError."""
+    if not SETTING.startswith("@"):
+        return parse(SETTING)
+    try:
+        with open(SETTING[1:], encoding="utf-8") as file:
+            return parse(file.read())
+    except FileNotFoundError:
+        return []
+
 
 on_reached: Callable[[str], None] | None = None
 """Called with the name of every failpoint that is reached; set by the simulation."""
 
 
 def failpoint(name: str) -> None:
-    """Kill the process if this failpoint is armed."""
+    """Mark a step after which a crash is tested, both in real processes and in the simulation."""
     if on_reached is not None:
         on_reached(name)
-    if name in _ARMED:
-        os.kill(os.getpid(), signal.SIGKILL)
+    inject(name)
+
+
+def inject(name: str) -> None:
+    """Kill the process, sleep or raise OSError if this failpoint is armed."""
+    for action in [action for point, action in armed() if point == name]:
+        if action == "exit":
+            os.kill(os.getpid(), signal.SIGKILL)
+        elif action in _ERRORS:
+            raise OSError(_ERRORS[action], os.strerror(_ERRORS[action]))
+        else:
+            time.sleep(float(action.removeprefix("delay(").removesuffix(")")))

@@ -4,9 +4,11 @@ Nothing here caches, retries or hides an error.
 """
 
 import os
+import shutil
 import time
 from typing import Protocol
 
+from raftkv.observe import failpoints
 from raftkv.observe.histogram import Histogram
 
 
@@ -66,6 +68,8 @@ class OsFile:
 
     def sync(self) -> None:
         started = time.perf_counter()
+        if failpoints.SETTING:
+            failpoints.inject("wal-sync")
         os.fdatasync(self._fd)
         self._times.syncs.observe(time.perf_counter() - started)
 
@@ -89,6 +93,7 @@ class OsDisk:
         self.times = DiskTimes()
 
     def create(self, path: str, size: int) -> File:
+        failpoints.inject("wal-create")
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
             # glibc writes zeros if the file system cannot allocate.
@@ -128,6 +133,15 @@ class OsDisk:
 
     def sync_directory(self, path: str) -> None:
         fsync(path)
+
+
+def free_bytes(path: str) -> int:
+    """Return the free space of the file system that contains `path`."""
+    try:
+        failpoints.inject("free-space")
+    except OSError:
+        return 0
+    return shutil.disk_usage(path).free
 
 
 def fsync(path: str) -> None:
