@@ -9,22 +9,20 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from pathlib import Path
-from typing import TypeVar
 
 from raftkv.client import Client, ClientError
 from raftkv.client import requests as req
 from raftkv.pb import rpc_pb2
-from tests.partition.cluster import ELECTION_SECONDS, PATIENCE_SECONDS, FaultyCluster, in_background, until
+from raftkv.testing import CLIENTS, MemberProcess, until
+from raftkv.testing.group import ELECTION_MS
+from raftkv.testing.waiting import PATIENCE_SECONDS
+from raftkv.testing.workload.recorder import Recorder
+from tests.partition.cluster import FaultyCluster, in_background
 from tests.partition.disks import Ext4, Small, syncs
-from tests.partition.messages import MessageFaults, Messages
-from tests.partition.recorder import Recorder
 
 WRITES = 20
 """Number of acknowledged writes that prove that the cluster accepts writes."""
-
-
-Answer = TypeVar("Answer")
+ELECTION_SECONDS = ELECTION_MS / 1000
 
 
 def wait_writes(recorder: Recorder, when: str) -> None:
@@ -40,37 +38,37 @@ def wait_timeouts(timeouts: float) -> None:
 
 def leader_isolated(cluster: FaultyCluster, recorder: Recorder) -> None:
     """The leader is isolated from the other members, but not from clients."""
-    old = cluster.leader_number()
+    old = cluster.leader()
     cluster.isolate(old)
-    cluster.wait_other_leader(old)
+    cluster.leader(other_than=old)
     wait_writes(recorder, "by the majority")
 
 
 def minority_and_majority(cluster: FaultyCluster, recorder: Recorder) -> None:
     """The cluster is partitioned with the leader in the minority, and then with the leader in the majority."""
     for with_minority in (True, False):
-        leader = cluster.leader_number()
+        leader = cluster.leader()
         half = len(cluster.members) // 2
         others = cluster.others(leader)
         minority = [leader, *others[: half - 1]] if with_minority else others[:half]
-        cluster.separate(minority, cluster.others(*minority))
+        cluster.partition(minority, cluster.others(*minority))
         if with_minority:
-            cluster.wait_other_leader(leader)
+            cluster.leader(other_than=leader)
         wait_writes(recorder, "by the majority")
         wait_timeouts(2)
-        cluster.heal()
+        cluster.reconnect()
         wait_writes(recorder, "after the partition")
 
 
 def one_way_links(cluster: FaultyCluster, recorder: Recorder) -> None:
     """Nobody receives messages from the leader. Then its successor receives none."""
     for heard in (False, True):
-        leader = cluster.leader_number()
+        leader = cluster.leader()
         for other in cluster.others(leader):
             cluster.cut(*((other, leader) if heard else (leader, other)))
-        cluster.wait_other_leader(leader)
+        cluster.leader(other_than=leader)
         wait_writes(recorder, "with one-way links")
-        cluster.heal()
+        cluster.reconnect()
         wait_writes(recorder, "after one-way links")
 
 
@@ -78,13 +76,13 @@ def overlapping_majorities(cluster: FaultyCluster, recorder: Recorder) -> None:
     """Each member can reach a different majority. With three members, one of them connects the other two."""
     size = len(cluster.members)
     near = size // 4 or 1
-    leader = cluster.leader_number()
+    leader = cluster.leader()
     # The leader must not be the member that connects the others.
     ring = [leader, *cluster.others(leader)]
     for place, member in enumerate(ring):
         for other in range(place + 1, size):
             if near < other - place < size - near or (size == 3 and (place, other) == (0, 2)):
-                cluster.separate([member], [ring[other]])
+                cluster.partition([member], [ring[other]])
     wait_timeouts(6)
     wait_writes(recorder, "while majorities overlap")
 
@@ -92,18 +90,18 @@ def overlapping_majorities(cluster: FaultyCluster, recorder: Recorder) -> None:
 def flapping(cluster: FaultyCluster, recorder: Recorder) -> None:
     """The current leader is isolated and reconnected repeatedly, each time for an election timeout."""
     for _ in range(8):
-        leader = cluster.leader_number()
+        leader = cluster.leader()
         cluster.isolate(leader)
         wait_timeouts(1)
-        cluster.heal()
+        cluster.reconnect()
         wait_timeouts(1)
     wait_writes(recorder, "after the link flapped")
 
 
 def clients_cut_off_from_leader(cluster: FaultyCluster, recorder: Recorder) -> None:
     """Clients cannot reach the leader, but the other members forward their requests."""
-    leader = cluster.leader_number()
-    cluster.separate_clients(leader)
+    leader = cluster.leader()
+    cluster.partition(CLIENTS, leader)
     wait_timeouts(4)
     wait_writes(recorder, "through the other members")
 
@@ -111,50 +109,64 @@ def clients_cut_off_from_leader(cluster: FaultyCluster, recorder: Recorder) -> N
 def paused_leader(cluster: FaultyCluster, recorder: Recorder) -> None:
     """The leader is paused until another one is elected. When it continues, it still believes that it leads."""
     for _ in range(2):
-        leader = cluster.leader_number()
-        cluster.pause(leader)
-        cluster.wait_other_leader(leader)
-        wait_writes(recorder, "while a leader is paused")
-        cluster.resume(leader)
+        leader = cluster.leader()
+        with cluster.pause(leader):
+            cluster.leader(other_than=leader)
+            wait_writes(recorder, "while a leader is paused")
         wait_writes(recorder, "after a paused leader continued")
 
 
 def rolling_kills(cluster: FaultyCluster, recorder: Recorder) -> None:
     """The members are killed and restarted one by one."""
-    for number in cluster.numbers:
-        cluster.kill_member(number)
-        wait_writes(recorder, f"without m{number}")
-        cluster.start_member(number)
+    for member in cluster.members:
+        cluster.kill(member)
+        wait_writes(recorder, f"without {member}")
+        cluster.restart(member)
+        cluster.wait_ready(member)
 
 
 def all_killed(cluster: FaultyCluster, recorder: Recorder) -> None:
     """All members are killed at the same time, twice, during writes."""
     for _ in range(2):
-        for number in cluster.numbers:
-            cluster.kill_member(number)
+        for member in cluster.members:
+            cluster.kill(member)
         cluster.note("start all")
         cluster.start()
         wait_writes(recorder, "after all members were killed")
 
 
+def slow_links(cluster: FaultyCluster) -> None:
+    """Delay all data of members and clients by 20 ms on average."""
+    everyone = [CLIENTS, *cluster.members]
+    cluster.delay(0, everyone, everyone, jitter=0.04)
+
+
+def unreliable_messages(cluster: FaultyCluster) -> None:
+    """Lose, duplicate and reorder messages from the start."""
+    cluster.lose_messages(0.04)
+    cluster.duplicate_messages(0.3)
+    cluster.reorder_messages(0.4, seconds=0.3)
+
+
 def messages_in_any_order(cluster: FaultyCluster, recorder: Recorder) -> None:
     """Messages between members are duplicated, delayed, reordered and lost. Leaders are isolated until this has
     affected votes as well."""
-    network = cluster.network
-    assert isinstance(network, Messages)
 
     def were_duplicated() -> bool:
-        leader = cluster.leader_number()
+        leader = cluster.leader()
         cluster.isolate(leader)
-        cluster.wait_other_leader(leader)
+        cluster.leader(other_than=leader)
         wait_writes(recorder, "by the majority")
-        cluster.heal()
+        cluster.reconnect()
         wait_writes(recorder, "after the leader was reconnected")
-        return all(network.counts["duplicated", kind] for kind in DUPLICATED) and network.count("overtaken") > OVERTAKEN
+        return (
+            all(cluster.message_counts["duplicated", kind] for kind in DUPLICATED)
+            and cluster.count("overtaken") > OVERTAKEN
+        )
 
     # An election has few messages, so on a busy machine it takes a while until each kind was duplicated.
     until(were_duplicated, f"messages of all kinds have been duplicated: {DUPLICATED}", 4 * PATIENCE_SECONDS)
-    assert min(map(network.count, ("late", "lost"))) > WRITES, network.kind
+    assert min(map(cluster.count, ("late", "lost"))) > WRITES, cluster.describe()
 
 
 DUPLICATED = (
@@ -172,45 +184,22 @@ OVERTAKEN = 1000
 def members_change(cluster: FaultyCluster, recorder: Recorder) -> None:
     """An isolated leader cannot add a member, but the others can. Then the new member is isolated and the old leader
     removed."""
-    old = cluster.leader_number()
+    old = cluster.leader()
     cluster.isolate(old)
-    with contextlib.suppress(ClientError), Client(cluster.members[old].endpoint, timeout=1.0) as client:
+    with contextlib.suppress(ClientError), Client(old.endpoint, timeout=1.0) as client:
         client.member_add(["http://127.0.0.1:1"])
         raise AssertionError("a leader without a majority added a member")
-    cluster.wait_other_leader(old)
-    rest = ",".join(cluster.members[number].endpoint for number in cluster.others(old))
-    with Client(rest, timeout=10.0) as client:
-        answer = retry(lambda: client.member_add([cluster.newcomer.peer_url], learner=True), "a learner is added")
-        added = cluster.start_newcomer(
-            ",".join(f"{one.name or cluster.newcomer.name}={url}" for one in answer.members for url in one.peerURLs)
-        )
-        retry(lambda: client.member_promote(answer.member.ID), "the learner is promoted")
-        cluster.wait_ready(cluster.members[added])
-        wait_writes(recorder, "with the new member")
-        cluster.heal()
-        wait_writes(recorder, "after the old leader was reconnected")
-        cluster.isolate(added)
-        (removed,) = (one.ID for one in answer.members if one.name == cluster.members[old].name)
-        retry(lambda: client.member_remove(removed), "the old leader is removed")
-        cluster.removed.add(old)
-        cluster.members[old].kill()
-        wait_writes(recorder, "without the old leader")
+    cluster.leader(other_than=old)
+    added = cluster.add_member()
+    wait_writes(recorder, "with the new member")
+    cluster.reconnect()
+    wait_writes(recorder, "after the old leader was reconnected")
+    cluster.isolate(added)
+    cluster.remove_member(old)
+    wait_writes(recorder, "without the old leader")
 
 
-def retry(attempt: Callable[[], Answer], what: str) -> Answer:
-    """Repeat a change until it succeeds. `what` describes it in the error."""
-    found: list[Answer] = []
-
-    def granted() -> bool:
-        with contextlib.suppress(ClientError):
-            found.append(attempt())
-        return bool(found)
-
-    until(granted, what)
-    return found[0]
-
-
-def few_entries(cluster: FaultyCluster, directory: Path) -> None:
+def few_entries(cluster: FaultyCluster) -> None:
     """Let all members except the first compact their logs early, so that a follower that was down needs a snapshot."""
     for member in cluster.members[1:]:
         member.set_flag("--snapshot-count", "20")
@@ -218,67 +207,66 @@ def few_entries(cluster: FaultyCluster, directory: Path) -> None:
 
 def snapshot_installed(cluster: FaultyCluster, recorder: Recorder) -> None:
     """A follower that was down receives a snapshot. It is isolated during the transfer, which must then be repeated."""
-    lead_without(cluster, 0)
-    leader = cluster.leader_number()
-    away = cluster.others(0, leader)[0]
+    first = cluster.members[0]
+    lead_without(cluster, first)
+    leader = cluster.leader()
+    away = cluster.others(first, leader)[0]
     # Isolating the follower would not be enough, because data in its connections would still arrive.
-    cluster.kill_member(away)
-    with Client(cluster.members[leader].endpoint, timeout=10.0) as client:
+    cluster.kill(away)
+    with Client(leader.endpoint, timeout=10.0) as client:
         for number in range(8):
-            retry(lambda number=number: client.put(f"large/{number}", bytes(1 << 20)), "a large value is accepted")
+            until(lambda number=number: client.put(f"large/{number}", bytes(1 << 20)), "a large value is accepted")
         # The follower may have received more than the committed entries, but none of the entries written from now on.
         known = client.status().raftIndex
-    for number in cluster.others(0, away):
-        until(lambda number=number: first_entry(cluster, number) > known, "the log begins after the follower's")
+    for member in cluster.others(first, away):
+        until(lambda member=member: first_entry(member) > known, "the log begins after the follower's")
     wait_writes(recorder, "without one member")
-    receiving = cluster.members[away].data / "snapshot.receiving"
+    receiving = away.data / "snapshot.receiving"
     cluster.note(f"start {away}")
-    cluster.members[away].start()
+    away.start()
 
     def installed() -> bool:
         # After an election, the leader may have the whole log. Then no snapshot is needed.
-        return INSTALLED in cluster.members[away].log() or cluster.leader_number() == 0
+        return INSTALLED in away.log() or cluster.leader() is first
 
     until(lambda: receiving.exists() or installed(), "a snapshot is received", pause=0.001)
     cluster.isolate(away)
     wait_writes(recorder, "while a snapshot is delayed")
-    cluster.heal()
+    cluster.reconnect()
     until(installed, "the snapshot is installed")
 
 
 INSTALLED = "continues from a snapshot"
 
 
-def first_entry(cluster: FaultyCluster, number: int) -> int:
+def first_entry(member: MemberProcess) -> int:
     """Return the index after which the log of a member begins, according to its output."""
-    return int(([0] + re.findall(r"compacted the log up to (\d+)", cluster.members[number].log()))[-1])
+    return int(([0] + re.findall(r"compacted the log up to (\d+)", member.log()))[-1])
 
 
-def lead_without(cluster: FaultyCluster, unwanted: int) -> None:
+def lead_without(cluster: FaultyCluster, unwanted: MemberProcess) -> None:
     """Transfer leadership if this member has it."""
 
     def moved() -> bool:
-        leader = cluster.leader_number()
+        leader = cluster.leader()
         if leader == unwanted:
             target = cluster.others(unwanted)[0]
-            with contextlib.suppress(ClientError), Client(cluster.members[target].endpoint, timeout=2.0) as other:
-                member = other.status().header.member_id
-                with Client(cluster.members[leader].endpoint, timeout=2.0) as client:
-                    client.call(req.MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=member))
+            with leader.client(timeout=2.0) as client:
+                client.call(req.MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target.id))
         return leader != unwanted
 
-    until(moved, f"m{unwanted} does not lead")
+    until(moved, f"{unwanted} does not lead")
 
 
 def repeated_compaction(cluster: FaultyCluster, recorder: Recorder) -> None:
     """The history is compacted ten times a second on all members while leaders are isolated."""
     with compacting(cluster, recorder):
         for _ in range(2):
-            leader = cluster.leader_number()
+            leader = cluster.leader()
             cluster.isolate(leader)
-            cluster.wait_other_leader(leader)
+            cluster.leader(other_than=leader)
             wait_writes(recorder, "during compactions")
-            cluster.heal()
+            cluster.reconnect()
             wait_writes(recorder, "after the leader was reconnected")
 
 
@@ -290,7 +278,7 @@ def compacting(cluster: FaultyCluster, recorder: Recorder) -> Iterator[None]:
         turn = 0
         while not done.wait(0.1):
             turn += 1
-            with contextlib.suppress(ClientError), Client(cluster.present[turn % 3].endpoint, timeout=0.5) as client:
+            with contextlib.suppress(ClientError), Client(cluster.members[turn % 3].endpoint, timeout=0.5) as client:
                 client.compact(max(1, recorder.revision - 15), physical=True)
 
     with in_background(compact):
@@ -302,49 +290,49 @@ def compacting(cluster: FaultyCluster, recorder: Recorder) -> Iterator[None]:
 
 def slow_disks(cluster: FaultyCluster, recorder: Recorder) -> None:
     """A sync of the leader takes longer than an election timeout. Then the syncs of a majority are slow."""
-    leader = cluster.leader_number()
-    cluster.note(f"slow syncs {leader}")
-    with syncs(cluster.members[leader], f"delay_exit={int(1.5 * ELECTION_SECONDS * 1e6)}"):
+    leader = cluster.leader()
+    with cluster.slow_disk(leader, 1.5 * ELECTION_SECONDS):
         wait_writes(recorder, "while the leader's disk is very slow")
     with contextlib.ExitStack() as stack:
-        for number in cluster.numbers[: len(cluster.numbers) // 2 + 1]:
-            cluster.note(f"slow syncs {number}")
-            stack.enter_context(syncs(cluster.members[number], "delay_exit=100000"))
+        for member in cluster.members[: len(cluster.members) // 2 + 1]:
+            stack.enter_context(cluster.slow_disk(member, 0.1))
         wait_writes(recorder, "while disks are slow")
 
 
 def failing_disk(cluster: FaultyCluster, recorder: Recorder) -> None:
     """A sync of the leader fails, after which the leader must stop without acknowledging anything."""
-    leader = cluster.leader_number()
+    leader = cluster.leader()
     cluster.note(f"failing syncs {leader}")
-    with syncs(cluster.members[leader], "error=EIO"):
-        until(lambda: not cluster.members[leader].running(), "a member whose disk fails stops")
-    cluster.wait_other_leader(leader)
+    with syncs(leader, "error=EIO"):
+        until(lambda: not leader.running(), "a member whose disk fails stops")
+    cluster.leader(other_than=leader)
     wait_writes(recorder, "without the member whose disk failed")
-    cluster.start_member(leader)
+    cluster.restart(leader)
+    cluster.wait_ready(leader)
 
 
-def small_disk(cluster: FaultyCluster, directory: Path) -> None:
+def small_disk(cluster: FaultyCluster) -> None:
     """Give the last member a small disk."""
-    cluster.small = Small(directory)
-    cluster.move_disk(cluster.numbers[-1], cluster.small.place)
+    cluster.small = Small(cluster.directory)
+    cluster.move_disk(cluster.members[-1], cluster.small.place)
 
 
 def full_disk(cluster: FaultyCluster, recorder: Recorder) -> None:
     """The disk of a member is nearly full, so puts are refused. Then it is completely full. Then it has space again."""
-    small, number = cluster.small, cluster.numbers[-1]
+    small, member = cluster.small, cluster.members[-1]
     assert small is not None
     with Client(cluster.endpoints, timeout=5.0) as client:
-        cluster.note(f"little space {number}")
+        cluster.note(f"little space {member}")
         small.fill(16 << 20)
         until(lambda: bool(alarms(client)), "the alarm for a full disk is raised")
-        cluster.note(f"no space {number}")
+        cluster.note(f"no space {member}")
         small.fill(0)
         wait_timeouts(4)
-        cluster.note(f"space {number}")
+        cluster.note(f"space {member}")
         small.empty()
-        if not cluster.members[number].running():
-            cluster.start_member(number)
+        if not member.running():
+            cluster.restart(member)
+            cluster.wait_ready(member)
 
         def disarmed() -> bool:
             for one in alarms(client):
@@ -368,11 +356,11 @@ def alarms(client: Client) -> list[rpc_pb2.AlarmMember]:
     return []
 
 
-def ext4(cluster: FaultyCluster, directory: Path) -> None:
+def ext4(cluster: FaultyCluster) -> None:
     """Keep the data of all members on a disk that loses unsynced data in a power failure."""
-    cluster.ext4 = Ext4(directory)
-    for number in cluster.numbers:
-        cluster.move_disk(number, cluster.ext4.place)
+    cluster.ext4 = Ext4(cluster.directory)
+    for member in cluster.members:
+        cluster.move_disk(member, cluster.ext4.place)
 
 
 def power_cut(cluster: FaultyCluster, recorder: Recorder) -> None:
@@ -390,9 +378,8 @@ class Scenario:
 
     run: Callable[[FaultyCluster, Recorder], None]
     second_fault: str
-    prepare: Callable[[FaultyCluster, Path], None] = lambda *_: None
-    delay_seconds: float = 0.0
-    message_faults: MessageFaults | None = None
+    prepare: Callable[[FaultyCluster], None] = lambda _: None
+    proxies: bool = False
 
 
 SCENARIOS: dict[str, Scenario] = {
@@ -408,8 +395,8 @@ SCENARIOS: dict[str, Scenario] = {
     "members change": Scenario(members_change, "a starved member"),
     "snapshot installed": Scenario(snapshot_installed, "lost packets", few_entries),
     "compaction": Scenario(repeated_compaction, "kills"),
-    "slow links": Scenario(leader_isolated, "kills", delay_seconds=0.02),
-    "messages in any order": Scenario(messages_in_any_order, "kills", message_faults=MessageFaults()),
+    "slow links": Scenario(leader_isolated, "kills", slow_links, proxies=True),
+    "messages in any order": Scenario(messages_in_any_order, "kills", unreliable_messages, proxies=True),
     "slow disks": Scenario(slow_disks, "lost packets"),
     "failing disk": Scenario(failing_disk, "a starved member"),
     "full disk": Scenario(full_disk, "lost packets", small_disk),

@@ -10,8 +10,9 @@ import pytest
 from raftkv import errors
 from raftkv.client import AsyncClient, Client, ClientError, access
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.testing import until
 from tests.cluster.test_auth import PASSWORD, hashes, set_up, stored
-from tests.partition.cluster import FaultyCluster, faulty_cluster, until
+from tests.partition.cluster import FaultyCluster, faulty_cluster
 
 SURE_SECONDS = 240.0
 
@@ -52,17 +53,17 @@ async def change(running: FaultyCluster, turns: int) -> None:
     """Isolate the leader and a follower alternately. Meanwhile, change users, and disable and enable authentication."""
     async with AsyncClient(running.endpoints, user="root", password=PASSWORD, timeout=3.0) as root:
         for turn in range(turns):
-            leader = await asyncio.to_thread(running.leader_number)
+            leader = await asyncio.to_thread(running.leader)
             away = leader if turn % 2 == 0 else running.others(leader)[0]
-            running.separate([away], running.others(away))
+            running.partition([away], running.others(away))
             role = pb.AuthRoleAddRequest(name=f"role {turn}")
             await surely(lambda role=role: root.call(access.ROLE_ADD, role))
             await surely(lambda: root.call(access.AUTH_DISABLE, pb.AuthDisableRequest()))
             await surely(lambda: root.put("by anyone", "x"))
             if turn % 2:
-                running.heal()
+                running.reconnect()
             await surely(lambda: root.call(access.AUTH_ENABLE, pb.AuthEnableRequest()))
-            running.heal()
+            running.reconnect()
             await surely(lambda: root.put("turn", "x"))
 
 

@@ -13,12 +13,13 @@ import pytest
 
 from raftkv.client import Client, ClientError
 from raftkv.simulation.invariants import Violation
+from raftkv.testing import until
+from raftkv.testing.workload import verdict
+from raftkv.testing.workload.recorder import Recorder
+from raftkv.testing.workload.verdict import Settled, WorkloadSummary
 from tests.interop.test_compose import Project, engine, project, run, settings
-from tests.partition import verdict
-from tests.partition.cluster import until
-from tests.partition.recorder import Recorder
+from tests.partition.cluster import KEPT
 from tests.partition.scenarios import wait_writes
-from tests.partition.verdict import Settled, Summary
 from tests.support.processes import free_ports
 
 __all__ = ["engine", "settings"]
@@ -47,11 +48,11 @@ class Composed:
 
     compose: Project
     env: dict[str, str]
-    present: list[Container]
-    faults: list[tuple[int, str]] = field(default_factory=list)
+    members: list[Container]
+    history: list[tuple[int, str]] = field(default_factory=list)
 
     def engine(self, *arguments: str) -> str:
-        self.faults.append((time.monotonic_ns(), " ".join(arguments)))
+        self.history.append((time.monotonic_ns(), " ".join(arguments)))
         return run("docker", *arguments, env=self.env)
 
     def container(self, service: str) -> str:
@@ -62,7 +63,7 @@ class Composed:
         found: list[str] = []
 
         def led() -> bool:
-            for member in self.present:
+            for member in self.members:
                 with contextlib.suppress(ClientError), Client(member.endpoint, timeout=5.0) as client:
                     status = client.status()
                     if status.leader == status.header.member_id:
@@ -118,7 +119,7 @@ def run_all(composed: Composed, recorder: Recorder) -> Settled:
     recorder.stop()
     settled = verdict.settle(composed, recorder)
     composed.compose("stop")
-    for member in composed.present:
+    for member in composed.members:
         container = composed.compose("ps", "-a", "-q", member.name).strip()
         run("docker", "cp", f"{container}:/data", str(member.data), env=composed.env)
     return settled
@@ -136,13 +137,13 @@ def test_compose(settings: dict[str, str], tmp_path: Path, capsys: pytest.Captur
             for name, port in zip(SERVICES, ports, strict=True)
         ]
         composed = Composed(compose, env, members)
-        summary = Summary("leader disconnected, then paused, 3 members", "Docker Compose")
+        summary = WorkloadSummary("leader disconnected, then paused, 3 members", "Docker Compose")
         recorder = Recorder([member.endpoint for member in members], summary.scenario)
         try:
             verdict.check(composed, recorder, run_all(composed, recorder), summary)
             summary.verdict = "ok"
-        except (Violation, AssertionError, ClientError, subprocess.TimeoutExpired) as error:
-            summary.verdict = f"{error} (kept in {verdict.keep(composed, recorder, summary)})"
+        except (Violation, AssertionError, ClientError, TimeoutError, subprocess.TimeoutExpired) as error:
+            summary.verdict = f"{error} (kept in {verdict.keep(composed, recorder, summary, KEPT)})"
         finally:
             recorder.close()
     verdict.count(summary, recorder)

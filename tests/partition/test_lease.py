@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from tests.partition.cluster import FaultyCluster, clean_up_on_sigterm, until
-from tests.partition.proxies import Proxies
+from raftkv.testing import until
+from tests.partition.cluster import FaultyCluster, faulty_cluster
 
 TTL = 6
 
@@ -16,31 +16,26 @@ TTL = 6
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[FaultyCluster]:
     """A cluster with proxies, so that this test also runs where namespaces are not permitted."""
-    with clean_up_on_sigterm():
-        made = FaultyCluster(tmp_path, 3, Proxies(3, "proxies"))
-        try:
-            made.start()
-            yield made
-        finally:
-            made.close()
+    with faulty_cluster(tmp_path, 3, proxies=True) as cluster:
+        yield cluster
 
 
 def test_a_lease_survives_the_isolation_of_its_leader(three: FaultyCluster) -> None:
     with Client(three.endpoints, timeout=60.0) as client, client.lease(TTL) as lease:
-        old = three.leader_number()
+        old = three.leader()
         client.put("kept", "v", lease=lease.id)
         asked = time.monotonic()
         client.put("let go", "v", lease=client.lease_grant(TTL).ID)
         three.isolate(old)
         cut = time.monotonic()
-        new = three.wait_other_leader(old)
-        with Client(three.members[new].endpoint, timeout=60.0) as others:
+        new = three.leader(other_than=old)
+        with Client(new.endpoint, timeout=60.0) as others:
             until(lambda: others.get("let go") is None, "the lease that is not renewed expires")
             assert time.monotonic() - asked >= TTL
             # By the clock of the old leader, both leases have expired.
             assert not lease.wait_lost(max(0.0, cut + 2 * TTL - time.monotonic()))
-            three.heal()
-            three.wait_ready(three.members[old])
+            three.reconnect()
+            three.wait_ready(old)
             assert not lease.wait_lost(2.5)
             lease.check()
             kept = others.get("kept")

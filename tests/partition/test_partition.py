@@ -18,16 +18,16 @@ from raftkv.pb import rpc_pb2, v3lock_pb2
 from raftkv.simulation.history import History
 from raftkv.simulation.invariants import Violation
 from raftkv.simulation.linearizability import FOREVER, Access
-from tests.partition import verdict
-from tests.partition.cluster import FaultyCluster, faulty_cluster, until
+from raftkv.testing import MemberExited, until
+from raftkv.testing.workload import verdict
+from raftkv.testing.workload.holders import GUARDED, is_gone
+from raftkv.testing.workload.recorder import Recorder
+from raftkv.testing.workload.verdict import Settled, WorkloadSummary
+from tests.partition.cluster import KEPT, FaultyCluster, faulty_cluster
 from tests.partition.disks import PREFIX, NotPermitted, remove_leftovers
-from tests.partition.holders import GUARDED, is_gone
-from tests.partition.messages import MessageFaults, Messages
-from tests.partition.recorder import Recorder
 from tests.partition.scenarios import SCENARIOS, wait_writes
 from tests.partition.second_fault import second_fault
 from tests.partition.starving import remove_left_groups
-from tests.partition.verdict import Settled, Summary
 
 ALWAYS_RUN = {("paused leader", 3), ("snapshot installed", 3), ("power cut", 3), ("messages in any order", 3)}
 """Scenarios that `make test` runs. `make partition` runs all of them."""
@@ -62,7 +62,7 @@ def run(
     with second_fault(kind, running):
         SCENARIOS[name].run(running, recorder)
         also()
-        running.heal()
+        running.reconnect()
     wait_writes(recorder, "after all faults have ended")
     recorder.stop()
     settled = verdict.settle(running, recorder)
@@ -76,22 +76,27 @@ def test_scenario(name: str, size: int, directory: Path, capsys: pytest.CaptureF
     scenario = SCENARIOS[name]
     other = scenario.second_fault if size == 5 else ""
     try:
-        with faulty_cluster(
-            directory, size, scenario.prepare, scenario.delay_seconds, scenario.message_faults
-        ) as running:
-            summary = Summary(f"{name}{other and ' and ' + other}, {size} members", running.network.kind)
+        with faulty_cluster(directory, size, scenario.prepare, proxies=scenario.proxies) as running:
+            summary = WorkloadSummary(f"{name}{other and ' and ' + other}, {size} members", running.network)
             recorder = Recorder([member.endpoint for member in running.members], summary.scenario)
             try:
                 settled = run(name, other, running, recorder)
                 verdict.check(running, recorder, settled, summary)
                 summary.verdict = "ok"
-            except (Violation, AssertionError, ClientError, subprocess.TimeoutExpired) as error:
-                summary.verdict = f"{error} (kept in {verdict.keep(running, recorder, summary)})"
+            except (
+                Violation,
+                AssertionError,
+                ClientError,
+                TimeoutError,
+                MemberExited,
+                subprocess.TimeoutExpired,
+            ) as error:
+                summary.verdict = f"{error} (kept in {verdict.keep(running, recorder, summary, KEPT)})"
             finally:
                 recorder.close()
     except NotPermitted as error:
         pytest.skip(f"{name}: not permitted here: {error}")
-    summary.network = "; ".join([running.network.kind, *running.methods_used])
+    summary.network = running.describe()
     verdict.count(summary, recorder)
     with capsys.disabled():
         print(f"\n{summary}")
@@ -216,28 +221,28 @@ def test_a_damaged_history_is_found(directory: Path) -> None:
         finally:
             recorder.close()
         kept = recorder.history, recorder.accesses, recorder.definite, settled
-        verdict.check(running, recorder, settled, Summary("damages", running.network.kind))
+        verdict.check(running, recorder, settled, WorkloadSummary("damages", running.network))
         for damage, promise in DAMAGES:
             recorder.history, recorder.accesses, recorder.definite, damaged = copied(*kept)
             damage(recorder, damaged)
             with pytest.raises(Violation, match=promise):
-                verdict.check(running, recorder, damaged, Summary("damages", running.network.kind))
+                verdict.check(running, recorder, damaged, WorkloadSummary("damages", running.network))
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(900)
 def test_duplicated_proposals_are_found(directory: Path) -> None:
     """If forwarded proposals were duplicated, writes would take effect twice. The checks must detect this."""
-    with faulty_cluster(directory, 3, message_faults=MessageFaults(lost=0.0, late=0.0, once=frozenset())) as running:
-        assert isinstance(running.network, Messages)
+    with faulty_cluster(directory, 3, proxies=True) as running:
+        running.duplicate_messages(0.3, proposals=True)
         recorder = Recorder([member.endpoint for member in running.members], "proposals")
         recorder.start()
         try:
-            until(lambda: running.network.counts["duplicated", "propose"] > 20, "proposals are duplicated")
+            until(lambda: running.message_counts["duplicated", "propose"] > 20, "proposals are duplicated")
             recorder.stop()
             settled = verdict.settle(running, recorder)
             running.stop()
         finally:
             recorder.close()
         with pytest.raises(Violation, match="I21"):
-            verdict.check(running, recorder, settled, Summary("proposals", running.network.kind))
+            verdict.check(running, recorder, settled, WorkloadSummary("proposals", running.network))

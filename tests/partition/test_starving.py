@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.testing import until
 from tests.partition import starving
-from tests.partition.cluster import until
 from tests.partition.disks import PREFIX, NotPermitted
 
 SECONDS = 2.0

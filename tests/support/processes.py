@@ -16,11 +16,13 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import IO, Any, TypeVar
 
 from raftkv.client import Client, ClientError
+from raftkv.testing import MemberProcess, until
+from raftkv.testing.process import reported_leader, reserve_port
 from tests.support import secrets
 
 START_SECONDS = 90.0
@@ -37,29 +39,10 @@ _held: "collections.deque[socket.socket]" = collections.deque(maxlen=200)
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports that no process listens on, and that the kernel assigns to no other process.
-
-    A socket that is bound with SO_REUSEADDR but does not listen prevents the kernel from choosing its port for a
-    listener or an outgoing connection. Servers also set the option, and can therefore still bind the port. Members thus
-    find their ports free when they restart, whatever else runs on the machine.
-    """
-    found = []
-    for _ in range(count):
-        holder = socket.socket()
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        holder.bind(("127.0.0.1", 0))
-        _held.append(holder)
-        found.append(holder.getsockname()[1])
-    return found
-
-
-def stopped(pid: int) -> bool:
-    """Return whether all threads of a process are stopped by a signal."""
-    try:
-        states = [path.read_text(encoding="ascii") for path in Path(f"/proc/{pid}/task").glob("*/status")]
-    except OSError:
-        return False
-    return all("State:\tT" in state or "State:\tt" in state for state in states)
+    """Return ports that no process listens on, and that the kernel assigns to no other process."""
+    holders = [reserve_port() for _ in range(count)]
+    _held.extend(holders)
+    return [holder.getsockname()[1] for holder in holders]
 
 
 def retry(tries: int, attempt: Callable[[], Result]) -> Result:
@@ -80,92 +63,30 @@ def wait_listening(endpoint: str, deadline: float) -> None:
         time.sleep(0.02)
 
 
-class Process:
-    """A member process that can be killed and restarted with the same data and ports."""
+class Process(MemberProcess):
+    """A member that is started as a user would start it, and whose output is searched for secrets."""
 
-    def __init__(
-        self,
-        name: str,
-        directory: Path,
-        client: int,
-        peer: int,
-        initial: str,
-        *flags: str,
-        host: str = "127.0.0.1",
-        prefix: Sequence[str] = (),
-    ) -> None:
-        """`prefix` is a command that executes the member in another environment, such as a network namespace."""
-        self.name = name
-        self.directory = directory
-        self.endpoint = f"{host}:{client}"
-        self.peer_url = f"http://{host}:{peer}"
-        self.data = directory / name
-        self._log = directory / f"{name}.log"
-        self.arguments = [
-            *("--name", name, "--data-dir", str(self.data)),
-            *("--listen-client-urls", f"http://{host}:{client}"),
-            *("--advertise-client-urls", f"http://{host}:{client}"),
-            *("--listen-peer-urls", f"http://{host}:{peer}"),
-            *("--initial-advertise-peer-urls", f"http://{host}:{peer}"),
-            *("--initial-cluster", initial),
-            *flags,
-        ]
-        self._prefix = prefix
-        self.environment: dict[str, str] = {}
-        self._paused = False
+    def __init__(self, name: str, directory: Path, client: int, peer: int, initial: str, *flags: str, **more: Any):
+        super().__init__(name, directory, client, peer, **more)
+        self.arguments += ["--initial-cluster", initial, *flags]
         self._searched: dict[Path, int] = {}
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def set_flag(self, flag: str, value: str) -> None:
-        """Change the value of a flag for all later starts."""
-        self.arguments[self.arguments.index(flag) + 1] = value
-
-    def flag(self, flag: str) -> str:
-        """Return the value of a flag."""
-        return self.arguments[self.arguments.index(flag) + 1]
 
     def client(self, **more: Any) -> Client:
         """Return a client of this member only, with long timeouts."""
         secrets.check_marked(more.get("password", ""))
-        return Client(self.endpoint, **{"timeout": CALL_SECONDS, "dial_timeout": CALL_SECONDS, **more})
+        return super().client(**{"timeout": CALL_SECONDS, "dial_timeout": CALL_SECONDS, **more})
 
     @property
     def member_id(self) -> int:
         """The member ID from the log."""
         return int(re.findall(rf"member {re.escape(self.name)} \(([0-9a-f]+)\)", self.log())[-1], 16)
 
-    def start(self) -> None:
-        self._paused = False
-        with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
-                [*self._prefix, sys.executable, "-m", "raftkv", *self.arguments],
-                stdout=log,
-                stderr=log,
-                env={**os.environ, **self.environment},
-            )
-
-    @property
-    def pid(self) -> int:
-        """The process ID, or 0 before the first start."""
-        return self._process.pid if self._process is not None else 0
-
-    def signal(self, number: signal.Signals) -> None:
-        assert self._process is not None
-        self._process.send_signal(number)
-        if number in (signal.SIGSTOP, signal.SIGCONT):
-            self._paused = number == signal.SIGSTOP
-
-    def pause(self) -> None:
-        """Stop the process with SIGSTOP, and wait until all its threads have stopped: system calls end first."""
-        self.signal(signal.SIGSTOP)
-        deadline = time.monotonic() + START_SECONDS
-        while not stopped(self.pid):
-            assert time.monotonic() < deadline, f"{self.name} is not stopped"
-            time.sleep(0.01)
+    def _spawn(self, log: IO[bytes]) -> "subprocess.Popen[bytes]":
+        command = [*self._prefix, sys.executable, "-m", "raftkv", *self.arguments]
+        return subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **self.environment})
 
     def wait(self, seconds: float = START_SECONDS) -> int:
-        assert self._process is not None
-        status = self._process.wait(seconds)
+        status = super().wait(seconds)
         self._search_logs()
         return status
 
@@ -175,10 +96,7 @@ class Process:
         assert self.wait() == 0, self.log()
 
     def kill(self) -> None:
-        """Kill the process, like a crash."""
-        if self._process is not None and self._process.poll() is None:
-            self._process.kill()
-            self._process.wait()
+        super().kill()
         self._search_logs()
 
     def _search_logs(self) -> None:
@@ -200,14 +118,6 @@ class Process:
             with contextlib.suppress(*problems), urllib.request.urlopen(f"{url}/metrics", timeout=2.0) as answer:
                 secrets.search(f"the metrics of {self.name}", answer.read().decode(errors="replace"))
 
-    def running(self) -> bool:
-        """Return whether the process runs."""
-        return self._process is not None and self._process.poll() is None
-
-    def serving(self) -> bool:
-        """Return whether the process runs and is not paused."""
-        return self.running() and not self._paused
-
     def connected(self, peer: int) -> bool:
         """Return whether the member has a stream to the member with the ID `peer`."""
         with urllib.request.urlopen(f"http://{self.endpoint}/metrics", timeout=CALL_SECONDS) as answer:
@@ -226,9 +136,6 @@ class Process:
         assert self._process is not None
         status = Path(f"/proc/{self._process.pid}/status").read_text(encoding="ascii")
         return int(status.partition(line)[2].split()[0]) << 10
-
-    def log(self) -> str:
-        return self._log.read_text(errors="replace") if self._log.exists() else ""
 
 
 class Cluster:
@@ -265,17 +172,8 @@ class Cluster:
 
     def wait_ready(self, member: Process) -> None:
         """Wait until a member serves linearizable reads."""
-        deadline = time.monotonic() + START_SECONDS
-        wait_listening(member.endpoint, deadline)
-        with member.client(timeout=5.0, dial_timeout=5.0, **self.credentials) as client:
-            while True:
-                try:
-                    client.range("ready")
-                    return
-                except ClientError as error:
-                    if time.monotonic() > deadline:
-                        raise AssertionError(f"{member.name} is not ready: {error}\n{member.log()}") from error
-                    time.sleep(0.05)
+        wait_listening(member.endpoint, time.monotonic() + START_SECONDS)
+        member.wait_ready(**self.credentials)
 
     def leader(self) -> Process:
         """Return the leader, as reported by a majority of the members."""
@@ -287,23 +185,8 @@ class Cluster:
 
     def _leader_and_term(self, members: "list[Process]") -> tuple[Process, int]:
         """Return the leader reported by a majority of `members`, and the highest term that any of them reports."""
-        deadline = time.monotonic() + START_SECONDS
-        while time.monotonic() < deadline:
-            leaders: list[int] = []
-            by_id: dict[int, Process] = {}
-            terms: list[int] = []
-            for member in filter(Process.serving, members):
-                connection = member.client(timeout=5.0, dial_timeout=5.0, **self.credentials)
-                with contextlib.suppress(ClientError), connection as client:
-                    status = client.status()
-                    by_id[status.header.member_id] = member
-                    leaders.append(status.leader)
-                    terms.append(status.raftTerm)
-            for leader in set(leaders) - {0}:
-                if leaders.count(leader) * 2 > len(members) and leader in by_id:
-                    return by_id[leader], max(terms)
-            time.sleep(0.05)
-        raise AssertionError("no leader")
+        options = {"timeout": 5.0, "dial_timeout": 5.0, **self.credentials}
+        return until(lambda: reported_leader(members, len(members), **options), "there is a leader", START_SECONDS)
 
     def with_stable_leader(self, attempt: Callable[[Process], Result]) -> Result:
         """Call `attempt` with the leader and return its result. If it fails during an election, try again."""

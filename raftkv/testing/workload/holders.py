@@ -20,7 +20,7 @@ from raftkv.simulation.history import ClientOperation, History
 from raftkv.simulation.invariants import Violation
 from raftkv.simulation.linearizability import FOREVER
 from raftkv.simulation.model import Model
-from tests.partition.recording_client import CALL_SECONDS, RecordingClient
+from raftkv.testing.workload.recording_client import CALL_SECONDS, RecordingClient
 
 LEASERS, LOCKERS = 2, 3
 PAUSE_SECONDS = 0.5
@@ -130,7 +130,7 @@ class Locker(Holder):
 
     async def _write(self, key: bytes) -> None:
         asked = await self.call("range", req.RANGE, rpc_pb2.RangeRequest(key=key))
-        kvs = asked.response.kvs if asked.ok else ()
+        kvs = asked.response.kvs if asked.ok else []
         for _ in range(self.rng.randrange(1, 4)) if kvs else ():
             await self.call(
                 "txn", req.TXN, _fenced(key, kvs[0].create_revision, len(self.recorder.history.operations) + 1)
@@ -194,10 +194,8 @@ def _gone(operation: ClientOperation) -> int | None:
     left = left_of(operation)
     if left is not None:
         return left.ID if left.TTL == GONE else None
-    refused = operation.kind == "renew" and operation.error is not None and operation.refused
-    if not refused or operation.error.message != errors.LeaseNotFound.TEXT:
-        return None
-    return operation.request.ID
+    missing = operation.error is not None and operation.refused and operation.error.message == errors.LeaseNotFound.TEXT
+    return operation.request.ID if missing and isinstance(operation.request, rpc_pb2.LeaseKeepAliveRequest) else None
 
 
 def check_left(history: History, model: Model, known: Sequence[int]) -> None:

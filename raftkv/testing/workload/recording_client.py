@@ -11,7 +11,7 @@ from raftkv.simulation.responses import LOGGED
 from raftkv.status import StatusError
 
 if TYPE_CHECKING:
-    from tests.partition.recorder import Recorder
+    from raftkv.testing.workload.recorder import Recorder
 
 CALL_SECONDS = 1.0
 

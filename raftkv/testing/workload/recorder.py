@@ -11,6 +11,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from typing import Self
 
 from raftkv.client import AsyncClient, AsyncWatch, NotConnected, WatchCompacted
 from raftkv.client import requests as req
@@ -18,8 +19,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.simulation.history import History, WatchRecord, WatchSegment
 from raftkv.simulation.linearizability import FOREVER, Access
 from raftkv.simulation.responses import LOGGED
-from tests.partition.holders import LEASERS, LOCKERS, Leaser, Locker, is_gone
-from tests.partition.recording_client import CALL_SECONDS, RecordingClient
+from raftkv.testing.workload.holders import LEASERS, LOCKERS, Leaser, Locker, is_gone
+from raftkv.testing.workload.recording_client import CALL_SECONDS, RecordingClient
 
 CLIENTS = 6
 PAUSE_SECONDS = 0.08
@@ -33,10 +34,10 @@ _MIX = (("put", 5), ("get", 4), ("range", 2), ("txn", 3), ("delete", 2), ("regis
 
 
 class Recorder:
-    """Runs clients and watchers. Call `start`, `stop`, `drained` and `close` in this order."""
+    """Runs clients and watchers. Use `with`, or call `start`, `stop`, `drained` and `close` in this order."""
 
-    def __init__(self, endpoints: Sequence[str], seed: str) -> None:
-        self.endpoints = list(endpoints)
+    def __init__(self, endpoints: str | Sequence[str], seed: str = "") -> None:
+        self.endpoints = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
         self.history = History()
         self.accesses: dict[bytes, list[Access]] = {}
         self.definite: set[int] = set()
@@ -54,7 +55,15 @@ class Recorder:
         self._watchers: list[_Watcher] = []
         self._watching: list[asyncio.Task[None]] = []
 
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
     def start(self) -> None:
+        """Start the clients and watchers."""
         self._thread.start()
         self.began = time.monotonic_ns()
         self._on_loop(self._start())

@@ -18,20 +18,19 @@ from raftkv.simulation.history import ClientOperation, one_line
 from raftkv.simulation.invariants import Violation
 from raftkv.simulation.linearizability import linearizable
 from raftkv.simulation.model import Model
+from raftkv.testing.cluster import Cluster
+from raftkv.testing.waiting import until
+from raftkv.testing.workload.holders import check_fenced, check_left, known_committed_at
+from raftkv.testing.workload.recorder import WRITES, Recorder
 from raftkv.wal.disk import OsDisk
 from raftkv.wal.log import Wal
-from tests.partition.cluster import until
-from tests.partition.holders import check_fenced, check_left, known_committed_at
-from tests.partition.recorder import WRITES, Recorder
 
-KEPT = Path(__file__).parents[2] / "build" / "partition"
-"""Directory for the evidence of violations."""
 _NORMAL = 0
 _EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
 Entry = tuple[int, int, int, bytes]
 
 
-class Member(Protocol):
+class CheckedMember(Protocol):
     """A member to check. Its data is read after it has stopped."""
 
     name: str
@@ -41,17 +40,17 @@ class Member(Protocol):
     def log(self) -> str: ...
 
 
-class Members(Protocol):
+class CheckedCluster(Protocol):
     """The cluster to check."""
 
-    faults: list[tuple[int, str]]
+    history: list[tuple[int, str]]
 
     @property
-    def present(self) -> Sequence[Member]: ...
+    def members(self) -> Sequence[CheckedMember]: ...
 
 
 @dataclass
-class Summary:
+class WorkloadSummary:
     """The result of a scenario. `verdict` is `ok`, or describes the violation."""
 
     scenario: str
@@ -77,7 +76,26 @@ class Summary:
         )
 
 
-def count(summary: Summary, recorder: Recorder) -> None:
+def verify(cluster: Cluster, recorder: Recorder) -> WorkloadSummary:
+    """End all faults, stop the workload and the members, and check everything that the clients recorded.
+
+    The checks replay the log from its beginning, so at least one member must not have reached its --snapshot-count.
+
+    Raises:
+        Violation: a guarantee was broken.
+        TimeoutError, MemberExited: the cluster did not recover.
+    """
+    cluster.heal()
+    recorder.stop()
+    settled = settle(cluster, recorder)
+    cluster.stop()
+    summary = WorkloadSummary(f"{len(cluster.members)} members", cluster.network, verdict="ok")
+    check(cluster, recorder, settled, summary)
+    count(summary, recorder)
+    return summary
+
+
+def count(summary: WorkloadSummary, recorder: Recorder) -> None:
     """Fill in the numbers of operations."""
     operations = recorder.history.operations
     summary.operations = len(operations)
@@ -103,38 +121,30 @@ class Settled:
     keys: dict[str, list[kv_pb2.KeyValue]]
 
 
-def settle(cluster: Members, recorder: Recorder) -> Settled:
+def settle(cluster: CheckedCluster, recorder: Recorder) -> Settled:
     """Wait until a write succeeds, all leases have ended, all members have applied the same log, and watchers have
     caught up."""
-    endpoints = ",".join(member.endpoint for member in cluster.present)
+    endpoints = ",".join(member.endpoint for member in cluster.members)
     with Client(endpoints, timeout=2.0) as client:
-
-        def written() -> bool:
-            with contextlib.suppress(ClientError):
-                client.put("settled", "")
-                return True
-            return False
-
-        until(written, "a write is accepted after the faults")
-        until(
-            lambda: len(_positions(cluster)) == 1,
+        until(lambda: client.put("settled", ""), "a write is accepted after the faults")
+        revision, index = until(
+            lambda: found.pop() if len(found := _positions(cluster)) == 1 else None,
             "all leases have ended, and all members have applied the same log (I17)",
         )
-        revision, index = _positions(cluster).pop()
         until(lambda: recorder.drained(revision), f"all watchers have received revision {revision}")
         _compare_hashes(cluster, client, revision)
         _compare_members(cluster)
-    return Settled(index, revision, {member.name: _keys(member, revision) for member in cluster.present})
+    return Settled(index, revision, {member.name: _keys(member, revision) for member in cluster.members})
 
 
-def _keys(member: Member, revision: int) -> list[kv_pb2.KeyValue]:
+def _keys(member: CheckedMember, revision: int) -> list[kv_pb2.KeyValue]:
     with Client(member.endpoint, timeout=10.0) as client:
         return list(client.range(b"\0", b"\0", revision=revision, serializable=True).kvs)
 
 
-def _positions(cluster: Members) -> set[tuple[int, int]]:
+def _positions(cluster: CheckedCluster) -> set[tuple[int, int]]:
     found = set()
-    for member in cluster.present:
+    for member in cluster.members:
         try:
             with Client(member.endpoint, timeout=2.0) as client:
                 leases = client.leases().leases
@@ -147,9 +157,9 @@ def _positions(cluster: Members) -> set[tuple[int, int]]:
     return found
 
 
-def _compare_hashes(cluster: Members, client: Client, revision: int) -> None:
+def _compare_hashes(cluster: CheckedCluster, client: Client, revision: int) -> None:
     found: dict[str, tuple[int, int]] = {}
-    for member in cluster.present:
+    for member in cluster.members:
 
         def asked(endpoint: str = member.endpoint, name: str = member.name) -> bool:
             with contextlib.suppress(ClientError):
@@ -163,16 +173,16 @@ def _compare_hashes(cluster: Members, client: Client, revision: int) -> None:
         raise Violation(f"I19: members have different histories at revision {revision}: {found}")
 
 
-def _compare_members(cluster: Members) -> None:
+def _compare_members(cluster: CheckedCluster) -> None:
     """Check that the member list of each member contains exactly the current members."""
-    for member in cluster.present:
+    for member in cluster.members:
         with Client(member.endpoint, timeout=10.0) as client:
             known = sorted(one.name for one in client.member_list().members)
-        if known != sorted(one.name for one in cluster.present):
+        if known != sorted(one.name for one in cluster.members):
             raise Violation(f"I22: {member.name} knows the members {known}")
 
 
-def check(cluster: Members, recorder: Recorder, settled: Settled, summary: Summary) -> None:
+def check(cluster: CheckedCluster, recorder: Recorder, settled: Settled, summary: WorkloadSummary) -> None:
     """Compare everything with the log. The members must have stopped.
 
     Raises:
@@ -211,13 +221,13 @@ def check(cluster: Members, recorder: Recorder, settled: Settled, summary: Summa
             raise Violation(f"I11: the accesses to {key!r} are not linearizable")
 
 
-def _common_log(cluster: Members, index: int) -> list[Entry]:
+def _common_log(cluster: CheckedCluster, index: int) -> list[Entry]:
     """Return all committed entries. Up to `index`, members must have the same ones (I3). Later ones need a majority.
 
     Members that have replaced their first entries with a snapshot lack these, but at least one member has them.
     """
     logs: list[dict[int, Entry]] = []
-    for member in cluster.present:
+    for member in cluster.members:
         wal, contents = Wal.open(OsDisk(), str(log_directory(member.data)))
         wal.close()
         logs.append({entry[1]: entry for entry in contents.entries})
@@ -238,14 +248,14 @@ def log_directory(data: Path) -> Path:
     return next(data.rglob("*.wal")).parent
 
 
-def keep(cluster: Members, recorder: Recorder, summary: Summary) -> Path:
-    """Save the evidence of a violation: the history, the faults and the members' logs. Return the directory."""
+def keep(cluster: CheckedCluster, recorder: Recorder, summary: WorkloadSummary, parent: Path) -> Path:
+    """Save the evidence of a violation: the history, the faults and the members' logs. Return their directory."""
     name = summary.scenario.replace(",", "").replace(" ", "-")
-    directory = KEPT / f"{name}-{time.strftime('%Y%m%dT%H%M%S')}"
+    directory = parent / f"{name}-{time.strftime('%Y%m%dT%H%M%S')}"
     directory.mkdir(parents=True)
     (directory / "summary.txt").write_text(f"{summary}\n")
     with (directory / "history.jsonl").open("w") as out:
-        for time_ns, fault in cluster.faults:
+        for time_ns, fault in cluster.history:
             out.write(json.dumps({"time": time_ns, "fault": fault}) + "\n")
         for operation in recorder.history.operations:
             out.write(json.dumps(_shown(operation, recorder)) + "\n")
@@ -258,7 +268,7 @@ def keep(cluster: Members, recorder: Recorder, summary: Summary) -> Path:
                     "responses": segment.responses,
                 }
                 out.write(json.dumps(line, default=one_line) + "\n")
-    for member in cluster.present:
+    for member in cluster.members:
         (directory / f"{member.name}.log").write_text(member.log())
         with contextlib.suppress(OSError, StopIteration):
             shutil.copytree(log_directory(member.data), directory / member.name)

@@ -1,0 +1,19 @@
+"""Real clusters with faults, for tests of applications and of raftkv itself (docs/testing.md).
+
+    with Cluster(members=3) as cluster:
+        a, b, c = cluster.members
+        with cluster.partition({a}, {b, c}):
+            print(cluster.leader())  # b or c
+
+`raftkv.testing.workload` has clients that record their operations, and checks of what they recorded.
+"""
+
+from raftkv.testing.cluster import Cluster
+from raftkv.testing.embedded import EmbeddedMember
+from raftkv.testing.faults import ActiveFault
+from raftkv.testing.links import CLIENTS
+from raftkv.testing.messages import Envelope
+from raftkv.testing.process import MemberExited, MemberProcess
+from raftkv.testing.waiting import until
+
+__all__ = ["CLIENTS", "ActiveFault", "Cluster", "EmbeddedMember", "Envelope", "MemberExited", "MemberProcess", "until"]

@@ -1,0 +1,182 @@
+"""TCP proxies on loopback in front of each member's ports. They need no privileges.
+
+The caller is identified by the process that owns the other end of the connection.
+"""
+
+import asyncio
+import contextlib
+import os
+import random
+import socket
+import struct
+import sys
+from collections import Counter
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import TypeVar
+
+from raftkv.client.threads import LoopThread
+from raftkv.testing.links import CLIENTS, Link, Undo
+from raftkv.testing.messages import MessageRouter, MessageRule, Selector
+from raftkv.testing.pipe import LinkFaults, Pipe
+from raftkv.testing.process import MemberProcess, reserve_port
+from raftkv.testing.tap import MessageTap
+
+_SOCK_DIAG, _BY_FAMILY = 4, 20
+
+T = TypeVar("T")
+
+
+class Proxies:
+    """`Links` made of proxies for both ports of each member. All their state belongs to a thread of their own."""
+
+    def __init__(self, seed: int) -> None:
+        rng = random.Random(seed)
+        self._faults = LinkFaults(rng)
+        self._router = MessageRouter(rng, self._faults.is_cut)
+        self._members: list[MemberProcess] = []
+        self._pipes: set[Pipe] = set()
+        self._changed = asyncio.Event()
+        self._sockets = contextlib.ExitStack()
+        self._thread = LoopThread()
+        self._closed = False
+
+    def attach(self, name: str, directory: Path) -> MemberProcess:
+        return self._thread.run(self._attach(name, directory))
+
+    async def _attach(self, name: str, directory: Path) -> MemberProcess:
+        client, peer = (self._sockets.enter_context(reserve_port()).getsockname()[1] for _ in range(2))
+        member = MemberProcess(name, directory, client, peer)
+        member.advertise(await self._listen(member, client, peers=False), await self._listen(member, peer, peers=True))
+        self._members.append(member)
+        return member
+
+    async def _listen(self, member: MemberProcess, inner: int, *, peers: bool) -> int:
+        """Start a proxy for a port of a member, and return the port of the proxy."""
+
+        async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
+                caller = self._owner(*_ports(writer)) if peers else None
+                # A member that has already closed its connection is not found, and its data must not bypass a fault.
+                if caller or not peers:
+                    await self._serve(caller, member, inner, reader, writer)
+
+        server = await asyncio.start_server(accepted, "127.0.0.1", 0)
+        self._sockets.callback(server.close)
+        return int(server.sockets[0].getsockname()[1])
+
+    async def _serve(
+        self,
+        caller: MemberProcess | None,
+        member: MemberProcess,
+        inner: int,
+        from_caller: asyncio.StreamReader,
+        to_caller: asyncio.StreamWriter,
+    ) -> None:
+        source = caller.name if caller else CLIENTS
+        while self._faults.is_cut(source, member.name):
+            await self._changed.wait()
+        from_member, to_member = await asyncio.open_connection("127.0.0.1", inner)
+        forth = Pipe((source, member.name), self._faults, to_member)
+        back = Pipe((member.name, source), self._faults, to_caller)
+        tap = MessageTap(caller, member, self._router, forth, back) if caller else None
+        self._pipes |= {forth, back}
+        pumps = [
+            asyncio.create_task(forth.pump(from_caller, tap.from_sender if tap else forth.send)),
+            asyncio.create_task(back.pump(from_member, tap.from_receiver if tap else back.send)),
+        ]
+        try:
+            await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self._pipes -= {forth, back}
+            to_member.close()
+            for pump in pumps:
+                pump.cancel()
+
+    def _owner(self, port: int, target: int) -> MemberProcess | None:
+        """Return the member that owns the connection between these two ports."""
+        inode = _inode(port, target)
+        for member in self._members:
+            with contextlib.suppress(OSError):
+                for name in os.listdir(f"/proc/{member.pid}/fd"):
+                    with contextlib.suppress(OSError):
+                        if os.readlink(f"/proc/{member.pid}/fd/{name}") == f"socket:[{inode}]":
+                            return member
+        return None
+
+    def cut(self, links: Collection[Link]) -> Undo:
+        return self._add(self._faults.cuts, links)
+
+    def lose_packets(self, probability: float) -> Undo:
+        return self._add(self._faults.losses, probability)
+
+    def delay(self, links: Collection[Link], seconds: float, jitter: float) -> Undo:
+        """Delay each piece of data by `seconds` and a random part of `jitter` seconds."""
+        return self._add(self._faults.delays, (links, seconds, jitter))
+
+    def observe(self, observer: Selector) -> Undo:
+        """Report all Raft messages."""
+        return self._add(self._router.observers, observer)
+
+    def add_rule(self, rule: MessageRule) -> Undo:
+        """Apply a rule to all Raft messages."""
+        return self._add(self._router.rules, rule, rule.held)
+
+    def message_counts(self) -> Counter[tuple[str, str]]:
+        """Return the number of affected messages by fate and kind."""
+        return self._router.counts.copy()
+
+    def _add(self, items: list[T], item: T, afterwards: Collection[Callable[[], None]] = ()) -> Undo:
+        """Add an item to a list. Return a function that removes it, calls `afterwards` and lets waiting data pass."""
+
+        async def add() -> None:
+            items.append(item)
+
+        async def remove() -> None:
+            items.remove(item)
+            for proceed in (*afterwards, *(pipe.flush for pipe in self._pipes)):
+                proceed()
+            self._changed.set()
+            self._changed.clear()
+
+        self._thread.run(add())
+        return lambda: None if self._closed else self._thread.run(remove())
+
+    def close(self) -> None:
+        async def close_sockets() -> None:
+            self._sockets.close()
+
+        self._closed = True
+        self._thread.stop(close_sockets)
+        if self._router.error is not None:
+            raise self._router.error
+
+
+def _ports(writer: asyncio.StreamWriter) -> tuple[int, int]:
+    """Return the source port and the target port of a connection."""
+    connection = writer.get_extra_info("socket")
+    return connection.getpeername()[1], connection.getsockname()[1]
+
+
+_REQUEST = struct.Struct("=IHHII BBBBI")
+_PORTS = struct.Struct("!HH")
+_HEADER_BYTES, _INODE_OFFSET = 16, 68
+
+
+def _inode(source: int, target: int) -> int:
+    """Return the inode of the loopback socket that is connected from one port to another, as the kernel reports it
+    (sock_diag(7)).
+
+    /proc/net/tcp has the same information, but reading it takes seconds after many connections have ended.
+    """
+    loopback = socket.inet_aton("127.0.0.1") + bytes(12)
+    identity = _PORTS.pack(source, target) + loopback * 2 + bytes(4) + b"\xff" * 8
+    size = _REQUEST.size + len(identity)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as kernel:
+        kernel.settimeout(5.0)
+        head = _REQUEST.pack(size, _BY_FAMILY, 1, 0, 0, socket.AF_INET, socket.IPPROTO_TCP, 0, 0, 0xFFFFFFFF)
+        kernel.send(head + identity)
+        answer = kernel.recv(4096)
+    if len(answer) < _HEADER_BYTES + _INODE_OFFSET + 4:
+        return 0
+    return int.from_bytes(answer[_HEADER_BYTES + _INODE_OFFSET :][:4], sys.byteorder)

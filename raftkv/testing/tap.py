@@ -1,0 +1,147 @@
+"""Takes the Raft messages out of an HTTP/2 connection between two members, and puts back those that are to arrive.
+
+All other frames pass unchanged, so members see each other's pings, errors and disconnections. Faults change the amount
+of data, so the tap takes over the flow control of the stream (RFC 9113, section 5.2) towards both sides.
+"""
+
+import asyncio
+import itertools
+import struct
+from collections.abc import Iterator
+from functools import partial
+
+from raftkv.http import frames
+from raftkv.http.hpack import Decoder
+from raftkv.http.requests import MAX_HEADER_BYTES
+from raftkv.pb import peer_pb2
+from raftkv.peer import MESSAGES, SNAPSHOT
+from raftkv.testing.messages import Envelope, MessageRouter
+from raftkv.testing.pipe import Pipe
+from raftkv.testing.process import MemberProcess
+
+_STREAM = 1
+"""ID of the stream of messages or of a snapshot. Each has a connection of its own."""
+_HEADER_BYTES, _FRAME_BYTES, _WINDOW_BYTES = 9, 16_384, 65_535
+"""HTTP/2's size of a frame header, and its defaults for the maximum payload and for flow-control windows."""
+_PREFIX = struct.Struct("!xI")
+"""gRPC's prefix of a message."""
+
+
+class MessageTap:
+    """A connection from `sender` to the peer port of `receiver`. `forth` leads to the receiver, `back` from it."""
+
+    def __init__(
+        self, sender: MemberProcess, receiver: MemberProcess, router: MessageRouter, forth: Pipe, back: Pipe
+    ) -> None:
+        self._envelope = partial(Envelope, sender, receiver)
+        self._router = router
+        self._forth, self._back = forth, back
+        self._preface_bytes = len(frames.PREFACE)
+        self._path: str | None = None
+        """The method of the first call, once known. Empty: there is nothing more to read."""
+        self._from_sender, self._from_receiver = bytearray(), bytearray()
+        self._received, self._unsent = bytearray(), bytearray()
+        self._due: list[peer_pb2.Message] = []
+        self._owed_bytes = 0
+        self._initial_window = _WINDOW_BYTES
+        self._credit = {0: _WINDOW_BYTES, _STREAM: 0}
+        """The receiver's window of the connection, and that of the stream without `_initial_window` (bytes)."""
+        self._numbers = itertools.count()
+        self._newest = 0
+
+    def from_sender(self, data: bytes) -> None:
+        """Handle data of the member that opened the connection."""
+        passing = data[: self._preface_bytes]
+        self._preface_bytes -= len(passing)
+        self._from_sender += data[len(passing) :]
+        for kind, _, frame in _take_frames(self._from_sender):
+            payload = frame[_HEADER_BYTES:]
+            if kind == frames.HEADERS and self._path is None:
+                self._path = dict(Decoder(MAX_HEADER_BYTES).decode(payload))[b":path"].decode()
+                # Otherwise pings would time out, and the cut of one direction would soon cut the other as well.
+                self._back.ignores_cuts = self._path == MESSAGES
+                self._back.flush()
+            elif kind == frames.DATA and self._path == MESSAGES:
+                self._read_messages(payload)
+                continue
+            elif kind == frames.DATA and self._path == SNAPSHOT:
+                self._read_snapshot(payload)
+            passing += frame
+        if passing:
+            self._forth.send(passing)
+
+    def from_receiver(self, data: bytes) -> None:
+        """Handle data of the member that accepted the connection."""
+        self._from_receiver += data
+        passing = b""
+        for kind, stream, frame in _take_frames(self._from_receiver):
+            if kind == frames.SETTINGS:
+                settings = dict(struct.iter_unpack("!HI", frame[_HEADER_BYTES:]))
+                self._initial_window = settings.get(frames.INITIAL_WINDOW_SIZE, self._initial_window)
+            elif kind == frames.WINDOW_UPDATE and stream in self._credit:
+                self._credit[stream] += int.from_bytes(frame[_HEADER_BYTES:])
+                if self._path == MESSAGES:
+                    continue
+            passing += frame
+        if passing:
+            self._back.send(passing)
+        self._write()
+
+    def _read_snapshot(self, payload: bytes) -> None:
+        """Report the start of a snapshot. Its parts belong to one file with one hash, so no rule applies to them."""
+        if first := next(self._take_requests(payload), None):
+            self._path = ""
+            self._router.report(self._envelope(peer_pb2.SnapshotPart.FromString(first).message), "delivered")
+
+    def _read_messages(self, payload: bytes) -> None:
+        self._owed_bytes += len(payload)
+        if self._owed_bytes >= _FRAME_BYTES:
+            updates = (frames.number_frame(frames.WINDOW_UPDATE, stream, self._owed_bytes) for stream in self._credit)
+            # Not through the pipe: its delay would limit the throughput to one small window per round trip.
+            self._back.write(b"".join(updates))
+            self._owed_bytes = 0
+        for batch in self._take_requests(payload):
+            for wire in peer_pb2.MessageBatch.FromString(batch).messages:
+                envelope = self._envelope(wire)
+                self._router.route(envelope, partial(self._deliver, next(self._numbers), envelope))
+
+    def _take_requests(self, payload: bytes) -> Iterator[bytes]:
+        received = self._received
+        received += payload
+        while len(received) >= _PREFIX.size and len(received) >= (
+            end := _PREFIX.size + _PREFIX.unpack_from(received)[0]
+        ):
+            yield bytes(received[_PREFIX.size : end])
+            del received[:end]
+
+    def _deliver(self, number: int, envelope: Envelope) -> None:
+        if number < self._newest:
+            self._router.counts["overtaken", envelope.kind] += 1
+        self._newest = max(self._newest, number)
+        if not self._due:
+            asyncio.get_running_loop().call_soon(self._send_batch)
+        self._due.append(envelope.wire)
+
+    def _send_batch(self) -> None:
+        batch = peer_pb2.MessageBatch(messages=self._due).SerializeToString()
+        self._due.clear()
+        self._unsent += _PREFIX.pack(len(batch)) + batch
+        self._write()
+
+    def _write(self) -> None:
+        size = min(len(self._unsent), self._credit[0], self._credit[_STREAM] + self._initial_window)
+        if size > 0:
+            data = bytes(self._unsent[:size])
+            del self._unsent[:size]
+            for stream in self._credit:
+                self._credit[stream] -= size
+            pieces = (data[start : start + _FRAME_BYTES] for start in range(0, size, _FRAME_BYTES))
+            self._forth.send(b"".join(frames.frame(frames.DATA, 0, _STREAM, piece) for piece in pieces))
+
+
+def _take_frames(buffer: bytearray) -> Iterator[tuple[int, int, bytes]]:
+    """Remove the complete frames from a buffer. Yield the type, the stream ID and all bytes of each."""
+    while len(buffer) >= (size := _HEADER_BYTES + int.from_bytes(buffer[:3])):
+        frame = bytes(buffer[:size])
+        del buffer[:size]
+        yield frame[3], int.from_bytes(frame[5:_HEADER_BYTES]), frame

@@ -1,0 +1,38 @@
+"""Waiting for conditions instead of sleeping."""
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from raftkv.client import ClientError
+
+PATIENCE_SECONDS = 120.0
+"""Timeout for events that must happen eventually. It is generous, so that a busy machine does not fail a test."""
+
+T = TypeVar("T")
+
+
+def until(
+    condition: Callable[[], T | None],
+    what: str = "the condition",
+    seconds: float = PATIENCE_SECONDS,
+    pause: float = 0.05,
+) -> T:
+    """Call `condition` every `pause` seconds until its result is true, and return that result.
+
+    A `ClientError` counts as false, so `until(lambda: client.put("k", "v"))` repeats a call until it succeeds.
+
+    Raises:
+        TimeoutError: `seconds` have passed. `what` describes the condition in the message.
+    """
+    deadline = time.monotonic() + seconds
+    while True:
+        cause = None
+        try:
+            if result := condition():
+                return result
+        except ClientError as error:
+            cause = error
+        if time.monotonic() >= deadline:
+            raise TimeoutError(f"still not true after {seconds:g} s: {what}") from cause
+        time.sleep(pause)
