@@ -1,7 +1,6 @@
 """Runs the examples of docs/cli.md in order and compares their output. Examples without output are only parsed. The
 Python code of README.md is run as well."""
 
-import asyncio
 import re
 import shlex
 import subprocess
@@ -9,7 +8,6 @@ import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -100,13 +98,6 @@ def test_the_client_example_of_the_readme(live: str, tmp_path: Path) -> None:
     finally:
         process.kill()
         process.communicate()
-
-
-def test_the_test_example_of_the_readme(tmp_path: Path) -> None:
-    names: dict[str, Any] = {}
-    exec(README_PYTHON[1], names)
-    asyncio.run(names["test_mine"](tmp_path))
-    assert (tmp_path / "data" / "store" / "data.mdb").exists()
 
 
 def test_examples_without_output_have_valid_commands_and_flags() -> None:

@@ -1,0 +1,61 @@
+"""The fixtures `raftkv` and `raftkv_cluster` (docs/testing.md).
+
+pytest imports this module in every project that has raftkv installed, so only the fixtures import the rest of raftkv.
+"""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from raftkv.testing import Cluster, EmbeddedMember
+
+_CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
+_LOG_LINES = 20
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the markers that configure the fixtures."""
+    config.addinivalue_line("markers", "raftkv(flags=[...]): arguments of the member of the raftkv fixture")
+    config.addinivalue_line("markers", "raftkv_cluster(members=3, ...): arguments of raftkv.testing.Cluster")
+
+
+@pytest.fixture
+def raftkv(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[EmbeddedMember]":
+    """An empty etcd v3 server in this process. Use `.client()`, `.endpoints` or $ETCD_ENDPOINTS."""
+    from raftkv.testing import EmbeddedMember
+
+    with _start(EmbeddedMember, request, monkeypatch) as member:
+        yield member
+
+
+@pytest.fixture
+def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> "Iterator[Cluster]":
+    """An empty etcd v3 cluster of three processes, with faults such as `.kill_leader()` and `.partition(a, b)`."""
+    from raftkv.testing import Cluster
+
+    with _start(Cluster, request, monkeypatch) as cluster:
+        request.node.stash[_CLUSTER] = cluster
+        yield cluster
+        del request.node.stash[_CLUSTER]
+
+
+def _start(kind: type, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
+    marker = request.node.get_closest_marker(request.fixturename)
+    started = kind(*marker.args, **marker.kwargs) if marker else kind()
+    for name, value in started.environment.items():
+        monkeypatch.setenv(name, value)
+    return started
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item, call: "pytest.CallInfo[None]") -> None:
+    """Add the faults and the end of each member's log to the report of a failed test."""
+    cluster = item.stash.get(_CLUSTER, None)
+    if cluster is None or call.excinfo is None:
+        return
+    events = (f"{(time - cluster.history[0][0]) / 1e9:7.3f} s  {event}" for time, event in cluster.history)
+    item.add_report_section(call.when, "raftkv faults", "\n".join(events))
+    for member in cluster.members:
+        item.add_report_section(call.when, f"raftkv {member}", "\n".join(member.log().splitlines()[-_LOG_LINES:]))

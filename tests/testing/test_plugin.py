@@ -1,0 +1,98 @@
+"""The pytest plugin, as a project that has installed raftkv sees it, and the examples in the documentation."""
+
+import os
+import re
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from raftkv.testing import EmbeddedMember
+
+ROOT = Path(__file__).parents[2]
+ASYNC_RUNNER = """
+import asyncio, inspect
+
+def pytest_pyfunc_call(pyfuncitem):
+    test = pyfuncitem.obj
+    if inspect.iscoroutinefunction(test):
+        asyncio.run(test(*(pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters)))
+        return True
+"""
+
+
+def run_pytest(directory: Path, code: str) -> str:
+    """Run tests in a project of their own, in which every warning is an error, and return the output."""
+    (directory / "conftest.py").write_text(ASYNC_RUNNER)
+    (directory / "test_project.py").write_text(code)
+    command = [sys.executable, "-m", "pytest", "-q", "--strict-markers", "-W", "error"]
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=600)
+    assert done.returncode == ("1 failed" in done.stdout), done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.mark.parametrize(("page", "tests"), [("README.md", 1), ("docs/testing.md", 6)])
+def test_the_examples_pass(page: str, tests: int, tmp_path: Path) -> None:
+    blocks = re.findall(r"^```python\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+    output = run_pytest(tmp_path, "\n".join(block for block in blocks if "def test_" in block))
+    assert f"\n{tests} passed in" in output, output
+
+
+def test_a_project_that_uses_no_fixture_imports_only_the_plugin(tmp_path: Path) -> None:
+    code = """
+import sys
+
+def test_modules():
+    loaded = {name for name in sys.modules if name.startswith(("raftkv", "grpc", "lmdb"))}
+    assert loaded == {"raftkv", "raftkv.pytest_plugin"}
+"""
+    assert "\n1 passed" in run_pytest(tmp_path, code)
+
+
+def test_a_failure_is_reported_with_faults_and_logs(tmp_path: Path) -> None:
+    code = """
+import pytest
+
+@pytest.mark.raftkv_cluster(members=1)
+def test_fails(raftkv_cluster):
+    raftkv_cluster.kill_leader()
+    assert False
+"""
+    output = run_pytest(tmp_path, code)
+    assert "0.000 s  kill m0" in output
+    assert "member m0 (" in output
+
+
+@pytest.mark.parametrize("run", [1, 2])
+def test_each_test_has_an_empty_member_that_other_programs_find(raftkv: EmbeddedMember, run: int) -> None:
+    client = raftkv.client(timeout=60)
+    assert client.range("key").header.revision == 1
+    subprocess.run([sys.executable, "-m", "raftctl", "--command-timeout=60s", "put", "key", "value"], check=True)
+    assert client.get("key").value == b"value"
+    assert client.member_list().members[0].clientURLs == [os.environ["ETCD_ENDPOINTS"]]
+
+
+def test_an_embedded_member_leaves_no_thread_behind() -> None:
+    before = set(threading.enumerate())
+    with EmbeddedMember():
+        started = set(threading.enumerate()) - before
+    assert started
+    for thread in started:
+        thread.join(60)
+        assert not thread.is_alive()
+
+
+@pytest.mark.soak
+def test_an_embedded_member_accepts_a_write_within_300_ms() -> None:
+    seconds = []
+    for _ in range(20):
+        began = time.perf_counter()
+        with EmbeddedMember() as member:
+            member.client().put("key", "value")
+            seconds.append(time.perf_counter() - began)
+    print(f"median {statistics.median(seconds):.3f} s, maximum {max(seconds):.3f} s")
+    assert max(seconds) < 0.3
