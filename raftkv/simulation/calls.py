@@ -17,7 +17,7 @@ from raftkv.simulation.scheduler import ProcessLoop
 from raftkv.status import Code, StatusError
 
 if TYPE_CHECKING:
-    from raftkv.simulation.cluster import Cluster
+    from raftkv.simulation.cluster import SimulatedCluster
     from raftkv.simulation.machine import Process
 
 WINDOW_BYTES = 64 << 10
@@ -181,7 +181,7 @@ class Exchange:
 class Caller:
     """Makes calls from one endpoint of the network."""
 
-    def __init__(self, cluster: "Cluster", endpoint: int, loop: ProcessLoop) -> None:
+    def __init__(self, cluster: "SimulatedCluster", endpoint: int, loop: ProcessLoop) -> None:
         self.cluster = cluster
         self.endpoint = endpoint
         self.loop = loop

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2, v3lock_pb2
 from raftkv.simulation.calls import Exchange
-from raftkv.simulation.cluster import Cluster
+from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.history import ClientOperation, History, WatchRecord, WatchSegment, marked
 from raftkv.simulation.linearizability import FOREVER, Access
 from raftkv.simulation.members import Operator
@@ -59,7 +59,7 @@ CROWD_NUMBER = 300
 class Clients:
     """All clients of a run."""
 
-    def __init__(self, cluster: Cluster, history: History) -> None:
+    def __init__(self, cluster: SimulatedCluster, history: History) -> None:
         self.cluster = cluster
         self.history = history
         self.stopping = False

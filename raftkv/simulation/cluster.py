@@ -20,7 +20,7 @@ CLIENTS = 1000
 """Number of the event loop that all clients share. Their endpoints are negative."""
 
 
-class Cluster:
+class SimulatedCluster:
     """Machines 0 to n-1 and what connects them. The first violation ends the run."""
 
     def __init__(self, options: Options) -> None:

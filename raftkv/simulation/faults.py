@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from raftkv.simulation.cluster import Cluster
+from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import SYNC_SECONDS, Process
 from raftkv.simulation.options import CLOCK_SKEW, MEMBER_CHANGES, Options, generator
 from raftkv.simulation.scheduler import ITERATION_NS, SECOND
@@ -58,7 +58,9 @@ def plan_faults(options: Options) -> list[Fault]:
 class Nemesis(StagedFaults):
     """Applies a plan of faults to a cluster."""
 
-    def __init__(self, cluster: Cluster, faults: list[Fault], crowd: Callable[[random.Random, float], None]) -> None:
+    def __init__(
+        self, cluster: SimulatedCluster, faults: list[Fault], crowd: Callable[[random.Random, float], None]
+    ) -> None:
         """`crowd` starts many client operations within some seconds."""
         super().__init__(cluster)
         self._faults = faults

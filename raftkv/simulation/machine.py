@@ -52,7 +52,7 @@ from raftkv.wal import CorruptLog, Wal, WalContents
 from raftkv.wal.log import EntryLike, RecordGroup
 
 if TYPE_CHECKING:
-    from raftkv.simulation.cluster import Cluster
+    from raftkv.simulation.cluster import SimulatedCluster
 
 SYNC_SECONDS = 0.0008
 SNAPSHOT_CHUNK_BYTES = 16 << 10
@@ -131,7 +131,7 @@ class ObservedWal:
 class Machine:
     """A computer that runs at most one process of its member at a time, and what survives the processes."""
 
-    def __init__(self, number: int, config: Config, cluster: "Cluster") -> None:
+    def __init__(self, number: int, config: Config, cluster: "SimulatedCluster") -> None:
         options = cluster.options
         self.number = number
         self.config = config

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
-from raftkv.simulation.cluster import Cluster
+from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.invariants import Violation
 
 _CLUSTER = "/etcdserverpb.Cluster/"
@@ -35,7 +35,7 @@ class Operator:
     It knows only what the cluster tells it: after a change with an unknown outcome it lists the members again.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self._rng = random.Random(f"{cluster.options.seed}/operator")
         self._caller = cluster.caller(_ENDPOINT)

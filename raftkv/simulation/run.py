@@ -11,7 +11,7 @@ from raftkv.raft import EntryKind
 from raftkv.replica.replica import Replica
 from raftkv.simulation import guarantees, linearizability, responses
 from raftkv.simulation.clients import Clients
-from raftkv.simulation.cluster import Cluster
+from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.faults import Fault, Nemesis, plan_faults
 from raftkv.simulation.history import History
 from raftkv.simulation.invariants import Violation
@@ -46,7 +46,7 @@ class Simulation:
         """`plan` replaces the faults drawn from the seed."""
         self.options = options
         self.plan = plan_faults(options) if plan is None else plan
-        self.cluster = Cluster(options)
+        self.cluster = SimulatedCluster(options)
         self.history = History()
         self.clients = Clients(self.cluster, self.history)
         self.nemesis = Nemesis(self.cluster, self.plan, self.clients.crowd)

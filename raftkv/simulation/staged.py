@@ -12,7 +12,7 @@ from typing import Any
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.raft import AppendEntriesResponse, EntryKind, Message, NodeId, RaftNode, Role
 from raftkv.replica.replica import Replica
-from raftkv.simulation.cluster import Cluster
+from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import Process
 from raftkv.simulation.network import Link
 from raftkv.simulation.scheduler import SECOND
@@ -32,7 +32,7 @@ def fault(method: FaultMethod) -> FaultMethod:
 class StagedFaults:
     """Faults that consist of several steps, and helpers for all faults."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self._healed = False
         options = cluster.options

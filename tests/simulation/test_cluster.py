@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.simulation.cluster import Cluster
+from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.invariants import Violation
 from raftkv.simulation.options import Options
 
@@ -19,15 +19,15 @@ RANGE = "/etcdserverpb.KV/Range"
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    cluster = Cluster(Options(seed=7))
+def cluster() -> Iterator[SimulatedCluster]:
+    cluster = SimulatedCluster(Options(seed=7))
     for number in range(3):
         cluster.start(number)
     yield cluster
     cluster.close()
 
 
-def begin(cluster: Cluster, member: int, path: str, request: bytes, timeout: float) -> "asyncio.Task[bytes]":
+def begin(cluster: SimulatedCluster, member: int, path: str, request: bytes, timeout: float) -> "asyncio.Task[bytes]":
     """Send a request to a member, as a client that waits up to `timeout` virtual seconds."""
     tasks: list[asyncio.Task[bytes]] = []
 
@@ -39,31 +39,31 @@ def begin(cluster: Cluster, member: int, path: str, request: bytes, timeout: flo
     return tasks[0]
 
 
-def call(cluster: Cluster, member: int, path: str, request: bytes) -> bytes:
+def call(cluster: SimulatedCluster, member: int, path: str, request: bytes) -> bytes:
     """Call a member and return the response."""
     task = begin(cluster, member, path, request, 10.0)
     assert cluster.run_until(task.done, 20.0, step=0.01)
     return task.result()
 
 
-def put(cluster: Cluster, member: int, key: bytes, value: bytes) -> int:
+def put(cluster: SimulatedCluster, member: int, key: bytes, value: bytes) -> int:
     answer = call(cluster, member, PUT, rpc_pb2.PutRequest(key=key, value=value).SerializeToString())
     return rpc_pb2.PutResponse.FromString(answer).header.revision
 
 
-def get(cluster: Cluster, member: int, key: bytes) -> bytes:
+def get(cluster: SimulatedCluster, member: int, key: bytes) -> bytes:
     answer = call(cluster, member, RANGE, rpc_pb2.RangeRequest(key=key).SerializeToString())
     return rpc_pb2.RangeResponse.FromString(answer).kvs[0].value
 
 
-def test_every_member_serves_every_write(cluster: Cluster) -> None:
+def test_every_member_serves_every_write(cluster: SimulatedCluster) -> None:
     assert cluster.run_until(lambda: cluster.leader() is not None, 5.0)
     assert put(cluster, 0, b"a", b"1") == 2
     assert put(cluster, 1, b"b", b"2") == 3
     assert [get(cluster, member, b"a") for member in range(3)] == [b"1"] * 3
 
 
-def test_acknowledged_writes_survive_a_power_failure_of_all_members(cluster: Cluster) -> None:
+def test_acknowledged_writes_survive_a_power_failure_of_all_members(cluster: SimulatedCluster) -> None:
     for number in range(20):
         put(cluster, number % 3, b"key%d" % number, b"value%d" % number)
     for member in range(3):
@@ -79,7 +79,7 @@ def test_acknowledged_writes_survive_a_power_failure_of_all_members(cluster: Clu
 def test_writes_continue_within_two_election_timeouts_of_the_leaders_death(seed: int) -> None:
     """Even if all members start at the same time: their ticks must not coincide, or votes split."""
     options = Options(seed=seed)
-    cluster = Cluster(options)
+    cluster = SimulatedCluster(options)
     try:
         for number in range(3):
             cluster.start(number)
@@ -97,7 +97,7 @@ def test_writes_continue_within_two_election_timeouts_of_the_leaders_death(seed:
         cluster.close()
 
 
-def test_a_read_waits_until_its_member_has_applied_its_read_index(cluster: Cluster) -> None:
+def test_a_read_waits_until_its_member_has_applied_its_read_index(cluster: SimulatedCluster) -> None:
     put(cluster, 0, b"a", b"old")
     leader = cluster.leader()
     assert leader is not None
@@ -113,7 +113,7 @@ def test_a_read_waits_until_its_member_has_applied_its_read_index(cluster: Clust
     assert rpc_pb2.RangeResponse.FromString(read.result()).kvs[0].value == b"new"
 
 
-def test_a_restarted_leader_catches_up(cluster: Cluster) -> None:
+def test_a_restarted_leader_catches_up(cluster: SimulatedCluster) -> None:
     cluster.run_until(lambda: cluster.leader() is not None, 5.0)
     leader = cluster.leader()
     assert leader is not None
@@ -126,7 +126,7 @@ def test_a_restarted_leader_catches_up(cluster: Cluster) -> None:
     assert cluster.invariants.elections == 2
 
 
-def test_a_failed_disk_justifies_a_stop_even_after_the_fault(cluster: Cluster) -> None:
+def test_a_failed_disk_justifies_a_stop_even_after_the_fault(cluster: SimulatedCluster) -> None:
     put(cluster, 0, b"a", b"1")
     machine = cluster.machines[0]
     assert machine.process is not None
@@ -142,7 +142,7 @@ def test_a_failed_disk_justifies_a_stop_even_after_the_fault(cluster: Cluster) -
     assert isinstance(lost.exception(), ConnectionError)
 
 
-def test_a_planned_disk_failure_does_not_justify_a_stop(cluster: Cluster) -> None:
+def test_a_planned_disk_failure_does_not_justify_a_stop(cluster: SimulatedCluster) -> None:
     put(cluster, 0, b"a", b"1")
     machine = cluster.machines[0]
     machine.disk.fail("sync", errno.EIO, after=1000)
@@ -152,7 +152,7 @@ def test_a_planned_disk_failure_does_not_justify_a_stop(cluster: Cluster) -> Non
         cluster.run_for(1.0)
 
 
-def test_applying_an_entry_before_it_is_durable_is_a_violation(cluster: Cluster) -> None:
+def test_applying_an_entry_before_it_is_durable_is_a_violation(cluster: SimulatedCluster) -> None:
     put(cluster, 0, b"a", b"1")
     process = cluster.processes()[0]
     process.wal.holds = lambda index, term: False  # type: ignore[method-assign]
@@ -163,8 +163,8 @@ def test_applying_an_entry_before_it_is_durable_is_a_violation(cluster: Cluster)
 
 
 SCRIPT = """
-from tests.simulation.test_cluster import Cluster, Options, put
-cluster = Cluster(Options(seed=3))
+from tests.simulation.test_cluster import SimulatedCluster, Options, put
+cluster = SimulatedCluster(Options(seed=3))
 for number in range(3):
     cluster.start(number)
 for number in range(30):

@@ -8,7 +8,7 @@ import pytest
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.raft import NodeId
-from raftkv.simulation.cluster import Cluster
+from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import Options
 from raftkv.status import StatusError
 from tests.simulation.searching import sim
@@ -18,8 +18,10 @@ CLUSTER = "/etcdserverpb.Cluster/"
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    cluster = Cluster(Options(seed=11, faults=frozenset({"member-changes"}), snapshot_count=10, catch_up_entries=1))
+def cluster() -> Iterator[SimulatedCluster]:
+    cluster = SimulatedCluster(
+        Options(seed=11, faults=frozenset({"member-changes"}), snapshot_count=10, catch_up_entries=1)
+    )
     for number in range(3):
         cluster.start(number)
     for number in range(30):
@@ -28,27 +30,27 @@ def cluster() -> Iterator[Cluster]:
     cluster.close()
 
 
-def leader_of(cluster: Cluster) -> NodeId:
+def leader_of(cluster: SimulatedCluster) -> NodeId:
     assert cluster.run_until(lambda: cluster.leader() is not None, 5.0)
     leader = cluster.leader()
     assert leader is not None
     return leader.replica.node.id
 
 
-def add_learner(cluster: Cluster) -> NodeId:
+def add_learner(cluster: SimulatedCluster) -> NodeId:
     url = f"http://m{len(cluster.machines)}:2380"
     request = rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True)
     response = call(cluster, cluster.in_service[0], CLUSTER + "MemberAdd", request.SerializeToString())
     return rpc_pb2.MemberAddResponse.FromString(response).member.ID
 
 
-def join(cluster: Cluster, member: NodeId) -> int:
+def join(cluster: SimulatedCluster, member: NodeId) -> int:
     leader = cluster.leader()
     assert leader is not None
     return cluster.join(member, leader.known_members())
 
 
-def promote(cluster: Cluster, member: NodeId) -> bool:
+def promote(cluster: SimulatedCluster, member: NodeId) -> bool:
     request = rpc_pb2.MemberPromoteRequest(ID=member).SerializeToString()
     try:
         call(cluster, cluster.in_service[0], CLUSTER + "MemberPromote", request)
@@ -58,13 +60,13 @@ def promote(cluster: Cluster, member: NodeId) -> bool:
     return True
 
 
-def remove(cluster: Cluster, member: NodeId) -> None:
+def remove(cluster: SimulatedCluster, member: NodeId) -> None:
     machine = next(machine for machine in cluster.in_service if machine != cluster.members[member])
     call(cluster, machine, CLUSTER + "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member).SerializeToString())
     assert cluster.run_until(lambda: cluster.members[member] not in cluster.in_service, 5.0)
 
 
-def test_every_founder_is_replaced_through_learners(cluster: Cluster) -> None:
+def test_every_founder_is_replaced_through_learners(cluster: SimulatedCluster) -> None:
     first = sorted(cluster.members)
     for _ in range(2):
         grow(cluster)
@@ -81,7 +83,7 @@ def test_every_founder_is_replaced_through_learners(cluster: Cluster) -> None:
     assert all(get(cluster, member, b"k%d" % number) == b"v" for member in cluster.in_service for number in range(30))
 
 
-def test_a_learner_is_not_promoted_until_it_has_caught_up(cluster: Cluster) -> None:
+def test_a_learner_is_not_promoted_until_it_has_caught_up(cluster: SimulatedCluster) -> None:
     leader_of(cluster)
     member = add_learner(cluster)
     machine = join(cluster, member)
@@ -99,7 +101,7 @@ def test_a_learner_is_not_promoted_until_it_has_caught_up(cluster: Cluster) -> N
     assert promote(cluster, member)
 
 
-def test_a_snapshot_contains_the_current_members_and_roles(cluster: Cluster) -> None:
+def test_a_snapshot_contains_the_current_members_and_roles(cluster: SimulatedCluster) -> None:
     leader_of(cluster)
     cluster.kill(2, power=False)
     member = add_learner(cluster)
@@ -117,7 +119,7 @@ def test_a_snapshot_contains_the_current_members_and_roles(cluster: Cluster) -> 
     assert process.replica.applier.auth.revision == 2
 
 
-def grow(cluster: Cluster) -> None:
+def grow(cluster: SimulatedCluster) -> None:
     """Add a learner, and promote it once it has caught up. Until then it serves only serializable reads."""
     leader_of(cluster)
     member = add_learner(cluster)
@@ -133,7 +135,7 @@ def grow(cluster: Cluster) -> None:
     assert get(cluster, machine, b"k29") == b"v"
 
 
-def served(cluster: Cluster, machine: int, request: rpc_pb2.RangeRequest) -> bool:
+def served(cluster: SimulatedCluster, machine: int, request: rpc_pb2.RangeRequest) -> bool:
     try:
         response = call(cluster, machine, RANGE, request.SerializeToString())
     except (StatusError, ConnectionError):
