@@ -3,7 +3,9 @@
 pytest imports this module in every project that has raftkv installed, so only the fixtures import the rest of raftkv.
 """
 
+import sys
 from collections.abc import Iterator
+from importlib.machinery import ModuleSpec
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -13,6 +15,29 @@ if TYPE_CHECKING:
 
 _CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
 _LOG_LINES = 20
+
+
+class _PlainImports:
+    """Finds the modules of raftkv without pytest's import hook.
+
+    pytest rewrites the assertions in every package that has a plugin. For all of raftkv, that takes several seconds.
+    """
+
+    def __init__(self, rewriter: object) -> None:
+        self._rewriter = rewriter
+
+    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
+        if not name.startswith("raftkv."):
+            return None
+        finders = (finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if finder is not self._rewriter)
+        return next(filter(None, (finder.find_spec(name, path, target) for finder in finders)), None)
+
+
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Install `_PlainImports` before a conftest.py can import raftkv."""
+    finder = _PlainImports(early_config.pluginmanager.rewrite_hook)
+    sys.meta_path.insert(0, finder)
+    early_config.add_cleanup(lambda: sys.meta_path.remove(finder) if finder in sys.meta_path else None)
 
 
 def pytest_configure(config: pytest.Config) -> None:

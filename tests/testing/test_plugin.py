@@ -44,13 +44,18 @@ def test_the_examples_pass(page: str, tests: int, tmp_path: Path) -> None:
 
 def test_a_project_that_uses_no_fixture_imports_only_the_plugin(tmp_path: Path) -> None:
     code = """
-import sys
+import pytest, sys
 
 def test_modules():
     loaded = {name for name in sys.modules if name.startswith(("raftkv", "grpc", "lmdb"))}
     assert loaded == {"raftkv", "raftkv.pytest_plugin"}
+
+def test_no_rewriting():
+    pytest.register_assert_rewrite("raftkv.status")  # As pytest does itself, unless the installation is editable.
+    import raftkv.status
+    assert "@pytest_ar" not in vars(raftkv.status)
 """
-    assert "\n1 passed" in run_pytest(tmp_path, code)
+    assert "\n2 passed" in run_pytest(tmp_path, code)
 
 
 def test_a_failure_is_reported_with_faults_and_logs(tmp_path: Path) -> None:
