@@ -31,7 +31,7 @@ LOCK = req.Rpc("/v3lockpb.Lock/Lock", v3lock_pb2.LockRequest, v3lock_pb2.LockRes
 UNLOCK = req.Rpc("/v3lockpb.Lock/Unlock", v3lock_pb2.UnlockRequest, v3lock_pb2.UnlockResponse, False)
 
 
-class Holder(RecordingClient):
+class RecordingHolder(RecordingClient):
     """A client that holds leases."""
 
     async def run(self) -> None:
@@ -74,7 +74,7 @@ class Holder(RecordingClient):
         return True
 
 
-class Leaser(Holder):
+class LeasingClient(RecordingHolder):
     """Holds a lease with a key."""
 
     async def _hold(self) -> None:
@@ -104,7 +104,7 @@ class Leaser(Holder):
 GONE = -1
 
 
-class Locker(Holder):
+class LockingClient(RecordingHolder):
     """Acquires the lock, and writes under its fencing token."""
 
     async def _hold(self) -> None:

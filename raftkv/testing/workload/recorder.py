@@ -19,7 +19,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.simulation.history import History, WatchRecord, WatchSegment
 from raftkv.simulation.linearizability import FOREVER, Access
 from raftkv.simulation.responses import LOGGED
-from raftkv.testing.workload.holders import LEASERS, LOCKERS, Leaser, Locker, is_gone
+from raftkv.testing.workload.holders import LEASERS, LOCKERS, LeasingClient, LockingClient, is_gone
 from raftkv.testing.workload.recording_client import CALL_SECONDS, RecordingClient
 
 CLIENTS = 6
@@ -70,11 +70,11 @@ class Recorder:
 
     async def _start(self) -> None:
         for number in range(CLIENTS):
-            self._clients.append(asyncio.ensure_future(_Client(self, number).run()))
+            self._clients.append(asyncio.ensure_future(_RandomClient(self, number).run()))
         for member in range(len(self.endpoints)):
-            self._clients.append(asyncio.ensure_future(_Client(self, CLIENTS + member, reads_at=member).run()))
+            self._clients.append(asyncio.ensure_future(_RandomClient(self, CLIENTS + member, reads_at=member).run()))
         for number in range(HOLDERS, HOLDERS + LEASERS + LOCKERS):
-            kind = Leaser if number < HOLDERS + LEASERS else Locker
+            kind = LeasingClient if number < HOLDERS + LEASERS else LockingClient
             self._clients.append(asyncio.ensure_future(kind(self, number, pinned=number % 2 == 0).run()))
         for number, (key, end, prev_kv) in enumerate(WATCHED):
             request = rpc_pb2.WatchCreateRequest(key=key, range_end=end, prev_kv=prev_kv)
@@ -134,7 +134,7 @@ class Recorder:
                 await watcher.watch.request_progress()
 
 
-class _Client(RecordingClient):
+class _RandomClient(RecordingClient):
     """Performs random operations. With `reads_at`, it only reads registers at that member."""
 
     def __init__(self, recorder: Recorder, number: int, reads_at: int | None = None) -> None:
