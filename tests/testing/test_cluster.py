@@ -160,7 +160,7 @@ def test_a_full_disk_refuses_puts_until_it_is_undone(cluster: Cluster) -> None:
 def test_a_failed_sync_stops_a_member(cluster: Cluster) -> None:
     member = cluster.followers()[0]
     with cluster.failpoint(member, "wal-sync", "eio"):
-        write(cluster.leader())
+        write(cluster.others(member)[0])
         assert member.wait() == 1
         assert "Input/output error" in member.log()
     write(member)
