@@ -206,16 +206,12 @@ def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None
     """
     request = range_request(*words, **flags)
     printer = range_printer(request, value_only=print_value_only)
-    with session().client() as client:
-        if stream:
-            responses: Iterable[rpc_pb2.RangeResponse] = client.range_stream(request)
-            if not printer.streams:
-                responses = [_joined(responses)]
-        elif printer.streams and request.range_end and not request.count_only and _in_order(request):
-            responses = client.pages(request)
-        else:
-            responses = [client.call(range_rpc(request), request)]
-        print_range(printer, request, responses)
+    if stream or (printer.streams and request.range_end and not request.count_only and _in_order(request)):
+        with session().client() as client:
+            responses = client.range_stream(request) if stream else client.pages(request)
+            print_range(printer, request, responses if printer.streams else [_joined(responses)])
+    else:
+        print_range(printer, request, [session().read(range_rpc(request), request)])
 
 
 def _in_order(request: rpc_pb2.RangeRequest) -> bool:

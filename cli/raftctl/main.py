@@ -1,7 +1,8 @@
 """The `raftctl` command."""
 
 import contextlib
-import importlib
+import gc
+import importlib.util
 import os
 import sys
 from typing import NamedTuple
@@ -156,6 +157,10 @@ def main() -> None:
     """Run raftctl and exit."""
     # gRPC would log to stderr. It reads the variable when it is imported.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    # Imports create many objects and little garbage. Searching it, here and at exit, slows down short commands.
+    gc.set_threshold(50_000)
+    # protobuf imports its Python implementation even if it uses the one in C.
+    _defer_import("google.protobuf.internal.python_message")
     if "_RAFTCTL_COMPLETE" in os.environ:
         raftctl.main(prog_name="raftctl")
     try:
@@ -165,7 +170,18 @@ def main() -> None:
         # Exit as if killed by SIGPIPE. The interpreter flushes stdout again at exit, which must not fail.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         status = BROKEN_PIPE
+    gc.freeze()
     sys.exit(status)
+
+
+def _defer_import(name: str) -> None:
+    """Load a submodule, if it exists, when it is first used instead of when it is imported."""
+    with contextlib.suppress(ImportError):
+        if name not in sys.modules and (spec := importlib.util.find_spec(name)) and spec.loader:
+            module = sys.modules[name] = importlib.util.module_from_spec(spec)
+            importlib.util.LazyLoader(spec.loader).exec_module(module)
+            parent, _, child = name.rpartition(".")
+            setattr(sys.modules[parent], child, module)
 
 
 def _run() -> int:

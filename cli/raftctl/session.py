@@ -1,12 +1,9 @@
 """The global flags, and the client and the printer that they configure."""
 
 import os
-import shlex
 import sys
 from collections.abc import Callable, Mapping
-from functools import cached_property
-from getpass import GetPassWarning, getpass
-from pathlib import Path
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from warnings import catch_warnings, simplefilter
 
@@ -16,8 +13,11 @@ from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from raftctl.printers import Printer
     from raftkv.client import AsyncClient, Client
+    from raftkv.client.requests import A, Q, Rpc
     from raftkv.client.tls import ClientTls
 
 C = TypeVar("C")
@@ -70,6 +70,8 @@ SETTINGS = {
 
 def ask_password(prompt: str) -> str:
     """Read a password from the terminal without echo or, if there is none, a line of standard input."""
+    from getpass import GetPassWarning, getpass
+
     with catch_warnings():
         # getpass warns that the input is echoed, which does not matter without a terminal.
         simplefilter("ignore", GetPassWarning)
@@ -153,6 +155,12 @@ class Session:
 
         return self._make(AsyncClient, endpoints)
 
+    def read(self, rpc: "Rpc[Q, A]", request: "Q") -> "A":
+        """Make the only call of a command, which must be a read. This starts faster than a client."""
+        from raftctl.single_read import read
+
+        return self._make(partial(read, rpc, request), None)
+
     def _make(self, kind: Callable[..., C], endpoints: list[str] | None) -> C:
         # Refuse an unknown format, even if the command prints the same in all of them.
         self.printer(*FORMATS)
@@ -196,13 +204,17 @@ class Session:
             password = password if given else ask_password("Password: ")
         return (user, password) if user and password else ("", "")
 
-    def _file(self, name: str) -> Path | None:
+    def _file(self, name: str) -> "Path | None":
         text, source = self._find(name)
         if not text and name in self._given:
             raise Failure(f"{source} needs the path of a file", BAD_ARGUMENTS)
-        if text and not os.access(text, os.R_OK):
+        if not text:
+            return None
+        if not os.access(text, os.R_OK):
             raise Failure(f"{source}: cannot read {text}", BAD_ARGUMENTS)
-        return Path(text) if text else None
+        from pathlib import Path
+
+        return Path(text)
 
     def tls(self) -> "ClientTls | None":
         """Return the TLS settings. None: use TLS only for https:// endpoints, with gRPC's default CA bundle.
@@ -216,6 +228,8 @@ class Session:
         from raftkv.client.tls import ClientTls, is_encrypted
 
         if key and is_encrypted(key.read_bytes()):
+            import shlex
+
             remedy = f"openssl pkey -in {shlex.quote(str(key))} -out NEW"
             raise Failure(f"--{self._prefix}key: {key} is encrypted: decrypt it with `{remedy}`", BAD_ARGUMENTS)
         tls = ClientTls(
