@@ -1,16 +1,25 @@
 # docker build -t raftkv .
-# The base image can be any image with Python 3.11 or later and its venv module, for example if no registry is reachable:
+# The base image can be any Debian with Python 3.11 or later and its venv module, for example if no registry is reachable:
 #   docker build -t raftkv --build-arg BASE_IMAGE=my-debian-with-python .
+# Other systems must include a C compiler and Python's header files, or use plain Python: --build-arg RAFTKV_PURE=1.
 ARG BASE_IMAGE=python:3.12-slim
 
 FROM ${BASE_IMAGE} AS build
+ARG RAFTKV_PURE=
+# The official Python images include the header files. Debian's own Python has them in a separate package.
+RUN [ "$RAFTKV_PURE" = 1 ] || ! command -v apt-get || { apt-get update \
+ && apt-get install --yes --no-install-recommends gcc libc6-dev $([ ! -e /usr/bin/python3 ] || echo libpython3-dev); }
 WORKDIR /src
-COPY requirements-run.lock ./
-RUN python3 -m venv /opt/raftkv \
+COPY requirements-build.lock requirements-run.lock ./
+RUN python3 -m venv /opt/build \
+ && /opt/build/bin/python -m pip install --no-cache-dir --require-hashes -r requirements-build.lock \
+ && python3 -m venv /opt/raftkv \
  && /opt/raftkv/bin/python -m pip install --no-cache-dir --require-hashes -r requirements-run.lock
 COPY . ./
-RUN /opt/raftkv/bin/python -m pip install --no-cache-dir --no-deps --no-build-isolation . \
- && /opt/raftkv/bin/python -m pip uninstall --yes setuptools wheel pip
+RUN /opt/build/bin/python -m pip wheel --verbose --no-cache-dir --no-deps --no-build-isolation . \
+ && /opt/raftkv/bin/python -m pip install --no-cache-dir --no-deps raftkv-*.whl \
+ && /opt/raftkv/bin/python -m pip uninstall --yes setuptools wheel pip \
+ && { [ "$RAFTKV_PURE" = 1 ] || /opt/raftkv/bin/raftkv --version | grep compiled; }
 
 FROM ${BASE_IMAGE}
 COPY --from=build /opt/raftkv /opt/raftkv

@@ -8,6 +8,8 @@ READY := $(VENV)/ready
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 COMPILED_TREE := build/compiled
 SIMULATOR_TREE := build/simulator
+SOURCES := pyproject.toml setup.py scripts/compile.py $(shell find raftkv cli/raftctl -type f ! -path '*/__pycache__/*')
+WHEEL := $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir dist .
 CORE_TESTS := $(addprefix tests/unit/,raft wal mvcc lease watch auth replica config)
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 --no-annotate --no-header
 
@@ -16,7 +18,8 @@ help:
 	@echo "make run                start one member on http://localhost:2379 (flags: ARGS='--name a')"
 	@echo "make cluster            start three members on this machine"
 	@echo "make certs              create certificates for development in ./certs (docs/tls.md)"
-	@echo "make compiled           compile the busiest modules; then use COMPILED=1 with run, cluster, bench or sim"
+	@echo "make compiled           compile the busiest modules; then use COMPILED=1 with run, cluster, test, partition or sim"
+	@echo "make wheel              build a compiled wheel and one in plain Python, in ./dist"
 	@echo
 	@echo "make check              run the checks for each commit, in under a minute"
 	@echo "make test               run the test suite (only a part: ARGS='-n 0 tests/unit')"
@@ -61,15 +64,27 @@ $(READY): requirements.lock pyproject.toml $(RUNS)
 	@$(PIP) --require-hashes -r requirements.lock
 	@touch $@
 
-# A copy of the sources with compiled modules, rebuilt when a source changes.
-$(COMPILED_TREE)/made: scripts/compile.py $(shell find raftkv cli -name '*.py') | $(READY)
-	@nice $(BIN)/python scripts/compile.py
+# The compiled wheel and its unpacked files, rebuilt when a source changes.
+$(COMPILED_TREE)/made: $(SOURCES) $(if $(wildcard dist/raftkv-*-cp3*.whl),,no-wheel) | $(READY)
+	@echo "building the compiled wheel; this takes a minute or two …"
+	@rm -f dist/raftkv-*-cp3*.whl
+	@RAFTKV_PURE= $(WHEEL)
+	@test -e dist/raftkv-*-cp3*.whl || { echo "cannot compile: install a C compiler and Python's header files" >&2; exit 1; }
+	@rm -rf $(@D)
+	@$(BIN)/python -m zipfile --extract dist/raftkv-*-cp3*.whl $(@D)
 	@touch $@
 
+.PHONY: wheel no-wheel
 compiled: $(COMPILED_TREE)/made
 
-$(SIMULATOR_TREE)/made: scripts/compile.py $(shell find raftkv cli -name '*.py') | $(READY)
-	@nice $(BIN)/python scripts/compile.py --simulator
+wheel: compiled
+	@rm -f dist/raftkv-*-none-any.whl
+	@RAFTKV_PURE=1 $(WHEEL)
+	@ls dist/*.whl
+
+$(SIMULATOR_TREE)/made: $(SOURCES) | $(READY)
+	@rm -rf $(@D) && mkdir -p $(@D) && cp -R raftkv $(@D)
+	@nice $(BIN)/python scripts/compile.py --simulator $(@D)
 	@touch $@
 
 # With COMPILED=1, these targets run the compiled copy.
@@ -79,7 +94,11 @@ sim: export PYTHONPATH := $(CURDIR)/$(SIMULATOR_TREE)
 # LMDB allocates 2 MB of zeros for each store. Above this threshold, glibc gets them from the kernel instead of writing them.
 sim: export MALLOC_MMAP_THRESHOLD_ := 131072
 run cluster bench: $(COMPILED_TREE)/made
-run cluster: export PYTHONPATH := $(CURDIR)/$(COMPILED_TREE)
+test soak partition: $(COMPILED_TREE)/made
+run cluster test soak partition: export PYTHONPATH := $(CURDIR)/$(COMPILED_TREE):$(CURDIR)
+# Otherwise `python -m` and pytest would put the sources in this directory first.
+run cluster test soak partition: export PYTHONSAFEPATH := 1
+test soak partition: export PYTEST_ADDOPTS += --import-mode=append
 endif
 
 run: $(RUNS)
@@ -157,12 +176,13 @@ sync-client: $(READY)
 kubernetes: $(READY)
 	@$(BIN)/python scripts/kubernetes/generate.py
 
-# requirements-run.lock is for the Docker image: the same versions without the development tools.
+# requirements-run.lock and requirements-build.lock are for the Docker image: the same versions without the development tools.
 lock: $(READY)
 	@$(BIN)/python -m pip install --quiet uv
 	@$(COMPILE) --extra dev --extra build pyproject.toml -o requirements.lock
 	@$(COMPILE) --extra build -c requirements.lock pyproject.toml -o requirements-run.lock
+	@printf '%s\n' setuptools mypy types-protobuf | $(COMPILE) -c requirements.lock - -o requirements-build.lock
 	@echo 'pip-audit>=2.9' | $(COMPILE) - -o requirements-audit.lock
 
 clean:
-	rm -rf $(VENV) build *.egg-info
+	rm -rf $(VENV) build dist *.egg-info

@@ -1,22 +1,25 @@
-"""Create a compiled copy of raftkv in build/compiled (`make compiled`). docs/decisions/0011 explains why.
+"""Compile the modules that every request passes through, in a copy of raftkv. docs/decisions/0011 explains why.
 
-mypyc compiles the modules that every request passes through; all others are copied unchanged. With `--simulator`, the
-copy is build/simulator, and the modules of the simulation are also compiled (`make sim COMPILED=1`). Nothing is written
-next to the sources, because Python would load an extension module instead of the edited source.
+setup.py runs this for wheels, and `make sim COMPILED=1` for the simulation.
 """
 
+import argparse
 import ast
+import contextlib
+import importlib.metadata
 import os
+import shlex
 import shutil
+import subprocess
 import sys
 import sysconfig
+import tempfile
+import tomllib
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-ROOT = Path(__file__).parent.parent
-TARGET = ROOT / "build" / "compiled"
-SIMULATOR_TARGET = ROOT / "build" / "simulator"
-UNFINISHED = ROOT / "build" / "compiling"
+ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
     "api/call_checks api/kv api/messages observe/histogram",
@@ -43,31 +46,52 @@ SIMULATOR = (
 """Additional modules that a simulation uses. replica/snapshot_files and simulation/members are missing because mypyc
 2.4 compiles them incorrectly."""
 
+MYPY_SETTINGS = """
+[mypy]
+no_site_packages = True
+ignore_missing_imports = True
+mypy_path = stubs
+[mypy-raftkv.pb.*,google.*]
+ignore_errors = True
+"""
+"""The generated code depends on the types that mypy finds. It sees no library other than the pinned stubs of protobuf,
+so that users get the code that was tested, whatever else they have installed."""
+
 
 def main() -> None:
-    """Compile in a temporary directory, and then replace the previous copy."""
-    simulator = "--simulator" in sys.argv[1:]
-    target = SIMULATOR_TARGET if simulator else TARGET
-    shutil.rmtree(UNFINISHED, ignore_errors=True)
-    for package in ("raftkv", "cli/raftctl"):
-        copy = UNFINISHED / Path(package).name
-        shutil.copytree(ROOT / package, copy, ignore=shutil.ignore_patterns("__pycache__"))
-    problem = missing()
-    if problem is None:
-        compile_modules((*MODULES, *SIMULATOR) if simulator else MODULES)
-    else:
-        print(f"{target.relative_to(ROOT)} is not compiled: there is no {problem}", file=sys.stderr)
-    shutil.rmtree(target, ignore_errors=True)
-    UNFINISHED.rename(target)
+    """Compile the copy that the command line names."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory", type=Path, help="directory that contains a copy of the raftkv package")
+    parser.add_argument("--simulator", action="store_true", help="also compile the modules of the simulation")
+    arguments = parser.parse_args()
+    target = arguments.directory.resolve()
+    if target == ROOT:
+        parser.error("compile a copy: Python would load the extension modules instead of edited sources")
+    if problem := missing():
+        sys.exit(f"cannot compile: install {problem}")
+    print("compiling; this takes a minute or two …", flush=True)
+    with tempfile.TemporaryDirectory() as scratch, contextlib.chdir(scratch):
+        compile_modules((*MODULES, *SIMULATOR) if arguments.simulator else MODULES, target)
+
+
+def pinned() -> dict[str, str]:
+    """Return the exact versions of the packages that determine the generated code, by name."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    return dict(one.split("==") for one in project["build-system"]["requires"] if "==" in one)
 
 
 def missing() -> str | None:
-    """Return what is missing to compile extension modules, or None."""
-    compiler = os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc"
-    if not shutil.which(compiler.split()[0]):
-        return f"C compiler ({compiler.split()[0]})"
-    header = Path(sysconfig.get_path("include"), "Python.h")
-    return None if header.exists() else str(header)
+    """Return what must be installed to compile extension modules, or None."""
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+    if not shutil.which(compiler[0]):
+        return f"a C compiler ({compiler[0]})"
+    trial = [*compiler, "-E", "-I", sysconfig.get_path("include"), "-"]
+    if subprocess.run(trial, input=b"#include <Python.h>\n", capture_output=True, check=False).returncode:
+        return "the header files of Python and the C library (on Debian: python3-dev)"
+    for name, version in pinned().items():
+        if version not in [found.version for found in importlib.metadata.distributions(name=name)][:1]:
+            return f"{name}=={version}"
+    return None
 
 
 def unsafe(source: str) -> list[int]:
@@ -83,28 +107,40 @@ def unsafe(source: str) -> list[int]:
     return lines
 
 
-def compile_modules(modules: Sequence[str]) -> None:
-    """Compile modules in the temporary copy. Exit if one cannot be compiled."""
+def compile_modules(modules: Sequence[str], target: Path) -> None:
+    """Add extension modules to `target`, with intermediate files in the current directory. Exit on errors."""
     from mypyc.build import mypycify
-    from setuptools import setup
+    from setuptools import Extension, setup
+    from setuptools.command.build_ext import build_ext
 
-    print("compiling; this takes some minutes …", flush=True)
+    class ParallelBuild(build_ext):
+        """Almost all files belong to one extension, which setuptools would compile on one processor."""
+
+        def build_extension(self, extension: Extension) -> None:
+            def build(source: str) -> str:
+                options = {"include_dirs": extension.include_dirs, "extra_postargs": extension.extra_compile_args}
+                return self.compiler.compile([source], self.build_temp, **options)[0]
+
+            with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
+                extension.extra_objects += pool.map(build, extension.sources[1:])
+            del extension.sources[1:]
+            super().build_extension(extension)
+
+    shutil.copytree(target / "raftkv", "raftkv")
+    shutil.copytree(importlib.metadata.distribution("types-protobuf").locate_file("google-stubs"), "stubs/google")
+    Path("mypy.ini").write_text(MYPY_SETTINGS)
     files = [f"raftkv/{module}.py" for line in modules for module in line.split()]
     for file in files:
-        if lines := unsafe(Path(UNFINISHED, file).read_text()):
+        if lines := unsafe(Path(file).read_text(encoding="utf-8")):
             sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
-    config = f"--config-file={ROOT / 'pyproject.toml'}"
-    os.chdir(UNFINISHED)
-    # Level 1 compiles in half the time of level 3, and the result is as fast.
-    extensions = mypycify([config, *files], opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")
     setup(
         name="raftkv",
         packages=[],
-        ext_modules=extensions,
-        script_args=["--quiet", "build_ext", "--inplace", "--build-temp", "build"],
+        # Level 1 compiles in half the time of level 3, and the result is as fast.
+        ext_modules=mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv"),
+        cmdclass={"build_ext": ParallelBuild},
+        script_args=["--quiet", "build_ext", "--build-lib", str(target)],
     )
-    shutil.rmtree("build")
-    shutil.rmtree(".mypy_cache", ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.observe.build_info import COMPILED
 from tests.support import secrets
 
 ENTRY, SHARED = Path(__file__), Path(__file__).with_name("__init__.py")
@@ -30,6 +31,15 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """With `make test COMPILED=1`, make sure that the compiled form runs, and skip the tests that cannot use it."""
+    if os.environ.get("COMPILED") and not COMPILED:
+        raise pytest.UsageError("COMPILED is set, but raftkv runs as plain Python: use `make test COMPILED=1`")
+    for item in items:
+        if COMPILED and (marker := item.get_closest_marker("plain_python")):
+            item.add_marker(pytest.mark.skip(reason=f"needs plain Python: {marker.args[0]}"))
 
 
 @contextlib.contextmanager

@@ -84,7 +84,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
 
 def environment_warnings(environ: Mapping[str, str]) -> list[str]:
     """Return a line for each variable that looks like a setting but is not one."""
-    known = {*_VARIABLES, *_FILE_VARIABLES, VARIABLE}
+    known = {*_VARIABLES, *_FILE_VARIABLES, VARIABLE, "RAFTKV_PURE"}
     # Kubernetes sets such variables in every container for services named raftkv or etcd.
     foreign = re.compile(r"(RAFTKV|ETCD)_(\w+_)?(SERVICE_|PORT(_|$))|ETCD_(UNSUPPORTED_ARCH|VERIFY)$")
     return [

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from tests.support import secrets
 from tests.support.etcd_programs import find
+from tests.support.paths import PYTHONPATH
 
 ROOT = Path(__file__).parents[2]
 ETCDCTL = find("etcdctl")
@@ -31,7 +32,7 @@ def environment(**variables: str) -> dict[str, str]:
     missing flush."""
     removed = ("RAFTCTL_", "ETCDCTL_", "PYTHONUNBUFFERED")
     kept = {name: value for name, value in os.environ.items() if not name.startswith(removed)}
-    return kept | {"PYTHONPATH": str(ROOT)} | variables
+    return kept | {"PYTHONPATH": PYTHONPATH} | variables
 
 
 def shared_errors(stderr: str) -> list[str]:

@@ -21,8 +21,10 @@ import grpc
 import pytest
 
 from raftkv.client import Client
+from raftkv.observe.build_info import COMPILED
 from raftkv.pb import rpc_pb2
 from tests.support import secrets
+from tests.support.paths import PYTHONPATH
 from tests.support.processes import free_ports
 
 BOUND_SECONDS = 120
@@ -36,7 +38,7 @@ STARTED = re.compile(r"clients on (\S+), peers on (\S+), data in (\S+)")
 
 def environment() -> dict[str, str]:
     settings = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
-    return settings | {"PYTHONPATH": str(Path(__file__).parents[2])}
+    return settings | {"PYTHONPATH": PYTHONPATH}
 
 
 def run(directory: Path, *arguments: str, **variables: str) -> "subprocess.CompletedProcess[str]":
@@ -168,7 +170,10 @@ def test_an_invalid_environment_variable_is_reported(tmp_path: Path) -> None:
 def test_help_and_version(tmp_path: Path) -> None:
     version = run(tmp_path, "--version")
     assert (version.returncode, version.stderr) == (0, "")
-    assert re.fullmatch(r"raftkv \d+\.\d+\.\d+\S*\netcd API 3\.7\.0\nPython 3\.\d+\.\d+\S*\n", version.stdout)
+    form = "compiled" if COMPILED else "plain Python"
+    assert re.fullmatch(
+        rf"raftkv \d+\.\d+\.\d+\S* \({form}\)\netcd API 3\.7\.0\nPython 3\.\d+\.\d+\S*\n", version.stdout
+    )
     text = run(tmp_path, "--help").stdout
     assert text.startswith("Usage: raftkv")
     assert "--initial-cluster-token" in text

@@ -1,1 +1,1 @@
-"""Tests of `make compiled`."""
+"""Tests of the compiled form and of the wheels."""

@@ -1,9 +1,8 @@
-"""The compiled build passes the tests of the compiled modules."""
+"""The list of compiled modules, the version of the compiler, and the compiled simulator."""
 
 import importlib.util
 import json
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -13,25 +12,13 @@ import pytest
 ROOT = Path(__file__).parents[2]
 COMPILE = ROOT / "scripts" / "compile.py"
 
-TESTS = (
-    *("tests/unit/http", "tests/unit/rpc", "tests/unit/raft", "tests/unit/mvcc", "tests/unit/peer"),
-    "tests/unit/wal",
-    *("tests/property/test_raft_machine.py", "tests/property/test_raft_walks.py", "tests/property/test_mvcc_model.py"),
-    *("tests/property/test_wal.py", "tests/property/test_wal_machine.py", "tests/cluster/test_kill.py"),
-)
-INTERPRETED_ONLY = (
-    "tests/unit/rpc/test_reflection.py",
-    "tests/unit/raft/test_schedules.py::test_an_unexpected_error_poisons_the_node",
-    "tests/unit/peer/test_call.py::test_a_call_can_be_closed_after_connecting_was_cancelled",
-    "tests/unit/mvcc/test_range_stream.py::test_a_page_of_an_old_revision_reads_few_values",
-)
-"""These tests pass objects of undeclared types, replace methods, or define subclasses. Compiled code rejects that."""
-
 _spec = importlib.util.spec_from_file_location("compile_script", COMPILE)
 assert _spec is not None
 assert _spec.loader is not None
 script = importlib.util.module_from_spec(_spec)
 _spec.loader.exec_module(script)
+
+needs_compiler = pytest.mark.skipif(script.missing() is not None, reason=f"not installed: {script.missing()}")
 
 
 @pytest.mark.parametrize(
@@ -55,35 +42,23 @@ def test_all_compiled_modules_exist_and_are_safe() -> None:
         assert "__weakref__" not in source, "mypyc ignores __weakref__, so weak references raise TypeError"
 
 
-@pytest.mark.soak
-@pytest.mark.timeout(3600)
-@pytest.mark.skipif(script.missing() is not None, reason=f"not installed: {script.missing()}")
-def test_the_compiled_build_passes_the_tests_of_its_modules(tmp_path: Path) -> None:
-    subprocess.run([sys.executable, COMPILE], check=True)
-    tree = tmp_path / "compiled"
-    shutil.copytree(script.TARGET, tree)
-    for name in ("tests", "benchmarks", "scripts", "proto"):
-        shutil.copytree(ROOT / name, tree / name, ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copy(ROOT / "pyproject.toml", tree)
-    environment = {**os.environ, "PYTHONPATH": str(tree)}
-    command = [sys.executable, "-m", "raftkv", "--version"]
-    output = subprocess.run(command, cwd=tree, env=environment, capture_output=True, text=True, check=True).stdout
-    assert output.splitlines()[0].endswith(" (compiled)")
-    deselected = [f"--deselect={test}" for test in INTERPRETED_ONLY]
-    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *TESTS, *deselected]
-    subprocess.run(command, cwd=tree, env=environment, check=True)
+@pytest.mark.parametrize("lock", ["requirements.lock", "requirements-build.lock"])
+def test_users_get_the_compiler_that_is_tested(lock: str) -> None:
+    assert "mypy" in script.pinned()
+    for name, version in script.pinned().items():
+        assert f"{name}=={version}" in (ROOT / lock).read_text().split()
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
-@pytest.mark.skipif(script.missing() is not None, reason=f"not installed: {script.missing()}")
+@needs_compiler
 def test_the_compiled_simulation_has_the_same_results() -> None:
-    subprocess.run([sys.executable, COMPILE, "--simulator"], check=True)
+    subprocess.run(["make", "-C", ROOT, "build/simulator/made"], check=True)
     command = [sys.executable, "-m", "raftkv", "sim", "--seeds", "200", "--first", "20000", "--seconds", "8"]
     output = []
-    for tree in (ROOT, script.SIMULATOR_TARGET):
+    for tree in (ROOT, ROOT / "build" / "simulator"):
         environment = {**os.environ, "PYTHONPATH": str(tree)}
         done = subprocess.run(command, cwd=tree, env=environment, capture_output=True, text=True, check=True)
         output.append(json.loads(done.stdout))
-        del output[-1]["elapsed_seconds"]
+        del output[-1]["elapsed_seconds"], output[-1]["cpu_seconds"]
     assert output[0] == output[1]

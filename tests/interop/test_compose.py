@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.timeout(1800)
 
 ROOT = Path(__file__).resolve().parents[2]
 DEFAULT_BASE = "python:3.12-slim"
@@ -126,7 +126,7 @@ def settings(engine: dict[str, str]) -> Iterator[dict[str, str]]:
     """The environment for compose, with an image of this repository and ports chosen by the kernel."""
     image = f"raftkv-test:{uuid.uuid4().hex[:12]}"
     argument = f"BASE_IMAGE={base_image(engine)}"
-    run("docker", "build", "--network", "host", "-t", image, "--build-arg", argument, ".", env=engine, seconds=600.0)
+    run("docker", "build", "--network", "host", "-t", image, "--build-arg", argument, ".", env=engine, seconds=900.0)
     ports = {f"RAFTKV_PORT_{letter}": "0" for letter in "ABCDE"}
     try:
         with tempfile.TemporaryDirectory() as certificates:
@@ -248,6 +248,12 @@ def test_the_image_replaces_that_of_etcd(settings: dict[str, str]) -> None:
             assert compose("exec", "-T", "etcd-0", command, "put", "/registry/hello", command) == "OK\n"
             assert compose("exec", "-T", "etcd-2", command, "get", "/registry/hello").endswith(f"{command}\n")
         assert compose("exec", "-T", "etcd-1", "ls", "/etcd-data").split()
+
+
+def test_the_image_is_compiled_and_can_run_plain_python(settings: dict[str, str]) -> None:
+    for pure, form in (("", "(compiled)"), ("1", "(plain Python)")):
+        container = ("docker", "run", "--rm", "--network", "none", "--env", f"RAFTKV_PURE={pure}")
+        assert form in run(*container, settings["RAFTKV_IMAGE"], "raftkv", "--version", env=settings)
 
 
 def test_the_image_runs_without_settings(settings: dict[str, str]) -> None:

@@ -5,6 +5,8 @@ import os
 import subprocess
 import sys
 
+from tests.support.paths import PYTHONPATH
+
 SHORT_SEEDS, SHORT_SECONDS = 460, 8
 """Most runs are short, because more seeds combine more fault types."""
 LONG_SEEDS, LONG_SECONDS = 40, 20
@@ -15,7 +17,7 @@ PARTS = 2
 def sim(*arguments: str, hash_seed: str = "0", mutant: str | None = None) -> "subprocess.CompletedProcess[str]":
     """Run `raftkv sim` with these arguments, and with a known bug if `mutant` names one."""
     command = ["raftkv", "sim"] if mutant is None else ["tests.simulation.mutants", mutant, "--fail-fast"]
-    environment = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": os.getcwd()}
+    environment = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": PYTHONPATH}
     return subprocess.run(
         [sys.executable, "-m", *command, *arguments],
         env=environment,

@@ -13,6 +13,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.invariants import Violation
 from raftkv.simulation.options import Options
+from tests.support.paths import PYTHONPATH
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
@@ -179,7 +180,7 @@ cluster.close()
 def test_equal_seeds_have_equal_events_under_any_hash_seed() -> None:
     outcomes = set()
     for hash_seed in ("1", "77"):
-        environment = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": os.getcwd()}
+        environment = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": PYTHONPATH}
         done = subprocess.run(
             [sys.executable, "-c", SCRIPT], env=environment, capture_output=True, text=True, timeout=60, check=True
         )

@@ -69,6 +69,7 @@ class Process(MemberProcess):
     def __init__(self, name: str, directory: Path, client: int, peer: int, initial: str, *flags: str, **more: Any):
         super().__init__(name, directory, client, peer, **more)
         self.arguments += ["--initial-cluster", initial, *flags]
+        self.program = [sys.executable, "-m", "raftkv"]
         self._searched: dict[Path, int] = {}
 
     def client(self, **more: Any) -> Client:
@@ -82,7 +83,7 @@ class Process(MemberProcess):
         return int(re.findall(rf"member {re.escape(self.name)} \(([0-9a-f]+)\)", self.log())[-1], 16)
 
     def _spawn(self, log: IO[bytes]) -> "subprocess.Popen[bytes]":
-        command = [*self._prefix, sys.executable, "-m", "raftkv", *self.arguments]
+        command = [*self._prefix, *self.program, *self.arguments]
         return subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **self.environment})
 
     def wait(self, seconds: float = START_SECONDS) -> int:

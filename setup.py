@@ -1,0 +1,48 @@
+"""Compile the busiest modules into wheels (docs/decisions/0011). All other settings are in pyproject.toml."""
+
+import contextlib
+import os
+import runpy
+import subprocess
+import sys
+import tempfile
+
+from setuptools import Distribution, setup
+from setuptools.command.build_ext import build_ext
+
+SCRIPT = "scripts/compile.py"
+
+
+class CompiledDistribution(Distribution):
+    """A distribution for one platform and one version of Python."""
+
+    def has_ext_modules(self) -> bool:
+        return True
+
+
+class CompileModules(build_ext):
+    """Compile the copy of the sources that becomes the wheel."""
+
+    def run(self) -> None:
+        if subprocess.run([sys.executable, SCRIPT, self.build_lib], check=False).returncode:
+            sys.exit("raftkv could not be compiled. Set RAFTKV_PURE=1 to install it as plain Python.")
+
+
+def should_compile() -> bool:
+    """Return whether this run builds a compiled wheel. Editable installations always run the sources."""
+    if "bdist_wheel" not in sys.argv or os.environ.get("RAFTKV_PURE") == "1":
+        return False
+    if missing := runpy.run_path(SCRIPT)["missing"]():
+        notice = f"raftkv is built as plain Python, which is slower. To compile it, install {missing} and build again."
+        print(notice, file=sys.stderr)
+        # pip hides the output of a build that succeeds.
+        if not sys.stderr.isatty():
+            with contextlib.suppress(OSError), open("/dev/tty", "w") as terminal:
+                print(f"\n{notice}", file=terminal)
+    return not missing
+
+
+compiled = {"distclass": CompiledDistribution, "cmdclass": {"build_ext": CompileModules}} if should_compile() else {}
+# In ./build, setuptools would add the files of earlier builds to the wheel, including outdated extension modules.
+with tempfile.TemporaryDirectory() as directory:
+    setup(options={"build": {"build_base": directory}}, **compiled)
