@@ -23,21 +23,21 @@ ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
     "api/call_checks api/kv api/messages observe/histogram",
-    "http/connection http/frames http/hpack http/http2 http/requests http/stream",
-    "mvcc/encoding mvcc/keyspace mvcc/lmdb_backend mvcc/ranges mvcc/store mvcc/table mvcc/validate",
+    "http/connection http/frames http/hpack http/http2 http/limits http/requests http/stream",
+    "mvcc/encoding mvcc/interval mvcc/keyspace mvcc/lmdb_backend mvcc/ranges mvcc/store mvcc/table mvcc/validate",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
-    "rpc/app rpc/framing rpc/cancellation rpc/method rpc/unary_call",
+    "rpc/app rpc/framing rpc/cancellation rpc/counters rpc/method rpc/requests rpc/unary_call",
     "replica/alarms replica/apply replica/background replica/leadership replica/proposals replica/quota",
     "replica/reads replica/replica replica/timings",
-    "peer/codec peer/connection",
-    "wal/format wal/log",
+    "peer/codec peer/connection peer/transport",
+    "wal/disk wal/format wal/log",
     "watch/event watch/history watch/hub watch/index watch/queue",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute
 named `_thread`, which is not a valid name in C. `unsafe` finds other problems."""
 
 SIMULATOR = (
-    "auth/store lease/lessor lease/store mvcc/hashing mvcc/interval",
+    "auth/store lease/lessor lease/store mvcc/hashing",
     "replica/flush replica/membership",
     "simulation/calls simulation/clients simulation/cluster simulation/disk simulation/history",
     "simulation/invariants simulation/linearizability simulation/machine simulation/model simulation/network",
@@ -118,7 +118,9 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
 
         def build_extension(self, extension: Extension) -> None:
             def build(source: str) -> str:
-                options = {"include_dirs": extension.include_dirs, "extra_postargs": extension.extra_compile_args}
+                # Calls between hidden functions are direct, and may be inlined.
+                flags = [*extension.extra_compile_args, "-fvisibility=hidden"]
+                options = {"include_dirs": extension.include_dirs, "extra_postargs": flags}
                 return self.compiler.compile([source], self.build_temp, **options)[0]
 
             with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
