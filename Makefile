@@ -93,8 +93,7 @@ sim: $(SIMULATOR_TREE)/made
 sim: export PYTHONPATH := $(CURDIR)/$(SIMULATOR_TREE)
 # LMDB allocates 2 MB of zeros for each store. Above this threshold, glibc gets them from the kernel instead of writing them.
 sim: export MALLOC_MMAP_THRESHOLD_ := 131072
-run cluster bench: $(COMPILED_TREE)/made
-test soak partition: $(COMPILED_TREE)/made
+run cluster test soak partition: $(COMPILED_TREE)/made
 run cluster test soak partition: export PYTHONPATH := $(CURDIR)/$(COMPILED_TREE):$(CURDIR)
 # Otherwise `python -m` and pytest would put the sources in this directory first.
 run cluster test soak partition: export PYTHONSAFEPATH := 1
@@ -136,7 +135,7 @@ failover: $(READY)
 fuzz: $(READY)
 	@exec $(BIN)/python -m tests.fuzz $(ARGS)
 
-bench: $(READY)
+bench: $(READY) compiled
 	@exec $(BIN)/python -m benchmarks $(ARGS)
 
 bench-compare: $(READY)

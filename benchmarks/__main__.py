@@ -13,15 +13,16 @@ from pathlib import Path
 
 from benchmarks import awake, engines, machine, plots, report
 from benchmarks.arguments import count, counts, loads, some_of
-from benchmarks.measure import Plan, measure
+from benchmarks.command_line import CLI
+from benchmarks.measure import Cell, Plan, measure
 from benchmarks.mixing import BACKGROUND, MIXED
 from benchmarks.renewing import RENEW
-from benchmarks.watching import WATCH
+from benchmarks.watching import FAN_OUT, WATCH
 from benchmarks.work import KEYSPACE, MEMORY, OVERLOADED, RESTART, VALUES, WATCHERS, WORKS
 
-USUAL = (*WORKS, MIXED, OVERLOADED, BACKGROUND, RENEW, WATCH, MEMORY, RESTART)
-SCALING = (VALUES, KEYSPACE, WATCHERS)
-NAMES = (*USUAL, *SCALING)
+USUAL = ("put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART)
+NAMES = (*WORKS, MIXED, OVERLOADED, BACKGROUND, RENEW, FAN_OUT, WATCH, CLI, MEMORY, RESTART, VALUES, KEYSPACE, WATCHERS)
+TLS = ("off", "on")
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -31,8 +32,11 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--members", type=counts, default=(1, 3), help="sizes of the clusters (1,3)")
     parser.add_argument(
-        "--work", type=some_of(NAMES), default=USUAL, help=f"some of {','.join(NAMES)} (all but the last three)"
+        "--work", type=some_of(NAMES), default=USUAL, help=f"some of {', '.join(NAMES)} ({','.join(USUAL)})"
     )
+    forms = tuple(engines.FORMS)
+    parser.add_argument("--forms", type=some_of(forms), default=forms, help="forms of raftkv (plain,compiled)")
+    parser.add_argument("--tls", type=some_of(TLS), default=TLS, help="TLS for clients and between members (off,on)")
     parser.add_argument("--load", type=loads, help="connections x streams, such as 1x1,10x10 (all)")
     parser.add_argument("--rounds", type=count, help="number of measured runs per engine (5; quick: 2)")
     parser.add_argument("--seconds", type=float, help="duration of a run (1.5; quick: 0.3)")
@@ -64,6 +68,8 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         requests=arguments.requests,
         keys=10_000 if quick else 100_000,
         patience=arguments.wait_idle,
+        contenders=(engines.ETCD, *(engines.FORMS[name] for name in arguments.forms)),
+        tls=tuple(setting == "on" for setting in arguments.tls),
         curve=plots.CURVE if arguments.plots is not None else (),
     )
 
@@ -73,21 +79,24 @@ def main(argv: Sequence[str] | None = None) -> int:
     missing."""
     argv = sys.argv[1:] if argv is None else argv
     arguments = _parser().parse_args(argv)
-    if (missing := engines.missing()) is not None:
-        print(f"not installed: {missing}", file=sys.stderr)
+    plan = _plan(arguments)
+    if missing := engines.missing(plan.contenders):
+        print(missing, file=sys.stderr)
         return 2
     command = f"make bench ARGS={shlex.quote(shlex.join(argv))}" if argv else "make bench"
     with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=arguments.dir) as name:
         directory = Path(name).resolve()
-        properties = machine.describe(directory)
+        properties = machine.describe(directory, plan.contenders)
         properties["load average before"] = f"{os.getloadavg()[0]:.2f}"
         properties["CPUs"] = "may sleep" if arguments.let_sleep else "kept awake"
+        cells: list[Cell] = []
+        complete = False
         try:
             with contextlib.nullcontext() if arguments.let_sleep else awake.processors():
-                cells = list(measure(_plan(arguments), directory))
-        except (engines.EngineError, RuntimeError) as error:
-            print(error, file=sys.stderr)
-            return 1
+                cells.extend(measure(plan, directory))
+            complete = True
+        except (engines.EngineError, RuntimeError, KeyboardInterrupt) as error:
+            print(f"The table is incomplete: {str(error) or 'interrupted'}", file=sys.stderr)
     text = report.markdown(cells, properties, command)
     print(text)
     if arguments.json is not None:
@@ -95,9 +104,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     if arguments.plots is not None:
         for path in plots.write(cells, arguments.plots):
             print(path, file=sys.stderr)
-    if arguments.write:
+    if arguments.write and complete:
         report.write_readme(text)
-    return 1 if any(cell.failure is not None for cell in cells) else 0
+    return 1 if not complete or any(cell.failure is not None for cell in cells) else 0
 
 
 if __name__ == "__main__":

@@ -39,8 +39,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run the comparison and return the exit status: 1 if a response was wrong or an engine failed, 2 if it cannot
     start."""
     options = _parser().parse_args(argv)
-    if (absent := engines.missing({"h2load": engines.PACKAGES["h2load"]})) is not None:
-        print(f"not installed: {absent}", file=sys.stderr)
+    if absent := engines.missing():
+        print(absent, file=sys.stderr)
         return 2
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-compare-"))).resolve()
@@ -58,6 +58,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             requests=options.requests,
             keys=10_000,
             patience=0,
+            tls=(options.tls,),
             contenders=(engines.sources(f"A ({options.a})", first), engines.sources(f"B ({options.b})", second)),
         )
         stack.enter_context(awake.processors())
@@ -84,6 +85,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--work", type=some_of(tuple(WORKS)), default=("put", "range"), help=f"some of {','.join(WORKS)} (put,range)"
     )
+    parser.add_argument("--tls", action="store_true", help="use TLS for clients and between members")
     parser.add_argument("--load", type=loads, default=LOADS, help="connections x streams (1x1,10x10)")
     parser.add_argument(
         "--rounds", type=at_least(ROUNDS_LEAST), default=ROUNDS, help=f"at least {ROUNDS_LEAST} ({ROUNDS})"

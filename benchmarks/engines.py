@@ -7,24 +7,20 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import grpc
 
-from benchmarks.wire import Connection
+from benchmarks import etcd_build
+from benchmarks.wire import Connection, certificates
 from raftkv.pb import rpc_pb2 as pb
 
 ROOT = Path(__file__).parent.parent
-TREE = ROOT / "build" / "compiled" if os.environ.get("COMPILED") else ROOT
-"""Directory of the measured raftkv: the sources, or their compiled copy."""
-
-PACKAGES = {"etcd": "etcd-server", "h2load": "nghttp2-client"}
-"""Required programs, and the Debian packages that contain them."""
 START_SECONDS = 30.0
 SETTLE_SECONDS = 3.0
-SETTLE_WINDOW_SECONDS = 0.2
+SETTLE_WINDOW_SECONDS = 0.05
 IDLE_SHARE = 0.1
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 READY = pb.RangeRequest(key=b"/", count_only=True)
@@ -36,32 +32,36 @@ class EngineError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Contender:
-    """A program to measure: the command that starts a member, and its working directory."""
+    """A program to measure: the commands of its server and its client, and their working directory."""
 
     name: str
     command: tuple[str, ...]
+    client: tuple[str, ...]
     directory: Path = ROOT
 
 
 def sources(name: str, tree: Path) -> Contender:
     """Return a contender that runs the raftkv in a directory."""
-    return Contender(name, (sys.executable, "-m", "raftkv"), tree)
+    # An inherited PYTHONPATH may name another tree, as in `make soak COMPILED=1`.
+    python = "env", f"PYTHONPATH={tree}", sys.executable, "-m"
+    return Contender(name, (*python, "raftkv"), (*python, "raftctl"), tree)
 
 
-ETCD, RAFTKV = Contender("etcd", ("etcd",)), sources("raftkv", TREE)
-CONTENDERS = (ETCD, RAFTKV)
-"""The order in which they are measured."""
+ETCD = Contender("etcd", (etcd_build.find("etcd"),), (etcd_build.find("etcdctl"),))
+PLAIN, COMPILED = sources("plain", ROOT), sources("compiled", ROOT / "build" / "compiled")
+FORMS = {form.name: form for form in (PLAIN, COMPILED)}
+CONTENDERS = (ETCD, PLAIN)
+"""The contenders that need no C compiler."""
 
 
 def process_cpu_seconds(process: int) -> float:
     """Return the CPU time of a process."""
-    # The process name in parentheses may contain spaces, so start after it.
-    fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND
+    # This is the clock of clock_getcpuclockid(3), which Python lacks. /proc only counts in steps of 10 ms.
+    return time.clock_gettime(~process << 3 | 2)
 
 
 class Member:
-    """The process of one member."""
+    """The process of one member. `endpoint` is its client URL."""
 
     def __init__(self, command: list[str], directory: Path, endpoint: str, log: Path) -> None:
         self.endpoint = endpoint
@@ -117,8 +117,9 @@ class Member:
 class Engine:
     """A cluster of one contender, whose name is `kind`."""
 
-    def __init__(self, kind: str, members: list[Member]) -> None:
-        self.kind = kind
+    def __init__(self, contender: Contender, members: list[Member]) -> None:
+        self.contender = contender
+        self.kind = contender.name
         self.members = members
 
     def leader(self) -> Member:
@@ -149,21 +150,30 @@ class Engine:
         """Return the CPU time that all members have used so far."""
         return sum(member.cpu_seconds() for member in self.members)
 
-    def settle(self) -> None:
-        """Wait up to `SETTLE_SECONDS` until background work caused by the last load (commits, compaction, garbage
-        collection) is done."""
-        deadline = time.monotonic() + SETTLE_SECONDS
-        while time.monotonic() < deadline:
-            before = self.cpu_seconds()
-            time.sleep(SETTLE_WINDOW_SECONDS)
-            if self.cpu_seconds() - before <= SETTLE_WINDOW_SECONDS * IDLE_SHARE:
-                return
+
+def settle(*engines: Engine) -> None:
+    """Wait up to `SETTLE_SECONDS` until background work (commits, compaction, garbage collection) is done."""
+    deadline = time.monotonic() + SETTLE_SECONDS
+    while time.monotonic() < deadline:
+        before = {engine: engine.cpu_seconds() for engine in engines}
+        time.sleep(SETTLE_WINDOW_SECONDS)
+        if all(engine.cpu_seconds() - used <= SETTLE_WINDOW_SECONDS * IDLE_SHARE for engine, used in before.items()):
+            return
 
 
-def missing(packages: dict[str, str] = PACKAGES) -> str | None:
-    """Return which programs are missing and the packages that contain them, or None."""
-    absent = [f"{program} (Debian: {package})" for program, package in packages.items() if not shutil.which(program)]
-    return " and ".join(absent) or None
+def missing(contenders: Collection[Contender] = ()) -> str:
+    """Return why these contenders cannot be measured, or an empty string. etcd is built if necessary."""
+    if not shutil.which("h2load"):
+        return "not installed: h2load (Debian: nghttp2-client)"
+    if COMPILED in contenders and not any(COMPILED.directory.rglob("*.so")):
+        return f"{COMPILED.directory} has no compiled modules: run `make compiled`, or use --forms plain"
+    return etcd_build.missing() if ETCD in contenders else ""
+
+
+def _tls_flags() -> list[str]:
+    files = {"cert": "server.pem", "key": "server.key"}
+    files |= {"peer-cert": "peer.pem", "peer-key": "peer.key", "peer-trusted-ca": "ca.pem"}
+    return ["--peer-client-cert-auth", *(f"--{flag}-file={certificates() / name}" for flag, name in files.items())]
 
 
 def _free_ports(count: int) -> list[int]:
@@ -175,11 +185,12 @@ def _free_ports(count: int) -> list[int]:
 
 
 @contextlib.contextmanager
-def running(contender: Contender, size: int, directory: Path) -> Iterator[Engine]:
+def running(contender: Contender, size: int, directory: Path, *, tls: bool = False) -> Iterator[Engine]:
     """Run a cluster with an empty store in a new directory. All processes are killed at the end."""
     directory.mkdir(parents=True)
     ports = _free_ports(2 * size)
-    client, peer = ([f"http://127.0.0.1:{port}" for port in half] for half in (ports[:size], ports[size:]))
+    scheme = "https" if tls else "http"
+    client, peer = ([f"{scheme}://127.0.0.1:{port}" for port in half] for half in (ports[:size], ports[size:]))
     initial = ",".join(f"m{number}={url}" for number, url in enumerate(peer))
     with contextlib.ExitStack() as stack:
         members = []
@@ -189,11 +200,11 @@ def running(contender: Contender, size: int, directory: Path) -> Iterator[Engine
                 *("--listen-client-urls", client[number], "--advertise-client-urls", client[number]),
                 *("--listen-peer-urls", peer[number], "--initial-advertise-peer-urls", peer[number]),
                 *("--initial-cluster", initial),
+                *(_tls_flags() if tls else ()),
             ]
-            endpoint = client[number].removeprefix("http://")
-            member = Member(command, contender.directory, endpoint, directory / f"m{number}.log")
+            member = Member(command, contender.directory, client[number], directory / f"m{number}.log")
             stack.callback(member.stop)
             members.append(member)
         for member in members:
             member.wait_ready()
-        yield Engine(contender.name, members)
+        yield Engine(contender, members)

@@ -86,11 +86,11 @@ def main() -> int:
     parser.add_argument("--members", type=int, nargs="+", default=[3, 5], help="sizes of the clusters (3 5)")
     parser.add_argument("--json", action="store_true", help="print all results as JSON")
     options = parser.parse_args()
-    if (absent := missing()) is not None:
-        print(f"not installed: {absent}", file=sys.stderr)
+    if absent := missing(CONTENDERS):
+        print(absent, file=sys.stderr)
         return 1
     with tempfile.TemporaryDirectory(prefix="raftkv-failover-") as base:
-        machine = describe(Path(base))
+        machine = describe(Path(base), CONTENDERS)
         figures = {
             f"{one.name}, {size} members": measure(one, size, options.times, Path(base) / f"{one.name}{size}")
             for size in options.members

@@ -5,13 +5,14 @@ the server's window for the connection. A request always fits into the window of
 """
 
 import socket
+import ssl
 from collections import deque
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from hpack import Encoder, NeverIndexedHeaderTuple
 
-from benchmarks.wire import frame
+from benchmarks.wire import frame, uses_tls
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 ACK = END_STREAM = 1
@@ -50,7 +51,8 @@ def split(data: bytes) -> Iterator[tuple[Frame, int]]:
 
 
 def _block(endpoint: str, path: str) -> bytes:
-    pairs = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", endpoint)]
+    scheme, _, address = endpoint.partition("://")
+    pairs = [(":method", "POST"), (":scheme", scheme), (":path", path), (":authority", address)]
     pairs += [("content-type", "application/grpc"), ("te", "trailers")]
     # Headers that are never indexed can be encoded once and sent with every request.
     return Encoder().encode([NeverIndexedHeaderTuple(name, value) for name, value in pairs])
@@ -60,9 +62,15 @@ class Connection:
     """A connection to a member, for the methods with these paths. Errors of the socket are not caught."""
 
     def __init__(self, endpoint: str, *paths: str) -> None:
-        host, _, port = endpoint.rpartition(":")
+        host, _, port = endpoint.partition("://")[2].rpartition(":")
         self.socket = socket.create_connection((host, int(port)), timeout=30.0)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if uses_tls(endpoint):
+            # Like h2load, this client does not verify the server.
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.set_alpn_protocols(["h2"])
+            self.socket = context.wrap_socket(self.socket)
         self._blocks = [_block(endpoint, path) for path in paths]
         self._window = WINDOW_DEFAULT
         self._waiting: deque[tuple[int, bytes]] = deque()

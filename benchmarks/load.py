@@ -186,7 +186,7 @@ def _h2load(endpoint: str, path: str, load: Load, requests: int, body: Path, tim
     command = [
         *("h2load", "-c", str(load.connections), "-m", str(load.streams), "-n", str(requests), "-d", str(body)),
         *(() if times is None else (f"--log-file={times}",)),
-        *("-H", "content-type: application/grpc", "-H", "te: trailers", f"http://{endpoint}{path}"),
+        *("-H", "content-type: application/grpc", "-H", "te: trailers", endpoint + path),
     ]
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_SECONDS_MAX, check=False)

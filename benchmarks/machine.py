@@ -6,24 +6,25 @@ import resource
 import statistics
 import subprocess
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.engines import RAFTKV, ROOT, TICKS_PER_SECOND
+from benchmarks.engines import ROOT, TICKS_PER_SECOND, Contender
 
 RECORD_BYTES = 320
 SYNCS = 200
 
 
-def describe(directory: Path) -> dict[str, str]:
+def describe(directory: Path, contenders: Sequence[Contender] = ()) -> dict[str, str]:
     """Return the properties by name. The data of the benchmark will be in `directory`."""
     processors = f"{os.cpu_count()} × {_field('/proc/cpuinfo', 'model name')}"
-    version = _first_line(*RAFTKV.command, "--version", directory=RAFTKV.directory)
     return {
         "machine": f"{processors}, {_memory()}, Linux {platform.release()}",
         "disk": f"{_filesystem(directory)}, fdatasync of {RECORD_BYTES} B {_sync_us(directory):.0f} µs (median)",
-        "etcd": _first_line("etcd", "--version").removeprefix("etcd Version: "),
-        "raftkv": f"{version.removeprefix('raftkv ')} at "
-        f"{_first_line('git', 'describe', '--always', '--dirty') or 'no commit'}, Python {platform.python_version()}",
+        "date": time.strftime("%Y-%m-%d"),
+        **{one.name: _first_line(*one.command, "--version", directory=one.directory) for one in contenders},
+        "commit": _first_line("git", "describe", "--always", "--dirty") or "unknown",
+        "Python": platform.python_version(),
         "h2load": _first_line("h2load", "--version").removeprefix("h2load "),
     }
 

@@ -1,8 +1,10 @@
-"""Measures engines side by side: both run, and each round drives one after the other."""
+"""Measures engines side by side: all of them run, and each round drives one after the other."""
 
 import contextlib
+import itertools
 import statistics
 import sys
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -12,6 +14,7 @@ import grpc
 
 from benchmarks import awake, engines
 from benchmarks.calm import Patience
+from benchmarks.command_line import CLI, CommandJob
 from benchmarks.engines import CONTENDERS, Contender, Engine, EngineError
 from benchmarks.load import OVERLOAD, PEAK, CallJob, CheckFailed, Job, Load, OverloadJob
 from benchmarks.mixing import (
@@ -26,8 +29,8 @@ from benchmarks.mixing import (
     store_mixed,
 )
 from benchmarks.renewing import KEYS_PER_LEASE, RENEW, STREAMS, RenewJob, grant_many
-from benchmarks.restart import restart, store_each
-from benchmarks.watching import CROWD_SIZES, SHAPES, WATCH, Shape, WatchJob
+from benchmarks.restart import restart, store_small
+from benchmarks.watching import CROWD_SIZES, FAN_OUT, ONE_KEY, SHAPES, WATCH, Shape, WatchJob
 from benchmarks.work import (
     KEYS,
     KEYSPACE,
@@ -71,8 +74,10 @@ class Plan:
     """Number of keys of 1 KiB in benchmarks with many keys."""
     patience: float
     """Maximum delay of a run in seconds while other processes use the machine."""
-    contenders: tuple[Contender, Contender] = CONTENDERS
-    """The ratio is that of the second to the first."""
+    contenders: tuple[Contender, ...]
+    """Ratios are relative to the first."""
+    tls: tuple[bool, ...]
+    """Whether clusters use TLS: one setting or both."""
     curve: tuple[Load, ...] = ()
     """Loads that replace the usual ones, with latencies for each."""
 
@@ -97,6 +102,7 @@ class Cell:
     title: str
     load: str
     unit: str
+    tls: bool = False
     place: Place | None = None
     kinds: tuple[str, ...] = tuple(one.name for one in CONTENDERS)
     """Names of the engines, which are the keys of the following fields."""
@@ -128,116 +134,119 @@ class Cell:
         return statistics.median(self.figures[kind])
 
     @property
-    def ratio(self) -> float | None:
-        """The median of the second engine divided by that of the first, or None if one is missing."""
-        if self.failure is not None or not all(self.figures.values()):
-            return None
-        first, second = self.kinds
-        return self.median(second) / self.median(first)
+    def ratios(self) -> dict[str, float]:
+        """The median of each other engine divided by that of the first. Empty if the measurement failed."""
+        first, *others = self.kinds
+        return {} if self.failure else {kind: self.median(kind) / self.median(first) for kind in others}
 
 
 def measure(plan: Plan, directory: Path) -> Iterator[Cell]:
     """Measure everything in the plan, with the data in a directory. Yield each cell when it is complete."""
-    for size in plan.members:
-        for name, wanted, phase in _PHASES:
-            works = [work for work in plan.works if work in wanted]
-            if works:
-                with _both(plan, size, directory / f"{size}-{name}") as pair:
-                    yield from phase(plan, size, pair, works, directory / "body")
+    for size, tls, (wanted, phase) in itertools.product(plan.members, plan.tls, _PHASES):
+        works = [work for work in plan.works if work in wanted]
+        if not works or (phase is _restart and (size, tls) != (1, plan.tls[0])):
+            continue
+        _say(f"starting clusters of {size} {'with' if tls else 'without'} TLS")
+        with tempfile.TemporaryDirectory(dir=directory) as data, contextlib.ExitStack() as stack:
+            clusters = {
+                one.name: stack.enter_context(engines.running(one, size, Path(data, str(place)), tls=tls))
+                for place, one in enumerate(plan.contenders)
+            }
+            for cell in phase(plan, size, clusters, works, directory / "body"):
+                cell.tls = tls
+                yield cell
 
 
-@contextlib.contextmanager
-def _both(plan: Plan, size: int, directory: Path) -> Iterator[dict[str, Engine]]:
-    with contextlib.ExitStack() as stack:
-        yield {
-            one.name: stack.enter_context(engines.running(one, size, directory / str(place)))
-            for place, one in enumerate(plan.contenders)
-        }
+Clusters = dict[str, Engine]
+Phase = Callable[[Plan, int, Clusters, list[str], Path], Iterator[Cell]]
 
 
-Pair = dict[str, Engine]
-Phase = Callable[[Plan, int, Pair, list[str], Path], Iterator[Cell]]
-
-
-def _empty(plan: Plan, size: int, pair: Pair, works: list[str], body: Path) -> Iterator[Cell]:
+def _empty(plan: Plan, size: int, clusters: Clusters, works: list[str], body: Path) -> Iterator[Cell]:
     """Measure with a store that is empty at first."""
-    yield from _calls(plan, size, pair, works, body)
+    yield from _calls(plan, size, clusters, works, body)
     if OVERLOADED in works:
         title = f"{WORKS['put'].title}: throughput at {OVERLOAD} relative to {PEAK}"
-        cell = _cell(pair, size, OVERLOADED, title, str(OVERLOAD), unit="of the peak")
-        yield _fill(cell, plan, pair, lambda engine: OverloadJob(WORKS["put"].call(engine.leader().connection), body))
+        cell = _cell(clusters, size, OVERLOADED, title, str(OVERLOAD), unit="of the peak")
+        yield _fill(
+            cell, plan, clusters, lambda engine: OverloadJob(WORKS["put"].call(engine.leader().connection), body)
+        )
+    if CLI in works:
+        cell = _cell(clusters, size, CLI, "`etcdctl get`, `raftctl get`", "", unit="ms")
+        yield _fill(cell, plan, clusters, CommandJob.prepare)
+    if FAN_OUT in works:
+        yield from _watch(plan, size, clusters, FAN_OUT, [ONE_KEY])
     if WATCH in works:
-        yield from _watch(plan, size, pair, WATCH, SHAPES)
+        yield from _watch(plan, size, clusters, WATCH, SHAPES)
 
 
-def _large(plan: Plan, size: int, pair: Pair, works: list[str], body: Path) -> Iterator[Cell]:
+def _large(plan: Plan, size: int, clusters: Clusters, works: list[str], body: Path) -> Iterator[Cell]:
     """Measure with many keys of 1 KiB in the store, and the memory that these need."""
-    cell = _store_and_measure_memory(size, pair, plan.keys)
+    cell = _store_and_measure_memory(size, clusters, plan.keys)
     if MEMORY in works:
         yield cell
-    yield from _calls(plan, size, pair, works, body)
+    yield from _calls(plan, size, clusters, works, body)
 
 
-def _calls(plan: Plan, size: int, pair: Pair, works: list[str], body: Path) -> Iterator[Cell]:
+def _calls(plan: Plan, size: int, clusters: Clusters, works: list[str], body: Path) -> Iterator[Cell]:
     for name in works:
         if name in WORKS:
             work = WORKS[name]
             for load in plan.curve if plan.curve and work.loads == POINTS else work.loads:
                 if plan.loads is None or load in plan.loads:
-                    cell = _cell(pair, size, name, work.title, str(load))
-                    yield _fill(cell, plan, pair, partial(_call_job, plan, work, load, body))
+                    cell = _cell(clusters, size, name, work.title, str(load))
+                    yield _fill(cell, plan, clusters, partial(_call_job, plan, work, load, body))
 
 
-def _mixed(plan: Plan, size: int, pair: Pair, _works: list[str], _body: Path) -> Iterator[Cell]:
-    _store_mixed(pair, 0, plan.keys)
+def _mixed(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
+    _store_mixed(clusters, 0, plan.keys)
     title = f"{MIXTURE}, over {plan.keys:,} keys"
     for load in plan.curve or POINTS:
         if plan.loads is None or load in plan.loads:
-            cell = _cell(pair, size, MIXED, title, str(load))
-            yield _fill(cell, plan, pair, partial(_mix_job, load, plan.keys))
+            cell = _cell(clusters, size, MIXED, title, str(load))
+            yield _fill(cell, plan, clusters, partial(_mix_job, load, plan.keys))
 
 
-def _background(plan: Plan, size: int, pair: Pair, _works: list[str], _body: Path) -> Iterator[Cell]:
-    _store_and_measure_memory(size, pair, plan.keys)
-    _store_mixed(pair, 0, plan.keys)
+def _background(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
+    _store_and_measure_memory(size, clusters, plan.keys)
+    _store_mixed(clusters, 0, plan.keys)
     for background in BACKGROUND_WORK:
         title = f"p99 of {STEADY_RATE:,.0f} puts/s {background.title}"
-        cell = _cell(pair, size, BACKGROUND, title, "", unit="ms")
-        yield _fill(cell, plan, pair, partial(_background_job, plan.keys, background))
+        cell = _cell(clusters, size, BACKGROUND, title, "", unit="ms")
+        yield _fill(cell, plan, clusters, partial(_background_job, plan.keys, background))
 
 
-def _values(plan: Plan, size: int, pair: Pair, _works: list[str], body: Path) -> Iterator[Cell]:
+def _values(plan: Plan, size: int, clusters: Clusters, _works: list[str], body: Path) -> Iterator[Cell]:
     for value_bytes in VALUE_BYTES:
         for what, work in sized(value_bytes).items():
-            cell = _cell(pair, size, f"{VALUES}-{what}", work.title, str(FEW_IN_FLIGHT))
+            cell = _cell(clusters, size, f"{VALUES}-{what}", work.title, str(FEW_IN_FLIGHT))
             cell.place = Place(work.title.partition(",")[0], "value size (bytes)", value_bytes)
-            yield _fill(cell, plan, pair, partial(_sized_job, work, body))
+            yield _fill(cell, plan, clusters, partial(_sized_job, work, body))
 
 
-def _keyspace(plan: Plan, size: int, pair: Pair, _works: list[str], _body: Path) -> Iterator[Cell]:
+def _keyspace(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
     stored = 0
     for keys in KEYS:
-        _store_mixed(pair, stored, keys)
+        _store_mixed(clusters, stored, keys)
         stored = keys
         load = POINTS[1]
-        cell = _cell(pair, size, KEYSPACE, f"{MIXTURE}, over {keys:,} keys", str(load))
+        cell = _cell(clusters, size, KEYSPACE, f"{MIXTURE}, over {keys:,} keys", str(load))
         cell.place = Place(MIXTURE, "keys", keys)
-        yield _fill(cell, plan, pair, partial(_mix_job, load, keys))
+        yield _fill(cell, plan, clusters, partial(_mix_job, load, keys))
 
 
-def _watchers(plan: Plan, size: int, pair: Pair, _works: list[str], _body: Path) -> Iterator[Cell]:
-    yield from _watch(plan, size, pair, WATCHERS, CROWD_SIZES)
+def _watchers(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
+    yield from _watch(plan, size, clusters, WATCHERS, CROWD_SIZES)
 
 
-def _store_mixed(pair: Pair, first: int, last: int) -> None:
-    for kind, engine in pair.items():
+def _store_mixed(clusters: Clusters, first: int, last: int) -> None:
+    for kind, engine in clusters.items():
         _say(f"{kind}: storing {last:,} keys of 256 B")
         store_mixed(engine.leader().connection, first, last)
-        engine.settle()
+        engines.settle(engine)
 
 
-def _cell(pair: Pair, size: int, work: str, title: str, load: str, unit: str = "/s") -> Cell:
-    return Cell(kinds=tuple(pair), members=size, work=work, title=title, load=load, unit=unit)
+def _cell(clusters: Clusters, size: int, work: str, title: str, load: str, unit: str = "/s") -> Cell:
+    return Cell(kinds=tuple(clusters), members=size, work=work, title=title, load=load, unit=unit)
 
 
 def _sized_job(work: Work, body: Path, engine: Engine) -> Job:
@@ -256,23 +265,23 @@ def _call_job(plan: Plan, work: Work, load: Load, body: Path, engine: Engine) ->
     return CallJob(work.call(engine.leader().connection), load, body, timed=bool(plan.curve))
 
 
-def _watch(plan: Plan, size: int, pair: Pair, name: str, shapes: Sequence[Shape]) -> Iterator[Cell]:
+def _watch(plan: Plan, size: int, clusters: Clusters, name: str, shapes: Sequence[Shape]) -> Iterator[Cell]:
     for shape in shapes:
         if plan.loads is None or shape.load in plan.loads:
-            cell = _cell(pair, size, name, shape.title, str(shape.load))
+            cell = _cell(clusters, size, name, shape.title, str(shape.load))
             if name == WATCHERS:
                 cell.place = Place("Watch of 1 key", "watchers", shape.fan_out)
-            yield _fill(cell, plan, pair, partial(_watch_job, shape))
+            yield _fill(cell, plan, clusters, partial(_watch_job, shape))
 
 
 def _watch_job(shape: Shape, _: Engine) -> Job:
     return WatchJob(shape)
 
 
-def _renew(plan: Plan, size: int, pair: Pair, _works: list[str], _body: Path) -> Iterator[Cell]:
+def _renew(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
     title = f"LeaseKeepAlive of {plan.keys:,} leases with {KEYS_PER_LEASE} keys each"
-    cell = _cell(pair, size, RENEW, title, str(Load(1, STREAMS)))
-    yield _fill(cell, plan, pair, partial(_renew_job, plan.keys))
+    cell = _cell(clusters, size, RENEW, title, str(Load(1, STREAMS)))
+    yield _fill(cell, plan, clusters, partial(_renew_job, plan.keys))
 
 
 def _renew_job(leases: int, engine: Engine) -> Job:
@@ -281,30 +290,28 @@ def _renew_job(leases: int, engine: Engine) -> Job:
     return RenewJob(leases)
 
 
-def _store_and_measure_memory(size: int, pair: Pair, keys: int) -> Cell:
+def _store_and_measure_memory(size: int, clusters: Clusters, keys: int) -> Cell:
     title = f"Memory of the leader with {max(keys, LIST_KEYS):,} keys of 1 KiB"
-    cell = _cell(pair, size, MEMORY, title, "", unit="MiB")
-    for kind, engine in pair.items():
+    cell = _cell(clusters, size, MEMORY, title, "", unit="MiB")
+    for kind, engine in clusters.items():
         _say(f"{size} member{'s' * (size > 1)}, {kind}: storing {max(keys, LIST_KEYS):,} keys of 1 KiB")
         store_many(engine.leader().connection, max(keys, LIST_KEYS))
-        engine.settle()
+        engines.settle(engine)
         cell.figures[kind].append(engine.leader().resident_bytes() / MEBIBYTE)
     return cell
 
 
-def _restart(plan: Plan, size: int, pair: Pair, _works: list[str], _body: Path) -> Iterator[Cell]:
-    if size != 1:
-        return
+def _restart(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
     keys = plan.keys * SMALL_PER_LARGE
     stored = f"with {keys:,} keys of 256 B"
     time_cell, memory_cell = (
-        _cell(pair, size, RESTART, f"{what} {stored}", "", unit)
+        _cell(clusters, size, RESTART, f"{what} {stored}", "", unit)
         for what, unit in (("Restart after kill -9", "s"), ("Memory after a restart", "MiB"))
     )
-    for kind, engine in pair.items():
+    for kind, engine in clusters.items():
         _say(f"1 member, {kind}: storing {keys:,} keys of 256 B")
         try:
-            store_each(engine, keys)
+            store_small(engine, keys)
             found = restart(engine, plan.rounds)
         except (CheckFailed, EngineError, OSError) as error:
             time_cell.failure = memory_cell.failure = f"{kind}: {error}"
@@ -316,28 +323,28 @@ def _restart(plan: Plan, size: int, pair: Pair, _works: list[str], _body: Path) 
     yield memory_cell
 
 
-def _fill(cell: Cell, plan: Plan, pair: Pair, prepare: Callable[[Engine], Job]) -> Cell:
+def _fill(cell: Cell, plan: Plan, clusters: Clusters, prepare: Callable[[Engine], Job]) -> Cell:
     """Measure one cell and return it. `prepare` prepares an engine and returns its job."""
     _say(f"{cell.members} member{'s' * (cell.members > 1)}, {cell.title}, {cell.load}")
     try:
-        _rounds(cell, plan, pair, prepare)
+        _rounds(cell, plan, clusters, prepare)
     except CheckFailed as error:
         cell.failure = str(error)
         _say(f"  FAILED: {error}")
     return cell
 
 
-def _rounds(cell: Cell, plan: Plan, pair: Pair, prepare: Callable[[Engine], Job]) -> None:
-    """Warm both engines up, then measure them in turn for several rounds."""
+def _rounds(cell: Cell, plan: Plan, clusters: Clusters, prepare: Callable[[Engine], Job]) -> None:
+    """Warm the engines up, then measure them in turn for several rounds."""
     jobs = {}
-    for kind, engine in pair.items():
+    for kind, engine in clusters.items():
         with _named(engine):
             jobs[kind] = prepare(engine)
             cell.requests[kind] = jobs[kind].size(engine.leader().endpoint, plan.seconds, plan.requests)
     for _ in range(plan.rounds):
-        for kind, engine in pair.items():
+        for kind, engine in clusters.items():
             with _named(engine):
-                _run(cell, plan, pair, kind, jobs[kind])
+                _run(cell, plan, clusters, kind, jobs[kind])
         unit = cell.unit if cell.unit == "/s" else f" {cell.unit}"
         latest = {kind: figures[-1] for kind, figures in cell.figures.items()}
         _say("  " + ", ".join(f"{kind} {value:,.{0 if value >= 100 else 2}f}{unit}" for kind, value in latest.items()))
@@ -357,21 +364,21 @@ def _named(engine: Engine) -> Iterator[None]:
         raise CheckFailed(f"{engine.kind}: {reason}") from error
 
 
-def _run(cell: Cell, plan: Plan, pair: Pair, kind: str, job: Job) -> None:
+def _run(cell: Cell, plan: Plan, clusters: Clusters, kind: str, job: Job) -> None:
     """Run a job on one engine and record the result. Repeat the run if other processes disturbed it."""
     patience = Patience(
-        plan.patience, lambda: awake.cpu_seconds() + sum(engine.cpu_seconds() for engine in pair.values())
+        plan.patience, lambda: awake.cpu_seconds() + sum(engine.cpu_seconds() for engine in clusters.values())
     )
     while True:
-        pair[kind].settle()
+        engines.settle(*clusters.values())
         patience.wait()
-        leader = pair[kind].leader()
-        term = pair[kind].term()
-        used = pair[kind].cpu_seconds()
+        leader = clusters[kind].leader()
+        term = clusters[kind].term()
+        used = clusters[kind].cpu_seconds()
         sample = job.run(leader.endpoint, cell.requests[kind])
-        used = pair[kind].cpu_seconds() - used
+        used = clusters[kind].cpu_seconds() - used
         share, counts = patience.judge()
-        cell.elections[kind] = cell.elections.get(kind, 0) + pair[kind].term() - term
+        cell.elections[kind] = cell.elections.get(kind, 0) + clusters[kind].term() - term
         if counts:
             break
         cell.repeated += 1
@@ -383,22 +390,18 @@ def _run(cell: Cell, plan: Plan, pair: Pair, kind: str, job: Job) -> None:
         cell.latency_ms[kind].append(sample.latency_ms)
 
 
-_PHASES: tuple[tuple[str, frozenset[str], Phase], ...] = (
-    (
-        "empty",
-        frozenset(name for name, work in WORKS.items() if not work.needs_many) | {OVERLOADED, WATCH},
-        _empty,
-    ),
-    ("large", frozenset(name for name, work in WORKS.items() if work.needs_many) | {MEMORY}, _large),
-    ("mixed", frozenset({MIXED}), _mixed),
-    ("background", frozenset({BACKGROUND}), _background),
-    ("leases", frozenset({RENEW}), _renew),
-    ("restart", frozenset({RESTART}), _restart),
-    (VALUES, frozenset({VALUES}), _values),
-    (KEYSPACE, frozenset({KEYSPACE}), _keyspace),
-    (WATCHERS, frozenset({WATCHERS}), _watchers),
+_PHASES: tuple[tuple[set[str], Phase], ...] = (
+    ({name for name, work in WORKS.items() if not work.needs_many} | {OVERLOADED, CLI, FAN_OUT, WATCH}, _empty),
+    ({name for name, work in WORKS.items() if work.needs_many} | {MEMORY}, _large),
+    ({MIXED}, _mixed),
+    ({BACKGROUND}, _background),
+    ({RENEW}, _renew),
+    ({RESTART}, _restart),
+    ({VALUES}, _values),
+    ({KEYSPACE}, _keyspace),
+    ({WATCHERS}, _watchers),
 )
-"""Which benchmarks share a pair of clusters, and the function that runs them."""
+"""Which benchmarks share their clusters, and the function that runs them."""
 
 
 def _say(text: str) -> None:

@@ -15,9 +15,9 @@ CURVE += (Load(64, 1), Load(64, 2), Load(64, 4), Load(64, 8), Load(64, 16))
 """Loads from 1 to 1,024 requests in flight."""
 WIDTH, HEIGHT = 420, 300
 LEFT, RIGHT, TOP, BOTTOM = 64, 26, 40, 44
-COLOURS = ("#c2410c", "#1d4ed8")
-"""Colours of the first and the second engine, which people with red–green colour blindness can distinguish."""
-DASHES = ("6 4", "none")
+COLOURS = ("#c2410c", "#1d4ed8", "#111827")
+"""Colours of the engines, which people with red–green colour blindness can distinguish."""
+DASHES = ("6 4", "none", "2 2")
 
 Point = tuple[float, float, float, float]
 """Position on the x-axis, and the median, minimum and maximum of the runs."""
@@ -52,17 +52,20 @@ class Scale:
 
 
 def write(cells: Sequence[Cell], directory: Path) -> list[Path]:
-    """Write a file for each benchmark and cluster size that has several cells. Return the paths."""
+    """Write a file for each benchmark and kind of cluster that has several cells. Return the paths."""
     directory.mkdir(parents=True, exist_ok=True)
     written = []
-    for members, work in dict.fromkeys((cell.members, cell.work) for cell in cells):
+    for members, tls, work in dict.fromkeys((cell.members, cell.tls, cell.work) for cell in cells):
         curve = [
             cell
             for cell in cells
-            if (cell.members, cell.work) == (members, work) and cell.load and cell.failure is None and cell.unit == "/s"
+            if (cell.members, cell.tls, cell.work) == (members, tls, work)
+            and cell.load
+            and cell.failure is None
+            and cell.unit == "/s"
         ]
         if len(curve) > 1:
-            path = directory / f"{work}-{members}.svg"
+            path = directory / f"{work}-{members}{'-tls' * tls}.svg"
             path.write_text(picture(curve))
             written.append(path)
     return written
@@ -74,6 +77,7 @@ def picture(cells: Sequence[Cell]) -> str:
     title = (
         f"{cells[0].title if place is None else place.title}, {cells[0].members} member{'s' * (cells[0].members > 1)}"
     )
+    title += ", TLS" * cells[0].tls
     panels = [_panel("per second", cells, lambda cell, kind: cell.figures[kind], 0)]
     if all(cell.latency_ms[kind] for cell in cells for kind in cell.kinds):
         panels.append(_panel("p99 in ms", cells, lambda cell, kind: [p99 for _, p99 in cell.latency_ms[kind]], WIDTH))

@@ -26,6 +26,7 @@ def document(cells: list[Cell], machine: dict[str, str], command: str) -> dict[s
         "cells": [
             {
                 "members": cell.members,
+                "tls": cell.tls,
                 "work": cell.work,
                 "load": cell.load.replace("×", "x"),
                 "unit": cell.unit,
@@ -34,7 +35,7 @@ def document(cells: list[Cell], machine: dict[str, str], command: str) -> dict[s
                 "latency_ms": cell.latency_ms,
                 "saturated": cell.saturated,
                 "requests": cell.requests,
-                "ratio": cell.ratio,
+                "ratios": cell.ratios,
                 "others": cell.others,
                 "repeated": cell.repeated,
                 "elections": cell.elections,
@@ -67,36 +68,48 @@ def _others(cells: list[Cell]) -> str:
     return f"{statistics.median(shares):.0%} in the median run, {max(shares):.0%} in the worst{again}"
 
 
-def _table(cells: Iterable[Cell]) -> Iterable[str]:
-    yield "| members | work | connections × streams | etcd | raftkv | raftkv ÷ etcd | CPU µs, etcd | raftkv |"
-    yield "|---|---|---|---|---|---|---|---|"
+def _table(cells: list[Cell]) -> Iterable[str]:
+    if not cells:
+        return
+    first, *others = cells[0].kinds
+    ratios = (f"{kind} ÷ {first}" for kind in others)
+    head = ["members", "TLS", "work", "load", first, *ratios, "CPU µs", "p50 ms", "p99 ms"]
+    yield "Ratios above 1 are better for rates, and ratios below 1 for times and memory."
+    yield f"The last three columns show {' / '.join(cells[0].kinds)}.\n"
+    yield f"| {' | '.join(head)} |"
+    yield "|---" * len(head) + "|"
     for cell in cells:
-        yield f"| {cell.members} | {cell.title} | {cell.load} | {' | '.join(_results(cell))} |"
+        row = [str(cell.members), "on" if cell.tls else "off", cell.title, cell.load, *_results(cell)]
+        yield f"| {' | '.join(row)} |" + " |" * (len(head) - len(row))
 
 
 def _results(cell: Cell) -> Iterable[str]:
     if cell.failure is not None:
-        reason = " ".join(cell.failure.split())[:120].replace("|", "¦")
-        return ("—", "—", f"FAILED: {reason}", "—", "—")
-    notes = "".join(f" ({kind}: {count} elections)" for kind, count in cell.elections.items() if count)
-    saturated = {kind: count for kind, count in cell.saturated.items() if count}
-    notes += "".join(f" ({kind}: the generator was busy or late in {count} runs)" for kind, count in saturated.items())
-    processor = (_number(statistics.median(cell.cpu[kind])) if cell.cpu[kind] else "" for kind in cell.kinds)
-    return (*(_figure(cell, kind) for kind in cell.kinds), f"**{cell.ratio:.2f}**{notes}", *processor)
-
-
-def _figure(cell: Cell, kind: str) -> str:
-    figures = cell.figures[kind]
-    spread = f" ({_number(min(figures))}–{_number(max(figures))})" if len(figures) > 1 else ""
+        yield "FAILED: " + " ".join(cell.failure.split())[:120].replace("|", "¦")
+        return
+    first = cell.kinds[0]
     unit = "/s" if cell.unit == "/s" else f" {cell.unit}"
-    return f"{_number(cell.median(kind))}{unit}{spread}{_latency(cell.latency_ms[kind])}"
+    yield f"{_number(cell.median(first))}{unit}{_remarks(cell, first)}"
+    for kind, ratio in cell.ratios.items():
+        yield f"**{ratio:.2f}**{_remarks(cell, kind)}"
+    yield _medians(cell.cpu.values())
+    for percentile in (0, 1):
+        yield _medians([run[percentile] for run in runs] for runs in cell.latency_ms.values())
 
 
-def _latency(runs: list[tuple[float, float]]) -> str:
-    if not runs:
-        return ""
-    p50, p99 = (statistics.median(column) for column in zip(*runs, strict=True))
-    return f", p50 {_number(p50)} ms, p99 {_number(p99)} ms"
+def _remarks(cell: Cell, kind: str) -> str:
+    """Return half the range of an engine's results, relative to their median, and what may have distorted them."""
+    figures = cell.figures[kind]
+    text = f" ±{(max(figures) - min(figures)) / 2 / cell.median(kind):.0%}" if len(figures) > 1 else ""
+    if cell.elections.get(kind):
+        text += f" ({cell.elections[kind]} elections)"
+    if cell.saturated[kind]:
+        text += f" (generator busy or late in {cell.saturated[kind]} runs)"
+    return text
+
+
+def _medians(series: Iterable[list[float]]) -> str:
+    return " / ".join(_number(statistics.median(values)) for values in series if values)
 
 
 def _number(value: float) -> str:

@@ -2,17 +2,21 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import islice
 
 from google.protobuf.message import Message
 
-from benchmarks.engines import Engine
+from benchmarks.engines import Engine, settle
 from benchmarks.http2 import END_STREAM, HEADERS, RST_STREAM, Connection
 from benchmarks.load import CheckFailed
-from benchmarks.wire import PUT
-from benchmarks.work import SMALL
+from benchmarks.wire import PUT, TXN
+from benchmarks.work import PUTS_PER_TXN, SMALL
 from raftkv.pb import rpc_pb2 as pb
 
 IN_FLIGHT = 200
+SINGLE_PUTS = 30_000
+"""Number of keys that are written last, one by one. Members keep their newest log entries in memory and read them at a
+restart, so large transactions at the end of the log would distort both results."""
 KEYS, KEYS_END = b"/small/", b"/small0"
 
 
@@ -24,14 +28,18 @@ class Restarts:
     resident_bytes: list[int]
 
 
-def store_each(engine: Engine, count: int) -> None:
-    """Store keys of 256 B, each with its own Put.
+def store_small(engine: Engine, count: int) -> None:
+    """Store keys of 256 B, most of them in transactions.
 
     Raises:
         CheckFailed: some keys are missing, or a call was refused.
     """
+    leader = engine.leader()
     puts = (pb.PutRequest(key=KEYS + b"%09d" % number, value=SMALL) for number in range(count))
-    call_each(engine.leader().endpoint, PUT, puts)
+    for _ in range((count - SINGLE_PUTS) // PUTS_PER_TXN):
+        request = pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in islice(puts, PUTS_PER_TXN)])
+        leader.connection.call(TXN, request.SerializeToString())
+    call_each(leader.endpoint, PUT, puts)
     found = _count(engine)
     if found != count:
         raise CheckFailed(f"stored {count} keys, but found {found}")
@@ -76,11 +84,11 @@ def restart(engine: Engine, times: int) -> Restarts:
     expected = _count(engine)
     found = Restarts([], [])
     for _ in range(times):
-        engine.settle()
+        settle(engine)
         found.seconds.append(member.restart())
         if (count := _count(engine)) != expected:
             raise CheckFailed(f"there were {expected} keys before a restart, and {count} after it")
-        engine.settle()
+        settle(engine)
         found.resident_bytes.append(member.resident_bytes())
     return found
 

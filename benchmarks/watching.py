@@ -6,8 +6,8 @@ from benchmarks.generator import BUSY_MAX, generate
 from benchmarks.load import Load, Sample
 from benchmarks.watchers import Outcome, Watching
 
-WATCH = "watch"
-"""Name of the benchmark on the command line."""
+WATCH, FAN_OUT = "watch", "fanout"
+"""Names of the benchmarks on the command line."""
 
 PUNCTUAL_MIN = 0.95
 """Minimum part of the puts that the generator must send on time."""
@@ -47,8 +47,8 @@ class Shape:
         )
 
 
+ONE_KEY = Shape(title="Watch: 1 key × 1,000 watchers", load=Load(10, 100), watchers=1, keys=1, window=10)
 SHAPES = (
-    Shape(title="Watch: 1 key × 1,000 watchers", load=Load(10, 100), watchers=1, keys=1, window=10),
     Shape(
         title="Watch: 1,000 prefixes × 1 watcher", load=Load(10, 100), watchers=1, keys=1000, prefix=True, window=100
     ),

@@ -1,6 +1,13 @@
 """gRPC calls that prepare and check a run, with raw messages whose bytes can be counted."""
 
+import atexit
+import shutil
+import subprocess
+import sys
+import tempfile
 from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
 
 import grpc
 
@@ -25,11 +32,34 @@ def frame(message: bytes) -> bytes:
     return b"\0" + len(message).to_bytes(4, "big") + message
 
 
+def uses_tls(endpoint: str) -> bool:
+    """Return whether the URL of a member requires TLS."""
+    return endpoint.startswith("https://")
+
+
+@cache
+def certificates() -> Path:
+    """Return a directory with the files of `make certs`. It is removed when this process exits."""
+    directory = tempfile.mkdtemp(prefix="raftkv-certs-")
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    script = Path(__file__).parents[1] / "scripts" / "certs.py"
+    subprocess.run([sys.executable, script, "--directory", directory], stdout=subprocess.DEVNULL, check=True)
+    return Path(directory)
+
+
 class Connection:
-    """A channel to one member. Calls raise `grpc.RpcError`."""
+    """A channel to the member with a URL. Calls raise `grpc.RpcError`."""
 
     def __init__(self, endpoint: str) -> None:
-        self._channel = grpc.insecure_channel(endpoint, options=[("grpc.max_receive_message_length", -1)])
+        address = endpoint.partition("://")[2]
+        # The default delay between attempts to connect, a second or more, would be added to the time of a restart.
+        options = [(f"grpc.{which}_reconnect_backoff_ms", 100) for which in ("initial", "max")]
+        options.append(("grpc.max_receive_message_length", -1))
+        if uses_tls(endpoint):
+            trusted = grpc.ssl_channel_credentials((certificates() / "ca.pem").read_bytes())
+            self._channel = grpc.secure_channel(address, trusted, options)
+        else:
+            self._channel = grpc.insecure_channel(address, options)
 
     def call(self, path: str, request: bytes, timeout: float = 30.0) -> bytes:
         """Call a unary method and return the encoded response."""

@@ -19,7 +19,8 @@ GUARD = b"/registry/guard"
 MANY = b"/registry/pods/"
 MANY_END = b"/registry/pods0"
 
-POINTS = (Load(1, 1), Load(10, 10), Load(100, 10))
+POINTS = (Load(1, 1), Load(10, 10), Load(66, 1), Load(100, 10))
+"""The usual loads. 66×1 resembles a Kubernetes API server, which has a connection for each type of resource."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,12 +123,12 @@ def store_many(connection: Connection, count: int) -> None:
 # Benchmarks with large responses have fewer requests in flight: 1,000 responses of 10 MiB would need too much memory.
 WORKS = {
     "put": Work(title="Put 256 B", path=PUT, prepare=_prepare_put, writes=True),
-    "txn": Work(title="Txn: compare mod revision, put or get", path=TXN, prepare=_prepare_txn, writes=True),
-    "range": Work(title="Range of one key, linearizable", path=RANGE, prepare=_prepare_range(serializable=False)),
+    "txn": Work(title="Txn: compare and put", path=TXN, prepare=_prepare_txn, writes=True),
+    "range": Work(title="Range of one key", path=RANGE, prepare=_prepare_range(serializable=False)),
     "serializable": Work(title="Range of one key, serializable", path=RANGE, prepare=_prepare_range(serializable=True)),
     "keepalive": Work(title="LeaseKeepAlive, one per stream", path=KEEP_ALIVE, prepare=_prepare_keepalive),
     "page": Work(
-        title=f"Range of {PAGE_KEYS} keys of 1 KiB out of many",
+        title=f"Page of {PAGE_KEYS} keys of 1 KiB",
         path=RANGE,
         prepare=_prepare_page,
         needs_many=True,
@@ -135,7 +136,7 @@ WORKS = {
     ),
     "count": Work(title="Range of many keys with count_only", path=RANGE, prepare=_prepare_count, needs_many=True),
     "list": Work(
-        title="Range of 10,000 keys of 1 KiB",
+        title="List of 10,000 keys of 1 KiB",
         path=RANGE,
         prepare=_prepare_list,
         needs_many=True,
@@ -145,7 +146,7 @@ WORKS = {
 OVERLOADED = "overload"
 """Puts with four times the load of the peak."""
 VALUES, KEYSPACE, WATCHERS = "values", "keyspace", "watchers"
-"""Larger values, more keys, and more watchers. These only run if they are requested."""
+"""Larger values, more keys, and more watchers."""
 VALUE_BYTES = (100, 1000, 10_000, 100_000, 1_000_000)
 KEYS = (1000, 10_000, 100_000, 1_000_000)
 MEMORY = "memory"

@@ -13,24 +13,37 @@ from benchmarks.__main__ import main
 from benchmarks.load import CheckFailed
 from benchmarks.measure import Cell
 from benchmarks.renewing import RENEWALS, RenewJob, grant_many
-from benchmarks.restart import restart, store_each
+from benchmarks.restart import restart, store_small
 from benchmarks.wire import Connection
 from benchmarks.work import PUT, WORKS, store_many
 
-needs_programs = pytest.mark.skipif(engines.missing() is not None, reason=f"not installed: {engines.missing()}")
+needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
 
 REQUESTS = 40
-TINY = ["--quick", "--let-sleep", "--members", "1", "--load", "1x1,10x10", "--requests", str(REQUESTS), "--rounds", "2"]
+TINY = [
+    "--quick",
+    "--let-sleep",
+    "--forms=plain",
+    "--tls=off",
+    "--members=1",
+    "--load",
+    "1x1,10x10",
+    "--requests",
+    str(REQUESTS),
+    "--rounds",
+    "2",
+]
 
 
-def bench(directory: Path, works: str) -> tuple[int, list[dict]]:
+def bench(directory: Path, works: str, *flags: str) -> tuple[int, list[dict]]:
     """Run a tiny benchmark, and return its exit code and its cells."""
     figures = directory / "figures.json"
-    code = main([*TINY, "--work", works, "--dir", str(directory), "--json", str(figures)])
+    code = main([*TINY, *flags, "--work", works, "--dir", str(directory), "--json", str(figures)])
     return code, json.loads(figures.read_text())["cells"]
 
 
-@needs_programs
+@needs_h2load
+@pytest.mark.etcd
 def test_both_engines_are_measured_in_every_cell(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code, cells = bench(tmp_path, "put,txn,serializable")
     assert code == 0
@@ -41,17 +54,18 @@ def test_both_engines_are_measured_in_every_cell(tmp_path: Path, capsys: pytest.
         assert cell["failure"] is None
         assert all(
             len(cell["figures"][kind]) == 2 and min(cell["figures"][kind]) > 0 and len(cell["cpu_us"][kind]) == 2
-            for kind in ("etcd", "raftkv")
+            for kind in ("etcd", "plain")
         )
-        assert cell["requests"] == dict.fromkeys(("etcd", "raftkv"), 40 if cell["load"] == "1x1" else 100)
+        assert cell["requests"] == dict.fromkeys(("etcd", "plain"), 40 if cell["load"] == "1x1" else 100)
         for found in cell["latency_ms"].values():
             assert len(found) == (2 if cell["load"] == "1x1" else 0), "latency is measured only with one client"
             assert all(0 < p50 <= p99 for p50, p99 in found)
-    assert "| 1 | Put 256 B | 10×10 |" in capsys.readouterr().out
+    assert "| 1 | off | Put 256 B | 10×10 |" in capsys.readouterr().out
     assert os.listdir(tmp_path) == ["figures.json"], "the temporary directory is removed"
 
 
-@needs_programs
+@needs_h2load
+@pytest.mark.etcd
 def test_wrong_responses_fail_the_cell_and_the_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -69,33 +83,51 @@ def test_wrong_responses_fail_the_cell_and_the_run(
     ]
     reads = next(cell for cell in cells if (cell["work"], cell["load"]) == ("range", "10x10"))
     assert "reads received" in reads["failure"]
-    assert all(not any(cell["figures"].values()) and cell["ratio"] is None for cell in writes)
+    assert all(not any(cell["figures"].values()) and not cell["ratios"] for cell in writes)
     assert "FAILED: etcd: 100 writes made 0 revisions" in capsys.readouterr().out
 
 
-@needs_programs
+@needs_h2load
+@pytest.mark.etcd
+def test_calls_and_commands_are_measured_with_and_without_tls(tmp_path: Path) -> None:
+    code, cells = bench(tmp_path, "txn,cli", "--tls=off,on", "--load=66x1", "--requests=1", "--rounds=1")
+    assert code == 0
+    assert [(cell["tls"], cell["work"]) for cell in cells] == [
+        (tls, work) for tls in (False, True) for work in ("txn", "cli")
+    ]
+    assert all(cell["ratios"]["plain"] > 0 for cell in cells)
+
+
+@needs_h2load
+def test_plain_python_is_not_measured_as_the_compiled_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(engines, "COMPILED", engines.sources("compiled", tmp_path))
+    assert "run `make compiled`" in engines.missing([engines.COMPILED])
+
+
+@needs_h2load
 def test_all_keys_are_stored_before_a_benchmark(tmp_path: Path) -> None:
-    with engines.running(engines.RAFTKV, 1, tmp_path / "raftkv") as engine:
+    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
         connection = Connection(engine.leader().endpoint)
         store_many(connection, 250)
         assert connection.revision() == 4
         connection.close()
 
 
-@needs_programs
-def test_stored_keys_are_counted_after_a_restart(tmp_path: Path) -> None:
-    with engines.running(engines.RAFTKV, 1, tmp_path / "raftkv") as engine:
-        store_each(engine, 500)
+@needs_h2load
+def test_stored_keys_are_counted_after_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("benchmarks.restart.SINGLE_PUTS", 250)
+    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
+        store_small(engine, 500)
         found = restart(engine, 2)
         assert len(found.seconds) == len(found.resident_bytes) == 2
         assert min(found.resident_bytes) > 20 << 20
         with pytest.raises(CheckFailed, match="stored 400 keys, but found 500"):
-            store_each(engine, 400)
+            store_small(engine, 400)
 
 
-@needs_programs
+@needs_h2load
 def test_every_lease_renewal_is_counted_and_a_missing_lease_fails(tmp_path: Path) -> None:
-    with engines.running(engines.RAFTKV, 1, tmp_path / "raftkv") as engine:
+    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
         leader = engine.leader()
         grant_many(leader.endpoint, 30)
         job = RenewJob(30)
@@ -127,14 +159,14 @@ def test_a_missing_program_is_named(monkeypatch: pytest.MonkeyPatch, capsys: pyt
 
 def test_the_table_is_written_between_the_markers_in_the_readme(tmp_path: Path) -> None:
     cell = Cell(members=3, work="put", title="Put", load="1×1", unit="/s")
-    cell.figures = {"etcd": [100.0, 300.0, 200.0], "raftkv": [50.0, 150.0, 100.0]}
-    cell.cpu = {"etcd": [10.0], "raftkv": [20.0]}
+    cell.figures = {"etcd": [100.0, 300.0, 200.0], "plain": [50.0, 150.0, 100.0]}
+    cell.cpu = {"etcd": [10.0], "plain": [20.0]}
     text = report.markdown([cell], {"disk": "slow"}, "make bench")
     readme = tmp_path / "README.md"
     readme.write_text(f"before\n{report.BEGIN}\nold\n{report.END}\nafter\n")
     report.write_readme(text, readme)
     assert readme.read_text() == f"before\n{report.BEGIN}\n{text}\n{report.END}\nafter\n"
-    assert "| 3 | Put | 1×1 | 200/s (100–300) | 100/s (50.0–150) | **0.50** | 10.0 | 20.0 |" in text
+    assert "| 3 | off | Put | 1×1 | 200/s ±50% | **0.50** ±50% | 10.0 / 20.0 |" in text
     readme.write_text("no markers\n")
     with pytest.raises(ValueError, match="figures: begin"):
         report.write_readme(text, readme)

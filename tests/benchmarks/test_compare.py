@@ -11,9 +11,7 @@ import pytest
 from benchmarks import engines
 from benchmarks.compare import interval, main, verdict
 
-needs_h2load = pytest.mark.skipif(
-    engines.missing({"h2load": engines.PACKAGES["h2load"]}) is not None, reason="not installed: h2load"
-)
+needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason="not installed: h2load")
 needs_git = pytest.mark.skipif(not (engines.ROOT / ".git").exists(), reason="not a git repository")
 
 

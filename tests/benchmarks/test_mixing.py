@@ -18,11 +18,12 @@ from benchmarks.wire import Connection, frame
 from benchmarks.work import store_many
 from raftkv.pb import rpc_pb2 as pb
 
-needs_programs = pytest.mark.skipif(engines.missing() is not None, reason=f"not installed: {engines.missing()}")
-TINY = ["--quick", "--let-sleep", "--members", "1", "--requests", "60", "--rounds", "1"]
+needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
+TINY = ["--quick", "--let-sleep", "--forms=plain", "--tls=off", "--members=1", "--requests", "60", "--rounds", "1"]
 
 
-@needs_programs
+@needs_h2load
+@pytest.mark.etcd
 def test_the_other_benchmarks_measure_both_engines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(measure, "KEYS", (20, 50))
     monkeypatch.setattr(measure, "VALUE_BYTES", (10, 1_000_000))
@@ -55,14 +56,14 @@ def test_the_other_benchmarks_measure_both_engines(tmp_path: Path, monkeypatch: 
         ("watchers", "1x10"),
     ]
     for cell in cells:
-        assert all(len(cell["figures"][kind]) == 1 and min(cell["figures"][kind]) > 0 for kind in ("etcd", "raftkv"))
+        assert all(len(cell["figures"][kind]) == 1 and min(cell["figures"][kind]) > 0 for kind in ("etcd", "plain"))
         if cell["work"] == "mixed":
             assert all(0 < p50 <= p99 for found in cell["latency_ms"].values() for p50, p99 in found)
 
 
-@needs_programs
+@needs_h2load
 def test_puts_are_measured_while_each_large_operation_runs_at_least_once(tmp_path: Path) -> None:
-    with engines.running(engines.RAFTKV, 1, tmp_path / "raftkv") as engine:
+    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
         leader = engine.leader()
         store_many(leader.connection, 100)
         store_mixed(leader.connection, 0, 100)
@@ -79,9 +80,9 @@ def test_puts_are_measured_while_each_large_operation_runs_at_least_once(tmp_pat
             BackgroundJob(100, BackgroundWork("nothing", refused)).run(leader.endpoint, 20)
 
 
-@needs_programs
+@needs_h2load
 def test_puts_without_a_revision_fail_the_benchmark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with engines.running(engines.RAFTKV, 1, tmp_path / "raftkv") as engine:
+    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
         leader = engine.leader()
         store_mixed(leader.connection, 0, 10)
         with pytest.raises(RuntimeError, match="stored 5 keys, but found 10"):

@@ -15,15 +15,28 @@ MAX_MEMORY_RATIO = 1.5
 
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
-@pytest.mark.skipif(engines.missing() is not None, reason=f"not installed: {engines.missing()}")
+@pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
+@pytest.mark.etcd
 def test_a_restarted_member_serves_a_million_keys_within_10_seconds_with_at_most_150_percent_of_etcds_memory(
     tmp_path: Path,
 ) -> None:
     figures = tmp_path / "figures.json"
-    plan = ["--members", "1", "--work", "restart", "--rounds", "3", "--dir", str(tmp_path), "--json", str(figures)]
+    plan = [
+        "--forms=plain",
+        "--tls=off",
+        "--members=1",
+        "--work",
+        "restart",
+        "--rounds",
+        "3",
+        "--dir",
+        str(tmp_path),
+        "--json",
+        str(figures),
+    ]
     assert main(plan) == 0
     seconds, memory = (cell["figures"] for cell in json.loads(figures.read_text())["cells"])
-    ratio = statistics.median(memory["raftkv"]) / statistics.median(memory["etcd"])
-    print(f"served after {seconds['raftkv']} s, etcd after {seconds['etcd']} s; {ratio:.2f} times etcd's memory")
-    assert max(seconds["raftkv"]) < MAX_SECONDS
+    ratio = statistics.median(memory["plain"]) / statistics.median(memory["etcd"])
+    print(f"served after {seconds['plain']} s, etcd after {seconds['etcd']} s; {ratio:.2f} times etcd's memory")
+    assert max(seconds["plain"]) < MAX_SECONDS
     assert ratio <= MAX_MEMORY_RATIO

@@ -16,7 +16,7 @@ from benchmarks.watching import Shape
 from benchmarks.wire import frame
 from raftkv.pb import rpc_pb2 as pb
 
-needs_programs = pytest.mark.skipif(engines.missing() is not None, reason=f"not installed: {engines.missing()}")
+needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
 
 SMALL = (
     Shape(title="key", load=Load(2, 3), watchers=2, keys=1, window=3),
@@ -25,18 +25,31 @@ SMALL = (
 )
 
 
-@needs_programs
+@needs_h2load
+@pytest.mark.etcd
 def test_events_and_latency_of_both_engines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(measure, "SHAPES", SMALL)
     figures = tmp_path / "figures.json"
-    tiny = ["--quick", "--let-sleep", "--members", "1", "--requests", "12", "--rounds", "2", "--work", "watch"]
+    tiny = [
+        "--quick",
+        "--let-sleep",
+        "--forms=plain",
+        "--tls=on",
+        "--members=1",
+        "--requests",
+        "12",
+        "--rounds",
+        "2",
+        "--work",
+        "watch",
+    ]
     assert main([*tiny, "--dir", str(tmp_path), "--json", str(figures)]) == 0
     cells = json.loads(figures.read_text())["cells"]
     assert [cell["load"] for cell in cells] == ["2x3", "2x3", "2x2"]
     for cell in cells:
         assert cell["failure"] is None
-        assert cell["requests"] == dict.fromkeys(("etcd", "raftkv"), 12)
-        for kind in ("etcd", "raftkv"):
+        assert cell["requests"] == dict.fromkeys(("etcd", "plain"), 12)
+        for kind in ("etcd", "plain"):
             assert len(cell["figures"][kind]) == 2
             assert all(0 < p50 <= p99 for p50, p99 in cell["latency_ms"][kind])
 
@@ -105,10 +118,9 @@ def test_messages_are_assembled_from_frames(size: int) -> None:
 
 def test_the_table_shows_latency_and_a_busy_generator() -> None:
     cell = Cell(members=1, work="watch", title="Watch", load="10×10", unit="/s")
-    cell.figures = {"etcd": [1000.0], "raftkv": [2000.0]}
-    cell.latency_ms = {"etcd": [(1.0, 20.0), (3.0, 40.0)], "raftkv": [(2.0, 4.0)]}
-    cell.saturated = {"etcd": 0, "raftkv": 2}
+    cell.figures = {"etcd": [1000.0], "plain": [2000.0]}
+    cell.latency_ms = {"etcd": [(1.0, 20.0), (3.0, 40.0)], "plain": [(2.0, 4.0)]}
+    cell.saturated = {"etcd": 0, "plain": 2}
     assert (
-        "| 1,000/s, p50 2.00 ms, p99 30.0 ms | 2,000/s, p50 2.00 ms, p99 4.00 ms | "
-        "**2.00** (raftkv: the generator was busy or late in 2 runs) |"
+        "| 1,000/s | **2.00** (generator busy or late in 2 runs) |  | 2.00 / 2.00 | 30.0 / 4.00 |"
     ) in report.markdown([cell], {}, "")

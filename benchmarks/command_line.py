@@ -1,0 +1,49 @@
+"""The time of `etcdctl get` and `raftctl get`, from the start of the process to its exit."""
+
+import statistics
+import subprocess
+import time
+from dataclasses import dataclass
+
+from benchmarks.engines import Contender, Engine
+from benchmarks.load import CheckFailed, Sample
+from benchmarks.wire import PUT, certificates, uses_tls
+from benchmarks.work import HOT, SMALL
+from raftkv.pb import rpc_pb2 as pb
+
+CLI = "cli"
+"""Name of the benchmark on the command line."""
+
+
+@dataclass(frozen=True, slots=True)
+class CommandJob:
+    """Reads one key with the command-line client of a contender. The result is the median time in ms."""
+
+    contender: Contender
+
+    @classmethod
+    def prepare(cls, engine: Engine) -> "CommandJob":
+        """Store the key and return the job."""
+        engine.leader().connection.call(PUT, pb.PutRequest(key=HOT, value=SMALL).SerializeToString())
+        return cls(engine.contender)
+
+    def size(self, endpoint: str, seconds: float, requests: int | None) -> int:
+        """Fill the caches of files and bytecode, and return the number of processes for a run."""
+        fastest = min(self._seconds(endpoint) for _ in range(2))
+        return requests or max(1, int(seconds / fastest))
+
+    def run(self, endpoint: str, requests: int) -> Sample:
+        """Run once and return the result."""
+        seconds = statistics.median(self._seconds(endpoint) for _ in range(requests))
+        return Sample(rate=1000 * seconds, operations=requests)
+
+    def _seconds(self, endpoint: str) -> float:
+        command = [*self.contender.client, "--endpoints", endpoint, "get", HOT.decode()]
+        if uses_tls(endpoint):
+            command += ["--cacert", str(certificates() / "ca.pem")]
+        begin = time.perf_counter()
+        done = subprocess.run(command, cwd=self.contender.directory, capture_output=True, check=False)
+        seconds = time.perf_counter() - begin
+        if done.returncode or done.stdout.split() != [HOT, SMALL]:
+            raise CheckFailed(f"get did not print the key and its value: {done.stderr.decode()}")
+        return seconds

@@ -1,0 +1,58 @@
+"""The programs of etcd that benchmarks and tests compare with.
+
+They are in the directory $TEST_ETCD_BIN. If it is not set, they are built from their Go modules, once per machine.
+"""
+
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from functools import cache
+from pathlib import Path
+
+VERSION = "v3.7.4"
+MODULES = {"etcd": "server", "etcdctl": "etcdctl", "etcdutl": "etcdutl"}
+"""The Go module of each program."""
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv"
+DIRECTORY = Path(os.environ.get("TEST_ETCD_BIN") or CACHE / f"etcd-{VERSION}")
+
+
+def find(name: str) -> str:
+    """Return the path of a program. It exists if `missing` returns an empty string."""
+    return str(DIRECTORY / name)
+
+
+@cache
+def missing() -> str:
+    """Return why the programs cannot be run, or an empty string. They are built if necessary, in about two minutes."""
+    if all(map(shutil.which, map(find, MODULES))):
+        return ""
+    if DIRECTORY.parent != CACHE or shutil.which("go") is None:
+        return f"{DIRECTORY} lacks programs of etcd: set TEST_ETCD_BIN to the directory of etcd 3.7, or install Go"
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / "lock").open("w") as lock:
+        # Another test worker may be building them.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            if not DIRECTORY.exists():
+                _build()
+        except subprocess.CalledProcessError as error:
+            return f"cannot build etcd {VERSION}: {error.stderr.strip()}"
+        finally:
+            # Closing the file is not enough, because a child that was forked meanwhile shares it.
+            fcntl.flock(lock, fcntl.LOCK_UN)
+    return ""
+
+
+def _build() -> None:
+    print(f"building etcd {VERSION} in {DIRECTORY}; this takes about two minutes …", file=sys.stderr)
+    packages = {name: f"go.etcd.io/etcd/{module}/v3" for name, module in MODULES.items()}
+    with tempfile.TemporaryDirectory(dir=CACHE) as directory:
+        commands = [["mod", "init", "tests"], ["get", *(f"{package}@{VERSION}" for package in packages.values())]]
+        commands += [["build", "-o", f"bin/{name}", package] for name, package in packages.items()]
+        for command in commands:
+            subprocess.run(["go", *command], cwd=directory, capture_output=True, text=True, check=True)
+        # All programs appear at once.
+        Path(directory, "bin").rename(DIRECTORY)
