@@ -25,8 +25,8 @@ def etcd_items(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, 
     """Convert records of the revision table to keys and values of etcd's bucket `key`."""
     for revision, record in records:
         # The sub revision has 4 bytes here and 8 in etcd.
-        key = b"%s_\0\0\0\0%s" % (revision[:8], revision[8:])
-        if record.startswith(DELETED):
+        key = revision[:8] + b"_\0\0\0\0" + revision[8:]
+        if record[0] == DELETED[0]:
             yield key + b"t", bytes_field(b"\x0a", record[len(DELETED) :])
         else:
             # Skip the tag and the length.

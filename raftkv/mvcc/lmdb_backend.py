@@ -63,12 +63,12 @@ class LmdbView:
         return None if value is None else bytes(value)
 
     def scan(self, table: bytes) -> Iterator[tuple[bytes, bytes]]:
-        if table == REVISIONS:
-            yield from self.revisions(b"")
-            return
         with self._txn.cursor(db=self._tables[table]) as cursor:
-            for key, value in cursor:
-                yield bytes(key), bytes(value)
+            for key, value in _copies(cursor):
+                if table == REVISIONS:
+                    yield from _records(value)
+                else:
+                    yield key, value
 
     def revisions(self, first: bytes) -> Iterator[tuple[bytes, bytes]]:
         with self._txn.cursor(db=self._tables[REVISIONS]) as cursor:
