@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NoReturn
 
 from raftkv.config import Config, ConfigError, StartError
-from raftkv.config.flags import environment_warnings, parse
+from raftkv.config.flags import environment_warnings, parse, with_sources
 from raftkv.config.tls import tls_warnings
 from raftkv.observe import failpoints
 from raftkv.observe.build_info import VERSION
@@ -107,7 +107,7 @@ async def _run(config: Config) -> int:
     try:
         starting.result()
     except StartError as error:
-        return _refuse(error)
+        return _refuse(with_sources(str(error), config.sources))
     _tune_interpreter()
     logger.info(
         "raftkv %s: member %s (%x) of cluster %x; clients on %s, peers on %s, data in %s",

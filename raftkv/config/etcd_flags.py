@@ -15,34 +15,44 @@ _NO_LONGER_EXPERIMENTAL = _names("""
 """)
 RENAMED = {f"experimental-{flag}": flag for flag in _NO_LONGER_EXPERIMENTAL}
 """Former names of flags."""
+RENAMED["experimental-snapshot-catch-up-entries"] = "snapshot-catchup-entries"
+
+DEFAULT_IF_EMPTY = _names("""
+    auto-compaction-retention listen-client-http-urls listen-metrics-urls log-format log-level metrics tls-max-version
+    tls-min-version
+""")
+DEFAULT_IF_ZERO = _names("""
+    auth-token-ttl bcrypt-cost max-concurrent-streams self-signed-cert-validity snapshot-count
+    watch-progress-notify-interval
+""")
+"""Flags for which an empty value, or 0, selects the default. Templates and generated files contain such values."""
 
 IGNORED_SWITCHES = _names("""
-    debug enable-distributed-tracing enable-log-rotation enable-v2 experimental-compact-hash-check-enabled
-    experimental-enable-distributed-tracing experimental-enable-lease-checkpoint
-    experimental-enable-lease-checkpoint-persist experimental-memory-mlock
+    debug discovery-insecure-skip-tls-verify discovery-insecure-transport enable-distributed-tracing enable-log-rotation
+    enable-v2 experimental-compact-hash-check-enabled experimental-enable-distributed-tracing
+    experimental-enable-lease-checkpoint experimental-enable-lease-checkpoint-persist experimental-memory-mlock
     experimental-peer-skip-client-san-verification experimental-stop-grpc-service-on-defrag
     experimental-txn-mode-write-with-shared-buffer initial-election-tick-advance memory-mlock
-    peer-skip-client-san-verification pre-vote socket-reuse-address socket-reuse-port
+    peer-skip-client-san-verification pre-vote skip-client-san-verification socket-reuse-address socket-reuse-port
 """)
 """Boolean flags without a counterpart."""
 
 IGNORED = _names("""
     backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes
     client-cert-file client-key-file compact-hash-check-time compaction-batch-limit compaction-sleep-interval
-    discovery-cacert discovery-cert discovery-dial-timeout discovery-fallback discovery-insecure-skip-tls-verify
-    discovery-insecure-transport discovery-keepalive-time discovery-keepalive-timeout discovery-key
-    discovery-password discovery-proxy discovery-request-timeout discovery-srv-name discovery-user
-    distributed-tracing-address distributed-tracing-instance-id distributed-tracing-sampling-rate
-    distributed-tracing-service-name downgrade-check-time experimental-backend-bbolt-freelist-type
-    experimental-bootstrap-defrag-threshold-megabytes experimental-compact-hash-check-time
-    experimental-compaction-batch-limit experimental-compaction-sleep-interval
+    discovery-cacert discovery-cert discovery-dial-timeout discovery-fallback discovery-keepalive-time
+    discovery-keepalive-timeout discovery-key discovery-password discovery-proxy discovery-request-timeout
+    discovery-srv-name discovery-user distributed-tracing-address distributed-tracing-instance-id
+    distributed-tracing-sampling-rate distributed-tracing-service-name downgrade-check-time
+    experimental-backend-bbolt-freelist-type experimental-bootstrap-defrag-threshold-megabytes
+    experimental-compact-hash-check-time experimental-compaction-batch-limit experimental-compaction-sleep-interval
     experimental-distributed-tracing-address experimental-distributed-tracing-instance-id
     experimental-distributed-tracing-sampling-rate experimental-distributed-tracing-service-name
     experimental-downgrade-check-time experimental-enable-v2v3 experimental-wait-cluster-ready-timeout
     experimental-warning-unary-request-duration grpc-keepalive-interval grpc-keepalive-timeout log-outputs
     log-package-levels log-rotation-config-json logger max-snapshots max-wals proxy-dial-timeout proxy-failure-wait
-    proxy-read-timeout proxy-refresh-interval proxy-write-timeout raft-read-timeout raft-write-timeout
-    v2-deprecation wal-dir warning-unary-request-duration
+    proxy-read-timeout proxy-refresh-interval proxy-write-timeout raft-read-timeout raft-write-timeout v2-deprecation
+    wal-dir warning-unary-request-duration
 """)
 """Flags with a value and without a counterpart."""
 
@@ -60,15 +70,18 @@ REFUSED = {
 
 REFUSED_SWITCHES = ("unsafe-no-fsync",)
 
-SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
+SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-", "socket-options": "socket-"}
 """Sections of etcd's configuration file, with the prefix of the corresponding flags."""
 SECTION_KEYS = {
-    "client-transport-security": {"allowed-hostname": "client-cert-allowed-hostname", "crl-file": "client-crl-file"},
+    "client-transport-security": {
+        "allowed-cn": "client-cert-allowed-cn",
+        "allowed-hostname": "client-cert-allowed-hostname",
+        "crl-file": "client-crl-file",
+    },
     "peer-transport-security": {
         "allowed-cn": "peer-cert-allowed-cn",
         "allowed-hostname": "peer-cert-allowed-hostname",
         "peer-client-cert-auth": "peer-client-cert-auth",
-        "skip-client-san-verification": "peer-skip-client-san-verification",
     },
 }
 """Keys in these sections that are not named like their flags."""

@@ -42,9 +42,9 @@ def choice(*choices: str, **aliases: str) -> FlagType:
     """Return a type that accepts only these words. `aliases` maps other accepted words to them."""
 
     def parse(text: str) -> str:
-        word = aliases.get(text, text)
+        word = text if text in choices else aliases.get(text.lower(), text.lower())
         if word not in choices:
-            raise ValueError(f"{word!r} is not one of {', '.join(map(repr, choices))}")
+            raise ValueError(f"{text!r} is not one of {', '.join(map(repr, choices))}")
         return word
 
     return FlagType(f"[{'|'.join(choices)}]", parse)
@@ -62,12 +62,10 @@ def _texts(text: str) -> tuple[str, ...]:
 
 
 def _urls(text: str, *, listen: bool, unix: bool = False) -> tuple[str, ...]:
-    urls = tuple(url.strip() for url in text.split(","))
+    urls = tuple(dict.fromkeys(url.strip() for url in text.split(",")))
     for url in urls:
         if not (unix and socket_path(url)):
             _check_url(url, listen=listen)
-    if len(set(urls)) < len(urls):
-        raise ValueError(f"duplicate URL in {text}")
     return urls
 
 
@@ -97,9 +95,9 @@ def _feature_gates(text: str) -> tuple[tuple[str, bool], ...]:
         name, _, state = (part.strip() for part in item.partition("="))
         if name not in FEATURE_GATES:
             raise ValueError(f"unknown feature gate {name!r}; choose from {', '.join(FEATURE_GATES)}")
-        if state.lower() not in ("true", "false"):
+        if not state or state.lower() not in _BOOLEANS:
             raise ValueError(f"{item.strip()!r} is not of the form NAME=true or NAME=false")
-        gates.append((name, state.lower() == "true"))
+        gates.append((name, _boolean(state)))
     return tuple(gates)
 
 

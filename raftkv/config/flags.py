@@ -7,9 +7,11 @@ file. Every error is one line that names the setting, where it comes from, and t
 import difflib
 import os
 import re
+import socket
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
 from raftkv.config import etcd_flags
 from raftkv.config import flag_types as kinds
@@ -71,15 +73,34 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     given = {**settings, **variables, **arguments}
     values = {}
     for flag, (text, source) in given.items():
+        if _means_default(flag, text):
+            continue
         try:
             values[flag] = FLAGS[flag].parse(text)
         except ValueError as error:
             problem = " ".join(f"--{flag}: {error}".split())
             raise ConfigError(f"{problem} (from {source})" if source else problem) from error
-    config = _build(values)
-    check(config)
-    check_tls(config)
+    sources = {flag: source for flag, (_, source) in given.items() if source}
+    try:
+        config = replace(_build(values), sources=sources)
+        check(config)
+        check_tls(config)
+    except ConfigError as error:
+        raise ConfigError(with_sources(str(error), sources)) from error
     return config
+
+
+def with_sources(problem: str, sources: Mapping[str, str]) -> str:
+    """Add the variable, or the file and line, of each flag that an error message names."""
+    flags = dict.fromkeys(re.findall("--([a-z-]+)", problem))
+    found = "; ".join(f"--{flag} is from {sources[flag]}" for flag in flags if flag in sources)
+    return f"{problem} ({found})" if found else problem
+
+
+def _means_default(flag: str, text: str) -> bool:
+    if text in ("0", "0s", "0ns"):
+        return flag in etcd_flags.DEFAULT_IF_ZERO
+    return not text and flag in etcd_flags.DEFAULT_IF_EMPTY
 
 
 def environment_warnings(environ: Mapping[str, str]) -> list[str]:
@@ -147,13 +168,13 @@ def _file_settings(file: str, node: Any, section: str = "") -> Iterator[tuple[st
         raise ConfigError(f"{what} must be a mapping of settings, such as `name: n1`")
     for key_node, value in node.value:
         key, source = key_node.value, f"{file}, line {key_node.start_mark.line + 1}"
-        if value.tag == _YAML + "null":
+        if value.tag == _YAML + "null" or not value.value:
             continue
         if key in etcd_flags.SECTIONS and not section:
             yield from _file_settings(file, value, key)
             continue
         if section:
-            key = etcd_flags.SECTION_KEYS[section].get(key, etcd_flags.SECTIONS[section] + key)
+            key = etcd_flags.SECTION_KEYS.get(section, {}).get(key, etcd_flags.SECTIONS[section] + key)
         flag = etcd_flags.RENAMED.get(key, key)
         if flag not in FLAGS:
             raise ConfigError(f"{source}: {_unknown('key', key, list(SETTINGS))}")
@@ -186,15 +207,29 @@ def _build(given: dict[str, Any]) -> Config:
     if _HTTP_URLS in given:
         given["listen-client-urls"] = given.get("listen-client-urls", defaults.listen_client_urls) + given[_HTTP_URLS]
     name = given.setdefault("name", defaults.name)
-    given.setdefault("data-dir", f"{name}.raftkv")
+    # With data in etcd's default directory, the member must offer to import it instead of starting empty.
+    only_etcd = os.path.isdir(f"{name}.etcd/member") and not os.path.exists(f"{name}.raftkv")
+    given.setdefault("data-dir", f"{name}.etcd" if only_etcd else f"{name}.raftkv")
     advertised = given.setdefault("initial-advertise-peer-urls", defaults.initial_advertise_peer_urls)
-    given.setdefault("initial-cluster", ((name, advertised),))
+    listed = dict(given.setdefault("initial-cluster", ((name, advertised),))).get(name, advertised)
+    # As in etcd, one flag may have a host name and the other its address, such as that of a pod.
+    differ = len(listed) == len(advertised) and set(listed) != set(advertised)
+    if differ and set(map(_resolved, listed)) == set(map(_resolved, advertised)):
+        given["initial-advertise-peer-urls"] = listed
     gates = dict(given.get("feature-gates", ()))
     if "InitialCorruptCheck" in gates:
         given.setdefault("initial-corrupt-check", gates["InitialCorruptCheck"])
     return Config(
         **{SETTINGS[flag].name: value for flag, value in given.items() if flag in SETTINGS}, ignored_flags=ignored
     )
+
+
+def _resolved(url: str) -> str:
+    parts = urlsplit(url)
+    try:
+        return f"{parts.scheme}://{socket.gethostbyname(parts.hostname or '')}:{parts.port}"
+    except (OSError, UnicodeError):
+        return url
 
 
 def _unknown(what: str, name: str, known: Sequence[str]) -> str:

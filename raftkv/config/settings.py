@@ -98,7 +98,7 @@ class Config:
         DEFAULT_TOKEN, "Part of the cluster's ID; distinguishes clusters with the same URLs."
     )
     strict_reconfig_check: bool = _setting(True, "Refuse membership changes that could cost the quorum.")
-    max_learners: int = _setting(1, "Maximum number of learners.")
+    max_learners: int = _setting(1, "Maximum number of learners.", kinds.COUNT)
     auto_promote_learners: bool = _setting(False, "Promote learners automatically when they lack at most 100 entries.")
     force_new_cluster: bool = _setting(
         False, "Recover from the permanent loss of the majority: remove all other members."
@@ -163,6 +163,7 @@ class Config:
     )
     client_cert_auth: bool = _setting(False, "Require client certificates; the common name identifies the user.")
     client_crl_file: str = _setting("", "Certificate revocation list for clients (PEM or DER).", kinds.FILE)
+    client_cert_allowed_cn: tuple[str, ...] = _setting((), "Accepted common names in client certificates.", shown="all")
     client_cert_allowed_hostname: tuple[str, ...] = _setting(
         (), "Accepted host names in client certificates.", shown="all"
     )
@@ -225,6 +226,8 @@ class Config:
     audit_log_backups: int = _setting(10, "Number of rotated audit logs to keep.", kinds.COUNT)
     ignored_flags: tuple[str, ...] = ()
     """Given flags of etcd that have no effect here."""
+    sources: dict[str, str] = field(default_factory=dict, compare=False)
+    """The variable, or the file and line, of each flag that was not given on the command line."""
 
     @property
     def warnings(self) -> tuple[str, ...]:

@@ -52,10 +52,10 @@ def check_tls(config: Config) -> None:
             raise ConfigError(
                 f"--{prefix}cert-file and --{prefix}key-file must both be present [key: {key}, cert: {cert}]"
             )
-    if config.peer_cert_allowed_cn and config.peer_cert_allowed_hostname:
-        raise ConfigError("--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive")
     for port, prefix in PREFIXES.items():
         rules = _rules(config, port)
+        if rules.allowed_names and rules.allowed_hosts:
+            raise ConfigError(f"--{port}-cert-allowed-cn and --{port}-cert-allowed-hostname are mutually exclusive")
         if rules.requires_certificate and not _certificate(config, port)[0]:
             raise ConfigError(f"requiring client certificates also requires --{prefix}cert-file and --{prefix}key-file")
         for flag, value in (
@@ -144,6 +144,7 @@ def _rules(config: Config, port: Port) -> Tls:
             client_ca=_path(config.trusted_ca_file),
             client_certificates=config.client_cert_auth,
             revoked=_path(config.client_crl_file),
+            allowed_names=config.client_cert_allowed_cn,
             allowed_hosts=config.client_cert_allowed_hostname,
             names_are_users=config.client_cert_auth,
             **_protocol(config),

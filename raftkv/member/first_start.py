@@ -80,7 +80,7 @@ def etcd_import_command(config: Config) -> str:
         "restore",
         f"{path}/member/snap/db",
         "--skip-hash-check",
-        f"--data-dir={path}.raftkv",
+        f"--data-dir={path.removesuffix('.etcd')}.raftkv",
     ]
     cluster = ",".join(f"{name}={url}" for name, urls in config.initial_cluster for url in urls)
     for flag, value, default in (

@@ -9,6 +9,8 @@ import pytest
 
 from raftkv.config.flags import parse
 from raftkv.config.settings import Config, ConfigError
+from raftkv.config.tls import listener_tls
+from raftkv.member.first_start import etcd_import_command
 from tests.support.etcd_programs import find, required
 
 KUBEADM = [
@@ -146,8 +148,70 @@ def test_every_flag_in_the_help_of_etcd_is_accepted(program: str | None) -> None
     text = subprocess.run([program, "--help"], capture_output=True, text=True).stdout
     listed = set(re.findall(r"^  --([a-z0-9-]+)", text, re.MULTILINE)) - {"config-file"}
     assert len(listed) > 60
+    defaults = dict(re.findall(r"^  --([a-z0-9-]+) '(.*?)'", text, re.MULTILINE))
+    # The help text has the name of a Go constant here.
+    defaults.pop("max-concurrent-streams", None)
     for flag in sorted(listed):
         try:
-            parse([f"--{flag}="], {})
+            parse(["--advertise-client-urls=http://localhost:2379", f"--{flag}={defaults.get(flag, '')}"], {})
         except ConfigError as error:
+            assert flag not in defaults, error
             assert "unknown flag" not in str(error), flag
+
+
+@pytest.mark.parametrize(
+    "argument",
+    [
+        "--snapshot-count=0",
+        "--watch-progress-notify-interval=0s",
+        "--log-format=",
+        "--log-level=INFO",
+        "--listen-peer-urls=http://localhost:2380,http://localhost:2380",
+    ],
+)
+def test_other_spellings_of_defaults_are_accepted_as_in_etcd(argument: str) -> None:
+    assert parse([argument], {}) == Config()
+
+
+def test_an_ignored_switch_does_not_swallow_the_next_flag() -> None:
+    assert parse(["--discovery-insecure-transport", "--name=a"], {}).name == "a"
+
+
+def test_a_file_may_have_empty_values_and_all_keys_of_etcds_sections(tmp_path: Path) -> None:
+    file = tmp_path / "n.yaml"
+    file.write_text("""
+        listen-peer-urls: ""
+        socket-options: {reuse-port: true}
+        client-transport-security:
+          {cert-file: c, key-file: k, trusted-ca-file: ca, allowed-cn: [ann], skip-client-san-verification: false}
+    """)
+    rules = listener_tls(parse(["--config-file", str(file)], {}), "client", "https://localhost:2379")
+    assert rules is not None
+    assert rules.allowed_names == ("ann",)
+
+
+def test_contradictory_settings_are_reported_with_their_sources(tmp_path: Path) -> None:
+    file = tmp_path / "n.yaml"
+    file.write_text("name: a\nelection-timeout: 600\n")
+    with pytest.raises(ConfigError, match=r"n\.yaml, line 2; --heartbeat-interval is from ETCD_HEARTBEAT_INTERVAL"):
+        parse(["--config-file", str(file)], {"ETCD_HEARTBEAT_INTERVAL": "200"})
+
+
+@pytest.mark.parametrize(("given", "used"), [("127.0.0.1:1", "localhost:1"), ("127.0.0.1:2", "127.0.0.1:2")])
+def test_the_advertised_url_may_have_the_address_of_the_listed_host(given: str, used: str) -> None:
+    config = parse(
+        ["--initial-cluster=default=http://localhost:1", f"--initial-advertise-peer-urls=http://{given}"], {}
+    )
+    assert config.initial_advertise_peer_urls == (f"http://{used}",)
+
+
+def test_etcds_default_directory_is_noticed_until_it_is_imported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("default.etcd/member").mkdir(parents=True)
+    assert "default.etcd/member/snap/db --skip-hash-check --data-dir=default.raftkv" in etcd_import_command(
+        parse([], {})
+    )
+    Path("default.raftkv").mkdir()
+    assert parse([], {}).data_dir == "default.raftkv"
