@@ -30,7 +30,15 @@ STATUS_HEADINGS = (
     *("DOWNGRADE TARGET VERSION", "DOWNGRADE ENABLED"),
 )
 
-endpoint = CommandGroup(
+
+class EndpointGroup(CommandGroup):
+    """Accepts --cluster before the name of the command as well, as etcdctl does."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, sorted(args, key=lambda word: word.partition("=")[0] == "--cluster"))
+
+
+endpoint = EndpointGroup(
     "endpoint",
     help="""Print the status, health or hash of endpoints.
 

@@ -5,6 +5,7 @@ import faulthandler
 import io
 import json
 import logging
+import resource
 import tempfile
 from collections.abc import Callable
 from functools import partial
@@ -13,6 +14,7 @@ from raftkv import ETCD_API_VERSION, __version__
 from raftkv.gateway.health import HealthChecks
 from raftkv.gateway.router import Page, PageResponse, Query
 from raftkv.http.asgi import ONLY_TEXT
+from raftkv.replica.replica import Replica
 
 _METRICS = ((b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores"),)
 
@@ -36,6 +38,22 @@ def client_pages(checks: HealthChecks, metrics: Callable[[], bytes], *, debug: b
     """Return the pages of the client port, by path. With `debug`, they include stack traces."""
     pages = metrics_pages(checks, metrics) | {"/version": _version}
     return pages | {"/debug/stacks": _stacks} if debug else pages
+
+
+async def variables_page(replica: Replica, query: Query) -> PageResponse:
+    """Return /debug/vars: etcd's variables, without those of the Go runtime and the progress of followers."""
+    node = replica.node
+    status = {
+        "id": f"{node.id:x}",
+        "term": node.term,
+        "vote": f"{node.voted_for:x}",
+        "commit": node.log.commit,
+        "lead": f"{node.leader:x}",
+        "raftState": "State" + node.role.name.title().replace("_", ""),
+        "applied": replica.applier.index,
+    }
+    variables = {"file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0], "raft.status": status}
+    return PageResponse(200, json.dumps(variables).encode(), ((b"content-type", b"application/json; charset=utf-8"),))
 
 
 async def _version(query: Query) -> PageResponse:

@@ -27,7 +27,7 @@ from raftkv.api.services import client_methods
 from raftkv.auth.tokens import parse_auth_token
 from raftkv.config import Config, StartError
 from raftkv.config.tls import check_files, dial_tls, make_files
-from raftkv.gateway import Gateway, HealthChecks, Router, client_pages, gateway_paths, metrics_pages
+from raftkv.gateway import Gateway, HealthChecks, Router, client_pages, gateway_paths, metrics_pages, variables_page
 from raftkv.gateway.metrics import Metrics
 from raftkv.http import ServerLoad
 from raftkv.http.limits import connections_allowed
@@ -418,8 +418,9 @@ class Member:
         urgent = {*URGENT, *gateway_paths(URGENT)}
         app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)
         gateway = Gateway(app, max_receive_bytes=max_receive_bytes, load=load) if config.enable_grpc_gateway else None
+        pages = client_pages(checks, metrics.render, debug=config.enable_pprof)
         app.http = Router(
-            client_pages(checks, metrics.render, debug=config.enable_pprof),
+            pages | {"/debug/vars": partial(variables_page, replica)},
             gateway=gateway,
             origins=config.cors,
             auth_enabled=lambda: replica.auth.enabled,
