@@ -1,4 +1,4 @@
-"""How long a backup of a million keys takes, and what it costs, compared with etcd.
+"""How long `etcdctl snapshot save` takes for a million keys, and what it costs, compared with etcd.
 
 raftkv runs in the compiled form if `make compiled` was run before.
 """
@@ -8,11 +8,12 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
+from benchmarks.engines import process_cpu_seconds
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
 from tests.support import etcd_programs
@@ -69,6 +70,7 @@ def peak_memory(process: int) -> float:
 
 
 def test_a_backup_of_a_million_keys(tmp_path: Path) -> None:
+    backup = tmp_path / "backup.db"
     for engine in ("etcd", "raftkv"):
         client_port, peer_port = free_ports(2)
         initial = f"{engine}=http://127.0.0.1:{peer_port}"
@@ -80,14 +82,15 @@ def test_a_backup_of_a_million_keys(tmp_path: Path) -> None:
             threading.Timer(3.0, idle.set).start()
             before = p99_of_puts(client, idle)
             peak_memory(process)
-            with ThreadPoolExecutor(1) as writer, member.client() as reader:
+            with ThreadPoolExecutor(1) as writer, ExitStack() as stack:
+                stack.callback(done.set)
                 meanwhile = writer.submit(p99_of_puts, client, done)
-                started = time.perf_counter()
-                size = sum(len(piece.blob) for piece in reader.snapshot())
-                seconds = time.perf_counter() - started
-                done.set()
-                during = meanwhile.result()
+                started, used = time.perf_counter(), process_cpu_seconds(process)
+                etcd_programs.run("etcdctl", "--endpoints", member.endpoint, "snapshot", "save", backup)
+                seconds, used = time.perf_counter() - started, process_cpu_seconds(process) - used
+            during = meanwhile.result()
             print(
-                f"{engine}: {seconds:.1f} s for {size / 1e6:.0f} MB, {peak_memory(process):.0f} MB of memory at most, "
+                f"{engine}: {seconds:.1f} s for {backup.stat().st_size / 1e6:.0f} MB, {used:.1f} s of CPU, "
+                f"{peak_memory(process):.0f} MB of memory at most, "
                 f"p99 of puts {during:.1f} ms, otherwise {before:.1f} ms"
             )

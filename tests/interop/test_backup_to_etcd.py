@@ -11,7 +11,6 @@ from typing import NamedTuple
 import pytest
 
 from raftkv.client import Client, Refused
-from raftkv.client.requests import HASH_KV
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.cli.raftctl import raftctl
 from tests.interop.test_migration import LEASES, REVOKED, change, fill
@@ -33,13 +32,13 @@ class Content(NamedTuple):
     leases: list[tuple[int, int, list[bytes]]]
 
 
-def content(client: Client, compacted: int) -> Content:
+def content(client: Client, endpoint: str, compacted: int) -> Content:
     revision = client.status().header.revision
     with pytest.raises(Refused, match="required revision has been compacted"):
         client.range("\0", "\0", revision=compacted - 1)
     return Content(
         revision,
-        client.call(HASH_KV, rpc_pb2.HashKVRequest(revision=revision)).hash,
+        json.loads(run("etcdctl", "--endpoints", endpoint, "endpoint", "hashkv", "-w", "json"))[0]["HashKV"]["hash"],
         {one: all_keys(client, one) for one in (compacted, compacted + 1, revision - 100, revision)},
         # etcd does not have the previous values of changes at the compacted revision.
         changes(client, compacted + 1, revision),
@@ -74,16 +73,16 @@ def test_a_backup_is_moved_from_etcd_to_raftkv_and_back(tmp_path: Path) -> None:
     with serving(first), first.client() as client:
         compacted = fill(client, rng)
         add_users(first.endpoint)
-        expected = content(client, compacted)
+        expected = content(client, first.endpoint, compacted)
         run("etcdctl", "--endpoints", first.endpoint, "snapshot", "save", tmp_path / "first.db")
     with restored(tmp_path / "raftkv", 1, tmp_path / "first.db") as running, running.client() as client:
-        assert content(client, compacted) == expected
+        assert content(client, running.endpoints, compacted) == expected
         # The revoked lease is granted again, and keys are attached to it.
         client.lease_grant(5_000, REVOKED)
         change(client, rng, 20)
         compacted += 10
         client.compact(compacted, physical=True)
-        expected = content(client, compacted)
+        expected = content(client, running.endpoints, compacted)
         run("etcdctl", "--endpoints", running.endpoints, "snapshot", "save", tmp_path / "back.db")
     status = json.loads(run("etcdutl", "snapshot", "status", tmp_path / "back.db", "-w", "json"))
     assert status["revision"] == expected.revision
@@ -97,7 +96,7 @@ def test_a_backup_is_moved_from_etcd_to_raftkv_and_back(tmp_path: Path) -> None:
         *(word for one in flags for word in (one, settings[one])),
     )
     with serving(last), last.client() as client:
-        assert content(client, compacted) == expected
+        assert content(client, last.endpoint, compacted) == expected
         assert client.put("/large/0", "again").header.revision == expected.revision + 1
         client.lease_revoke(LEASES[0])
         assert all(client.get(key) is None for key in expected.leases[0][2])
