@@ -6,6 +6,8 @@ import pytest
 
 from tests.simulation.searching import sim
 
+pytestmark = pytest.mark.plain_python("mutants replace methods")
+
 CHANGES = (
     "crash,crash-all,power-failure,partition,isolation,one-way-partition,flapping-links,message-loss,slow-network,pause,"
     "leader-transfer,member-changes"

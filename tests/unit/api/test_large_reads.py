@@ -22,6 +22,8 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.timings import Timings
 from raftkv.rpc import ChunkedMessage, Context
 
+pytestmark = pytest.mark.plain_python("replaces the store to count its slices")
+
 KEYS = 3000
 SLICE_BYTES = 1 << 14
 ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")

@@ -179,6 +179,7 @@ async def test_a_lock_response_has_the_revision_at_which_the_key_became_the_olde
     assert v3lock_pb2.LockResponse.FromString(await second).header.revision == held.header.revision + 2
 
 
+@pytest.mark.plain_python("replaces the replica")
 @scenario
 async def test_observe_continues_after_a_compaction(member: Member) -> None:
     def elect(value: bytes) -> rpc_pb2.PutRequest:
@@ -300,6 +301,7 @@ async def run_iterations() -> None:
         await asyncio.sleep(0)
 
 
+@pytest.mark.plain_python("replaces Hub.open")
 @pytest.mark.parametrize("kind", ["lock", "campaign"])
 def test_waiting_for_a_lock_works_when_watches_have_reached_their_limit(kind: str) -> None:
     async def main() -> None:
@@ -331,6 +333,7 @@ def test_waiting_for_a_lock_works_when_watches_have_reached_their_limit(kind: st
     bounded(main())
 
 
+@pytest.mark.plain_python("replaces Hub.open")
 def test_observe_works_when_watches_have_reached_their_limit() -> None:
     async def main() -> None:
         member = Member(max_watch_bytes=1000)

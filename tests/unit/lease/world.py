@@ -14,57 +14,31 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.apply import Applier, HeaderEncoder
 from raftkv.replica.membership import Membership
-from raftkv.replica.proposals import Proposals
 from raftkv.status import StatusError
+from tests.unit.replica.idle import idle_proposals
 
 SLACK = 1.0
-
-
-class Answers:
-    """Keeps the applier's last response."""
-
-    def __init__(self) -> None:
-        self.error: StatusError | None = None
-
-    def resolve(self, proposal_id: int, response: list[bytes]) -> None:
-        self.error = None
-
-    def reject(self, proposal_id: int, error: StatusError) -> None:
-        self.error = error
-
-    def awaits(self, proposal_id: int) -> bool:
-        return True
-
-    def take_decoded(self, data: bytes) -> None: ...
-
-    def term_applied(self, term: int) -> None: ...
 
 
 class Member:
     """One member. `time` is its monotonic clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, member_id: int) -> None:
         self.time = 0.0
         self.store = Store(MemoryBackend())
         self.leases = LeaseStore(self.store)
-        self.answers = Answers()
-        proposals = cast(Proposals, self.answers)
+        self.proposals = proposals = idle_proposals(member_id)
         self.applier = Applier(
             self.store, AuthStore(self.store), self.leases, Membership(self.store), proposals, HeaderEncoder(1, 1)
         )
         self.lessor = Lessor(self.leases, clock=lambda: self.time, slack_seconds=SLACK)
-
-    def apply(self, entries: Sequence[Entry]) -> StatusError | None:
-        """Apply entries, and return the error of the last one, if any."""
-        self.applier.apply(entries)
-        return self.answers.error
 
 
 class World:
     """Members, a committed log and a leader. A new leader applies all entries before it becomes primary."""
 
     def __init__(self, size: int = 3) -> None:
-        self.members = [Member() for _ in range(size)]
+        self.members = [Member(number + 1) for number in range(size)]
         self.log: list[Entry] = []
         self.term = 0
         self.leader = self.members[0]
@@ -78,8 +52,8 @@ class World:
         for member in self.members:
             member.time += seconds
 
-    def catch_up(self, member: Member) -> StatusError | None:
-        return member.apply(self.log[member.applier.index :])
+    def catch_up(self, member: Member) -> None:
+        member.applier.apply(self.log[member.applier.index :])
 
     def elect(self, position: int, *, start_timers: bool = True) -> None:
         """Start a new term. The old leader does not learn of it."""
@@ -92,9 +66,14 @@ class World:
 
     def commit(self, proposal: log_pb2.Proposal | None) -> StatusError | None:
         """Commit an entry in the current term. The leader applies it, the others do so when they catch up."""
-        data = b"" if proposal is None else log_pb2.Batch(proposals=[proposal]).SerializeToString()
-        self.log.append(Entry(self.term, len(self.log) + 1, EntryKind.NORMAL, data))
-        return self.catch_up(self.leader)
+        proposals, call, batches = self.leader.proposals, None, [b""]
+        if proposal is not None:
+            operation = proposal.WhichOneof("operation")
+            call = proposals.add(proposals.prepare(operation, getattr(proposal, operation).SerializeToString()))
+            proposals.hand_over(self.term, 1, batches.append)
+        self.log.append(Entry(self.term, len(self.log) + 1, EntryKind.NORMAL, batches[-1]))
+        self.catch_up(self.leader)
+        return cast(StatusError | None, call and call.exception())
 
     # Operations
 

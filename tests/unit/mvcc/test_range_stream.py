@@ -127,6 +127,7 @@ def test_deleted_keys_count_towards_the_slice_limit(store: Store) -> None:
     assert kv.key == b"z"
 
 
+@pytest.mark.plain_python("replaces LmdbBackend.get")
 def test_a_page_of_an_old_revision_reads_few_values(store: Store) -> None:
     """The keys after the page are counted without reading them."""
     fill(store, 1000)

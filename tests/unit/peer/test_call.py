@@ -253,6 +253,7 @@ def test_a_call_closed_before_it_connects_closes_its_connection() -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.plain_python("subclasses a compiled class")
 def test_a_call_can_be_closed_after_connecting_was_cancelled() -> None:
     """An exception raised here used to replace the cancellation, so that a stopping member kept connecting forever."""
 

@@ -207,6 +207,7 @@ def test_an_invalid_call_poisons_the_node(broken: str) -> None:
         node.tick()
 
 
+@pytest.mark.plain_python("passes an argument of the wrong type")
 def test_an_unexpected_error_poisons_the_node() -> None:
     """The error may have interrupted a change of the state. A refused proposal changes nothing, so the node
     continues."""

@@ -25,8 +25,9 @@ from raftkv.replica.snapshot_transfer import SnapshotTransfers
 from raftkv.status import Code, StatusError
 from raftkv.wal import Wal
 from raftkv.wal.disk import OsDisk
+from tests.unit.replica.idle import idle_proposals
 from tests.unit.replica.ports import make_ports
-from tests.unit.replica.test_snapshots import OLD, IgnoredProposals, contents, copy_of, make_store, receive
+from tests.unit.replica.test_snapshots import OLD, contents, copy_of, make_store, receive
 
 LEADER, FOLLOWER, TERM = 1, 2, 5
 
@@ -290,7 +291,7 @@ def test_a_flush_contains_the_applied_index_and_the_effects_of_the_same_entry(tm
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
-    applier = Applier(store, AuthStore(store), LeaseStore(store), membership, IgnoredProposals(), HeaderEncoder(1, 1))  # type: ignore[arg-type]
+    applier = Applier(store, AuthStore(store), LeaseStore(store), membership, idle_proposals(), HeaderEncoder(1, 1))
     for index in range(1, 9):
         put_key = log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k%d" % index))
         batch = log_pb2.Batch(proposals=[put_key]).SerializeToString()
@@ -365,7 +366,7 @@ def new_member(path: Path) -> tuple[LmdbBackend, Applier]:
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1, peerURLs=["http://n1:2380"])])
-    applier = Applier(store, AuthStore(store), LeaseStore(store), membership, IgnoredProposals(), HeaderEncoder(1, 1))  # type: ignore[arg-type]
+    applier = Applier(store, AuthStore(store), LeaseStore(store), membership, idle_proposals(), HeaderEncoder(1, 1))
     return backend, applier
 
 

@@ -22,9 +22,8 @@ from raftkv.replica.apply import Applier, HeaderEncoder
 from raftkv.replica.leases import PEER_RENEW, SLICE_KEYS, LeaseManager
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
-from raftkv.replica.proposals import Proposals, encode_proposal
+from raftkv.replica.proposals import Proposals
 from raftkv.replica.replica import Replica
-from raftkv.status import StatusError
 from tests.support import virtual
 from tests.unit.replica.ports import make_ports
 
@@ -41,30 +40,6 @@ class Node:
     leader: int = 0
 
 
-class Waiting:
-    """The calls of one member that wait for their proposals."""
-
-    def __init__(self) -> None:
-        self.calls: dict[int, asyncio.Future[list[bytes]]] = {}
-
-    def resolve(self, proposal_id: int, response: list[bytes]) -> None:
-        call = self.calls.pop(proposal_id, None)
-        if call is not None and not call.done():
-            call.set_result(response)
-
-    def reject(self, proposal_id: int, error: StatusError) -> None:
-        call = self.calls.pop(proposal_id, None)
-        if call is not None and not call.done():
-            call.set_exception(error)
-
-    def awaits(self, proposal_id: int) -> bool:
-        return True
-
-    def take_decoded(self, data: bytes) -> None: ...
-
-    def term_applied(self, term: int) -> None: ...
-
-
 class Member:
     """A member whose lease handling is real. `Group` replaces Raft."""
 
@@ -72,9 +47,9 @@ class Member:
         self.group = group
         self.node = Node(member_id)
         self.store = Store(MemoryBackend())
-        self.waiting = Waiting()
         leases = LeaseStore(self.store)
-        proposals = cast(Proposals, self.waiting)
+        proposals = Proposals(asyncio.get_running_loop(), member_id, random.Random(1), timeout_seconds=5.0)
+        self.proposals = proposals
         self.applier = Applier(
             self.store, AuthStore(self.store), leases, Membership(self.store), proposals, HeaderEncoder(1, member_id)
         )
@@ -90,10 +65,9 @@ class Member:
     def propose(self, operation: str, request: bytes) -> "asyncio.Future[list[bytes]]":
         if self.group.refuses:
             raise errors.RequestTooManyRequests
-        future: asyncio.Future[list[bytes]] = asyncio.get_running_loop().create_future()
-        proposal_id = self.group.next_id()
-        self.waiting.calls[proposal_id] = future
-        self.group.proposed(encode_proposal(proposal_id, operation, request))
+        proposal = self.proposals.prepare(operation, request)
+        future = self.proposals.add(proposal)
+        self.group.proposed(proposal.framed)
         return future
 
     def linearizable(self) -> "asyncio.Future[None]":
@@ -113,7 +87,6 @@ class Group:
     def __init__(self) -> None:
         self.log: list[Entry] = []
         self.term = 0
-        self._id = 0
         self.commits = True
         self.confirms = True
         self.refuses = False
@@ -126,10 +99,6 @@ class Group:
         self.lagging: set[int] = set()
         self.members = {member_id: Member(self, member_id) for member_id in (1, 2, 3)}
         self.elect(1)
-
-    def next_id(self) -> int:
-        self._id += 1
-        return self._id
 
     def elect(self, leader: int, *, unaware: tuple[int, ...] = ()) -> None:
         """Start a new term. The members in `unaware` do not learn of it."""

@@ -19,8 +19,8 @@ from raftkv.replica.apply import Applier, HeaderEncoder
 from raftkv.replica.flush import LogRetention
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
-from raftkv.replica.proposals import Proposals
 from raftkv.replica.snapshot_files import SnapshotReceiver, StoreCopy, copy_store, settle_at_start
+from tests.unit.replica.idle import idle_proposals
 
 OLD, NEW = 3, 40
 
@@ -29,26 +29,13 @@ class Died(BaseException):
     """Simulates the death of the process."""
 
 
-class IgnoredProposals:
-    """Ignores the outcome of proposals, because no call waits for them."""
-
-    def awaits(self, *_: object) -> bool:
-        return False
-
-    def take_decoded(self, *_: object) -> None: ...
-
-    def reject(self, *_: object) -> None: ...
-
-    def term_applied(self, *_: object) -> None: ...
-
-
 def make_store(directory: Path, entries: int, term: int) -> None:
     """Create a store that has applied this number of entries: a lease and puts, one of them with the lease."""
     backend = LmdbBackend(str(directory / "store"))
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
-    proposals: Proposals = IgnoredProposals()  # type: ignore[assignment]
+    proposals = idle_proposals()
     applier = Applier(store, AuthStore(store), LeaseStore(store), membership, proposals, HeaderEncoder(1, 1))
     grant = log_pb2.Proposal(lease_grant=rpc_pb2.LeaseGrantRequest(ID=9, TTL=60))
     puts = [

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
-from unittest.mock import Mock
 
 import grpc
 import grpc.aio
@@ -16,19 +15,20 @@ from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest, Serv
 from raftkv.api.services import client_methods
 from raftkv.config import Config
 from raftkv.rpc import App
+from tests.unit.replica.idle import idle_replica
 from tests.unit.rpc.hosts import raftkv_host
 
 VERSIONS = ["v1", "v1alpha"]
 
 
-def member_app() -> App:
-    """Return an application with the methods of a member. None is called, so there is no member."""
-    return App(client_methods(Config(), Mock()))
+async def member_app() -> App:
+    """Return an application with the methods of a member. None is called, so the member is not started."""
+    return App(client_methods(Config(), await idle_replica()))
 
 
 @asynccontextmanager
 async def asking(version: str) -> AsyncIterator[Any]:
-    async with raftkv_host(member_app()) as address, grpc.aio.insecure_channel(address) as channel:
+    async with raftkv_host(await member_app()) as address, grpc.aio.insecure_channel(address) as channel:
         call = channel.stream_stream(
             f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo",
             request_serializer=ServerReflectionRequest.SerializeToString,
@@ -126,7 +126,7 @@ def test_v1_and_v1alpha_have_the_same_format() -> None:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_an_invalid_message_ends_the_stream(version: str) -> None:
     async def scenario() -> None:
-        async with raftkv_host(member_app()) as address, grpc.aio.insecure_channel(address) as channel:
+        async with raftkv_host(await member_app()) as address, grpc.aio.insecure_channel(address) as channel:
             call = channel.stream_stream(f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo")()
             await call.write(b"\xff\xff")
             assert await call.code() == grpc.StatusCode.INTERNAL

@@ -1,0 +1,39 @@
+"""Real parts of a member for tests that need them only as arguments. Compiled code accepts no imitations."""
+
+import asyncio
+import random
+from unittest.mock import Mock
+
+from raftkv.backup.memory import MemoryBackend
+from raftkv.mvcc import Store
+from raftkv.pb import rpc_pb2
+from raftkv.raft import Config, HardState, RaftNode
+from raftkv.replica.apply import HeaderEncoder
+from raftkv.replica.membership import Membership
+from raftkv.replica.ports import ReplicaOptions
+from raftkv.replica.proposals import Proposals
+from raftkv.replica.replica import Replica
+from tests.unit.replica.ports import make_ports
+
+
+def idle_proposals(member_id: int = 1) -> Proposals:
+    """Return proposals whose event loop never runs. Their futures complete, but cannot be awaited."""
+    loop = asyncio.new_event_loop()
+    loop.close()
+    return Proposals(loop, member_id, random.Random(1), timeout_seconds=5.0)
+
+
+async def idle_replica() -> Replica:
+    """Return a replica with an empty store and without a log, which must not be started."""
+    store, rng = Store(MemoryBackend()), random.Random(1)
+    membership = Membership(store)
+    membership.bootstrap([rpc_pb2.Member(ID=1)])
+    return Replica(
+        node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+        wal=Mock(),
+        store=store,
+        membership=membership,
+        headers=HeaderEncoder(1, 1),
+        ports=make_ports(rng),
+        options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
+    )
