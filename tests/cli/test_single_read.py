@@ -6,7 +6,11 @@ from pathlib import Path
 import h2.connection
 import pytest
 
-from raftkv.client import Client
+from raftctl.single_read import read
+from raftkv.client import Client, NotConnected
+from raftkv.client.requests import RANGE
+from raftkv.client.tls import ClientTls
+from raftkv.pb.rpc_pb2 import RangeRequest
 from tests.cli.raftctl import raftctl as run_from_scratch
 from tests.cli.servers import KINDS, serve, serve_tls
 from tests.cli.zygote import raftctl as run
@@ -64,9 +68,11 @@ def test_tls_adds_only_ssl_and_verifies_the_server(tmp_path: Path) -> None:
     with serve_tls(tmp_path / "member", authority) as endpoint:
         assert run("--endpoints", endpoint, *TIMEOUTS, *files, "put", "k", "v").status == 0
         assert get(endpoint, *files, "k") == (b"k\nv\n", {"ssl"})
-        for wrong in (("--cacert", str(other.file)), ("--tls-server-name", "other")):
-            result = run("--endpoints", endpoint, *files, *wrong, "--dial-timeout", "1s", "get", "k")
-            assert (result.status, result.stdout) == (1, b"")
+        for ca, name in ((other.file, ""), (authority.file, "other")):
+            tls = ClientTls(ca=ca, certificate=certificate, key=key, server_name=name)
+            # The long dial timeout keeps the client from taking over before the handshake has ended.
+            with pytest.raises(NotConnected):
+                read(RANGE, RangeRequest(key=b"k"), [endpoint], timeout=1, dial_timeout=600, tls=tls, user="", token="")
 
 
 def reset(server: FaultyServer, connection: h2.connection.H2Connection, stream: int) -> bool:
