@@ -131,7 +131,7 @@ class MemberProcess:
         command = [*self._prefix, sys.executable, "-P", "-c", _MAIN, *self.arguments]
         # The settings of a member that is installed on this machine must not affect a test.
         env = {name: value for name, value in os.environ.items() if not name.startswith(("RAFTKV_", "ETCD_"))}
-        env |= {"RAFTKV_CONFIG_FILE": os.devnull, **self.environment}
+        env |= {"RAFTKV_CONFIG_FILE": os.devnull, "RAFTKV_PURE": os.environ.get("RAFTKV_PURE", ""), **self.environment}
         started: Future[subprocess.Popen[bytes]] = Future()
 
         def parent() -> None:
