@@ -2,6 +2,7 @@
 
 import logging
 import ssl
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import urlsplit
@@ -163,12 +164,17 @@ def _rules(config: Config, port: Port) -> Tls:
 
 def check_files(config: Config) -> None:
     """Raise ValueError if a file cannot be used, before anything is bound or written."""
-    for _, port, url in _listeners(config):
-        rules = listener_tls(config, port, url)
-        if rules is not None and not needs_own(config, port):
-            ListenerTls(rules)
-    if config.peer_cert_file or config.peer_client_cert_file or config.peer_trusted_ca_file:
-        dial_tls(config).context()
+    try:
+        for _, port, url in _listeners(config):
+            rules = listener_tls(config, port, url)
+            if rules is not None and not needs_own(config, port):
+                ListenerTls(rules)
+        if config.peer_cert_file or config.peer_client_cert_file or config.peer_trusted_ca_file:
+            dial_tls(config).context()
+    except ValueError as error:
+        files = {name: value for name, value in asdict(config).items() if name.endswith("_file") and value}
+        flags = ["--" + name.replace("_", "-") for name, file in files.items() if str(Path(file)) in str(error)]
+        raise ValueError(f"{error}; check {', '.join(flags) or 'the TLS flags'}") from error
 
 
 def make_files(config: Config) -> None:

@@ -74,7 +74,7 @@ def test_raftkv_does_not_start_and_does_not_prompt(tmp_path: Path, pair: tuple[P
     code, errors, shown = run_on_terminal(directory, *flags, *urls)
     assert (code, shown) == (1, "end")
     assert [line for line in errors.splitlines() if line.startswith("raftkv: ")] == [
-        f"raftkv: cannot use the TLS files {certificate}, {key}: {MESSAGE}"
+        f"raftkv: cannot use the TLS files {certificate}, {key}: {MESSAGE}; check {flags[0]}, {flags[2]}"
     ], errors
     assert not list(directory.iterdir()), "a failed start must not create files"
 

@@ -528,3 +528,9 @@ def test_the_log_of_a_stopped_member_can_be_printed(created: Path) -> None:
     assert result.returncode == 0
     assert "entry term=1 index=1" in result.stdout
     assert run(created, "wal", "dump", "d/wal").stdout == result.stdout
+
+
+def test_an_unusable_certificate_is_reported_with_its_flag_file_and_line(tmp_path: Path) -> None:
+    (tmp_path / "n.yaml").write_text("peer-transport-security:\n  cert-file: no.pem\n  key-file: no.key\n")
+    message = error_of(tmp_path, *ANY_PORTS, "--config-file", "n.yaml")
+    assert "--peer-cert-file is from --config-file n.yaml, line 2" in message
