@@ -28,6 +28,7 @@ PLACES = {
     "auth": CommandEntry("access", "auth", "Enable, disable or show authentication."),
     "check": CommandEntry("check", "check", "Check the performance of the cluster."),
     "compaction": CommandEntry("kv", "compaction", "Compact the history up to REVISION."),
+    "console": CommandEntry("console", "console", "Browse, watch and edit the cluster in a web browser."),
     "defrag": CommandEntry("maintenance", "defrag", "Defragment the storage of the members."),
     "del": CommandEntry("kv", "delete", "Delete a key or a range of keys."),
     "downgrade": CommandEntry("maintenance", "downgrade", "Prepare the cluster for an earlier minor version of etcd."),

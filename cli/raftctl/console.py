@@ -1,0 +1,71 @@
+"""console: a browser UI for the cluster."""
+
+import click
+from yaml import YAMLError
+
+from raftctl.failure import BAD_ARGUMENTS, Failure
+from raftctl.flags import Command, switch
+from raftctl.kubernetes.encode import encode
+from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields
+from raftctl.kubernetes.yaml import dump, load
+from raftctl.session import session
+from raftkv.console import console_site
+from raftkv.console.site import bind, run_until_signal, serve
+from raftkv.console.values import ObjectFormat
+
+
+@click.command("console", cls=Command)
+@click.option("--listen", default="0", metavar="[HOST:]PORT", help="Address of the page; default: a port on loopback.")
+@switch("--no-browser", help="Print the URL without opening it.")
+def console(*, listen: str, no_browser: bool) -> None:
+    """Browse, watch and edit the cluster in a web browser.
+
+    The page acts with the credentials of this command. Its URL contains a secret token: treat it like a password.
+
+    \b
+    Examples:
+      raftctl console
+      raftctl console --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root
+      raftctl console --listen 8080 --no-browser
+    """
+    client = session().async_client()
+    site = console_site(client, session().endpoints, session().tls(), ObjectFormat(_to_yaml, _from_yaml))
+    try:
+        listener = bind(listen)
+    except ValueError as error:
+        raise Failure(str(error), BAD_ARGUMENTS) from error
+
+    async def run() -> None:
+        async with client:
+            # Report a wrong endpoint or password in the terminal, where it can be corrected.
+            await client.member_list()
+            await serve(site, listener, browser=not no_browser)
+
+    run_until_signal(run)
+
+
+def _identity(found: object) -> list[object] | None:
+    """Return the fields that identify a Kubernetes object, or None for other data."""
+    match found:
+        case {"apiVersion": version, "kind": kind, "metadata": {**metadata}}:
+            return [version, kind, *map(metadata.get, ("name", "namespace", "uid"))]
+    return None
+
+
+def _to_yaml(value: bytes) -> str | None:
+    try:
+        found = decode(value)
+        note = "# Fields that Kubernetes 1.37 does not know are left out.\n" if has_unknown_fields(value) else ""
+        return note + dump(found) if _identity(found) else None
+    except (NotAnObject, RecursionError):
+        return None
+
+
+def _from_yaml(text: str, stored: bytes) -> bytes:
+    try:
+        edited = load(text.encode())
+    except (YAMLError, RecursionError) as error:
+        raise ValueError(f"the text is not YAML: {error}") from error
+    if _identity(edited) != _identity(decode(stored)):
+        raise ValueError("apiVersion, kind, name, namespace and uid must stay the same")
+    return encode(edited, stored)

@@ -1,0 +1,23 @@
+"""A browser UI for any etcd v3 cluster. It reaches the cluster through `raftkv.client`; see docs/console.md."""
+
+from pathlib import Path
+
+from raftkv.client import AsyncClient
+from raftkv.client.tls import ClientTls
+from raftkv.console.keys import KeyBrowser
+from raftkv.console.listings import Listings
+from raftkv.console.overview import Overview
+from raftkv.console.site import Site
+from raftkv.console.values import ObjectFormat
+
+
+def console_site(
+    client: AsyncClient, endpoints: list[str], tls: ClientTls | None = None, objects: ObjectFormat | None = None
+) -> Site:
+    """Return the console of the cluster that `client` reaches at `endpoints`. `objects` shows values as YAML."""
+    keys, listings = KeyBrowser(client, objects), Listings(client)
+    site = Site()
+    site.add_files(Path(__file__).with_name("static"))
+    site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.save, keys.delete, keys.changes)
+    site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
+    return site

@@ -1,0 +1,44 @@
+// Formats numbers and keys. In this code, a key is a string with one character per byte.
+
+import { html } from "./dom.js";
+
+const integers = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+
+export const number = (value) => (value == null ? "–" : integers.format(value));
+export const plural = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+export const sum = (values) => values.reduce((total, value) => total + value, 0);
+
+export function size(bytes) {
+  if (bytes == null) return "–";
+  const power = Math.floor(Math.log2(Math.max(bytes, 1)) / 10);
+  return power === 0 ? `${bytes} B` : `${(bytes / 1024 ** power).toFixed(1)} ${" KMGTPE"[power]}iB`;
+}
+
+export function duration(seconds) {
+  if (seconds == null) return "–";
+  return seconds < 1 ? `${(seconds * 1000).toFixed(seconds < 0.01 ? 1 : 0)} ms` : `${seconds.toFixed(1)} s`;
+}
+
+const encode = (text) => String.fromCharCode(...new TextEncoder().encode(text));
+const escapeBytes = (bytes) => bytes.replace(/./gs, (byte) => `\\x${byte.charCodeAt().toString(16).padStart(2, "0")}`);
+
+/** Return a key as text. Backslashes, invisible characters and invalid UTF-8 become escapes such as \x00. */
+export function showKey(key) {
+  try {
+    const text = utf8.decode(Uint8Array.from(key, (byte) => byte.charCodeAt()));
+    return text.replace(/[\p{C}\\]/gu, (character) => escapeBytes(encode(character)));
+  } catch {
+    return key.replace(/[^ -~]|\\/g, escapeBytes);
+  }
+}
+
+/** The inverse of showKey. */
+export const parseKey = (text) =>
+  encode(text).replace(/\\x([\da-f]{2})/gi, (_, hex) => String.fromCharCode(`0x${hex}`));
+
+/** A link that opens a key, among the other keys of its folder. */
+export function keyLink(key, { text = showKey(key), ...query } = {}) {
+  const prefix = key.slice(0, key.lastIndexOf("/") + 1);
+  return html("a.mono", { href: `#keys?${new URLSearchParams({ prefix, key, ...query })}` }, text);
+}

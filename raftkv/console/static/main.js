@@ -1,0 +1,4 @@
+import { consolePages } from "./pages.js";
+import { startShell } from "./shell.js";
+
+startShell("console", consolePages);

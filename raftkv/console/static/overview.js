@@ -1,0 +1,106 @@
+// The members of the cluster, with health, alarms, size and request rates.
+
+import { call, poll } from "./api.js";
+import { badge, card, html, stat, svg, table, update } from "./dom.js";
+import { duration, number, plural, size, sum } from "./format.js";
+
+const SAMPLES = 60;
+const METHODS = ["Range", "Put", "Txn", "DeleteRange"];
+const REMEDIES = {
+  NOSPACE: "The cluster refuses writes. Compact and defragment it, then run raftctl alarm disarm.",
+  CORRUPT: "The data of a member differs from that of the others. Replace this member.",
+};
+
+export function overviewPage(page) {
+  const element = html("div.stack", html("p.empty", "Asking the members…"));
+  let previous = [];
+  let samples = [];
+  poll(1, page, async () => {
+    const members = await call("overview");
+    const rates = requestRates(previous, members);
+    previous = members;
+    if (rates) samples = [...samples, rates].slice(-SAMPLES);
+    update(element, summary(members), memberTable(members), requestCharts(members, samples));
+  });
+  return element;
+}
+
+/** Return the calls per second by method, or null if no member reported its counters both times. */
+function requestRates(previous, members) {
+  let rates = null;
+  for (const member of members) {
+    const before = previous.find(({ id }) => id === member.id);
+    if (!before?.requests || !member.requests) continue;
+    rates ??= Object.fromEntries([...METHODS, "Other"].map((method) => [method, 0]));
+    for (const [method, count] of Object.entries(member.requests)) {
+      // A restart resets the counters.
+      const added = Math.max(0, count - (before.requests[method] ?? 0));
+      rates[METHODS.includes(method) ? method : "Other"] += added / (member.time - before.time);
+    }
+  }
+  return rates;
+}
+
+function summary(members) {
+  const healthy = sum(members.map(({ problem }) => !problem));
+  const serving = members.some(({ readSeconds }) => readSeconds != null);
+  const alarms = [...new Set(members.flatMap((member) => member.alarms ?? []))];
+  const highest = (field) =>
+    members.reduce((best, member) => (member[field] > (best[field] ?? -1) ? member : best), {});
+  const largest = highest("size");
+  const quota = largest.quota > 0 ? `, quota ${size(largest.quota)}` : "";
+  let [health, tone] = ["Healthy", "good"];
+  if (healthy < members.length || alarms.length) [health, tone] = ["Degraded", "warn"];
+  if (!serving) [health, tone] = ["Unavailable", "bad"];
+  const remedies = alarms.map((alarm) => REMEDIES[alarm]).join(" ");
+  return html(
+    "div.card.stats",
+    stat("Health", health, `${healthy} of ${plural(members.length, "member")} healthy`, tone),
+    stat("Alarms", alarms.join(", ") || "None", remedies, alarms.length ? "bad" : ""),
+    stat("Revision", number(highest("revision").revision), `term ${number(highest("term").term)}`),
+    stat("Size", size(largest.size), `${size(largest.inUse)} in use${quota}`),
+  );
+}
+
+function role({ leader, learner, term }) {
+  if (learner) return badge("learner", "info");
+  if (term == null) return "–";
+  return leader ? badge("leader", "good") : badge("follower");
+}
+
+function memberTable(members) {
+  const headings = ["Member", "Role", "Health", "Endpoint", "Version", "#Term", "#Commit index", "#Size", "#Read"];
+  const rows = members.map((member) => [
+    [html("b", member.name), html("br"), html("small.mono", member.id)],
+    role(member),
+    member.problem ? html("span.bad", member.problem) : html("span.good", "healthy"),
+    html("span.mono", member.endpoint),
+    member.version ?? "–",
+    number(member.term),
+    number(member.commit),
+    size(member.size),
+    duration(member.readSeconds),
+  ]);
+  return card("Members", null, table(headings, rows));
+}
+
+function requestCharts(members, samples) {
+  const chart = (method) => {
+    const rates = samples.map((sample) => sample[method]);
+    return stat(method, number(rates.at(-1)), sparkline(rates));
+  };
+  const content = members.some(({ requests }) => requests)
+    ? html("div.stats", [...METHODS, "Other"].map(chart))
+    : html("p.empty", "No member serves /metrics on its client port.");
+  return card("Requests per second", html("small", "All members, including the requests of this page"), content);
+}
+
+function sparkline(values) {
+  const top = Math.max(5, ...values) * 1.1;
+  const points = values.map((value, index) => `${index / Math.max(1, values.length - 1)},${1 - value / top}`).join(" ");
+  return svg(
+    "svg.sparkline",
+    { viewBox: "0 0 1 1", preserveAspectRatio: "none", "aria-hidden": true },
+    values.length > 1 && [svg("polygon", { points: `0,1 ${points} 1,1` }), svg("polyline", { points })],
+  );
+}

@@ -1,0 +1,34 @@
+// The frame around all pages: the navigation, and a banner for errors.
+
+import { html, update } from "./dom.js";
+
+/**
+ * Show the page that the URL's fragment names, by default the first one.
+ *
+ * A page's `create` returns its element. It receives the fragment's `query`, a `signal` that is aborted when the user
+ * leaves the page, and `report`, which shows an error or, without an argument, hides it.
+ */
+export function startShell(product, pages) {
+  const links = Object.entries(pages).map(([name, { title }]) => html("a", { href: `#${name}` }, title));
+  const brand = html("span.brand", html("b", "raftkv"), ` ${product}`);
+  const main = html("main");
+  document.body.append(html("header.top", brand, html("nav", { "aria-label": "Pages" }, links)), main);
+  let visit;
+
+  function navigate() {
+    const [wanted, query] = location.hash.slice(1).split("?");
+    const name = Object.hasOwn(pages, wanted) ? wanted : Object.keys(pages)[0];
+    const { title, create } = pages[name];
+    visit?.abort();
+    visit = new AbortController();
+    for (const link of links) link.ariaCurrent = link.hash === `#${name}` ? "page" : null;
+    document.title = `${title} · raftkv ${product}`;
+    const banner = html("p.notice.bad.banner", { role: "alert" });
+    const report = (error) => update(banner, error?.message);
+    const page = create({ query: new URLSearchParams(query), signal: visit.signal, report });
+    main.replaceChildren(html("h1.unseen", title), banner, page);
+  }
+
+  addEventListener("hashchange", navigate);
+  navigate();
+}

@@ -1,0 +1,248 @@
+"""`raftctl console` in a browser, with raftkv and with etcd."""
+
+import contextlib
+import re
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from raftctl.kubernetes.objects import decode
+from raftkv.client import Client
+from raftkv.client.requests import ALARM
+from raftkv.pb import rpc_pb2
+from tests.cli.raftctl import LONG_TIMEOUTS, raftctl
+from tests.cli.servers import KINDS, serve, serve_tls
+from tests.support.certificates import Authority
+from tests.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
+
+# For tests of the page's own logic, one kind of server is enough.
+one_server = pytest.mark.parametrize("kind", ["raftkv"])
+both_servers = pytest.mark.parametrize("kind", KINDS)
+
+
+@pytest.fixture(scope="module")
+def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """A function that returns a client and the console's URL for a kind of server, which it starts only once."""
+
+    @cache
+    def started(kind: str) -> tuple[Client, str]:
+        endpoint = stack.enter_context(serve(kind, tmp_path_factory.mktemp(kind)))
+        client = stack.enter_context(Client(endpoint, timeout=60, dial_timeout=30))
+        return client, stack.enter_context(console(endpoint))
+
+    with contextlib.ExitStack() as stack:
+        yield started
+
+
+@pytest.fixture
+def client(start: Any, kind: str) -> Client:
+    client, _ = start(kind)
+    client.delete("", prefix=True)
+    return client
+
+
+@pytest.fixture
+def url(start: Any, kind: str) -> str:
+    return start(kind)[1]
+
+
+def edit(page: Page, old: str, new: str) -> None:
+    named(page, "button", "Edit").click()
+    text = named(page, "textbox", "Value")
+    assert old in text.input_value()
+    text.fill(text.input_value().replace(old, new, 1))
+
+
+def save(page: Page, label: str = "Save") -> None:
+    named(page.get_by_role("dialog"), "button", label).click()
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+@both_servers
+def test_the_overview_shows_health_rates_and_alarms(page: Page, client: Client, url: str) -> None:
+    header = client.put("a", "1").header
+    page.goto(url)
+    expect(figure(page, "Health")).to_have_text("Healthy")
+    expect(figure(page, "Revision")).to_have_text(f"{header.revision:,}")
+    expect(figure(page, "Size")).to_have_text(re.compile(r"\d [KM]iB"))
+    expect(page.get_by_role("row", name=f"m0 {header.member_id:x} leader healthy")).to_be_visible()
+    expect(figure(page, "Put")).to_have_text("0")
+    while figure(page, "Put").inner_text() == "0":
+        client.put("a", "2")
+    check_usable(page)
+    client.call(ALARM, rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=header.member_id, alarm="NOSPACE"))
+    try:
+        expect(figure(page, "Alarms")).to_have_text("NOSPACE")
+    finally:
+        client.call(ALARM, rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=header.member_id, alarm="NOSPACE"))
+
+
+@one_server
+def test_the_tree_works_with_the_keyboard_and_follows_changes(page: Page, client: Client, url: str) -> None:
+    put_all(client, [("a/1", b"one"), ("a/2", b"two"), ("b/1", b"")])
+    page.goto(url + "#keys")
+    expect(named(page, "treeitem", "a/, 2 keys")).to_be_visible()
+    page.get_by_role("tree").press("ArrowRight")
+    expect(named(page, "treeitem", "2")).to_be_visible()
+    for key in ("ArrowDown", "ArrowDown", "Enter"):
+        page.keyboard.press(key)
+    expect(named(page, "group", "Value")).to_have_text("two")
+    put_all(client, [("a/15", b""), ("a/2", b"changed"), ("c/d/e", b"")])
+    client.delete("b/1")
+    expect(page.get_by_role("treeitem")).to_have_text(["a/3", "1", "15", "2", "c/1"])
+    expect(named(page, "group", "Value")).to_have_text("changed")
+    check_usable(page)
+
+
+@one_server
+def test_changes_while_a_folder_loads_are_counted_once(page: Page, client: Client, url: str) -> None:
+    def between_changes(route: Any) -> None:
+        client.put("a/before", "")
+        response = route.fetch()
+        put_all(client, [("a/after", b""), ("b", b"")])
+        page.wait_for_timeout(300)
+        route.fulfill(response=response)
+
+    client.put("c", "")
+    page.route("**/api/children", between_changes, times=1)
+    page.goto(url + "#keys")
+    expect(page.get_by_role("treeitem")).to_have_text(["a/2", "b", "c"])
+
+
+@both_servers
+def test_a_kubernetes_object_is_edited_as_yaml_and_has_a_history(page: Page, client: Client, url: str) -> None:
+    first = client.put(DEPLOYMENT, OBJECTS[DEPLOYMENT]).header.revision
+    expected = decode(OBJECTS[DEPLOYMENT])
+    old = f"replicas: {expected['spec']['replicas']}"
+    page.goto(f"{url}#keys?key={DEPLOYMENT}")
+    edit(page, old, "replicaz: 7")
+    named(page, "button", "Save").click()
+    expect(page.get_by_role("dialog")).to_contain_text("spec.replicaz: there is no such field")
+    check_usable(page)
+    page.keyboard.press("Escape")
+    for before, after in ((old, "replicas: 7"), ("replicas: 7", "replicas: 8")):
+        edit(page, before, after)
+        save(page)
+        expect(named(page, "group", "Value")).to_contain_text(after)
+    expected["spec"]["replicas"] = 8
+    assert client.get(DEPLOYMENT).value.startswith(b"k8s\0")
+    assert decode(client.get(DEPLOYMENT).value) == expected
+
+    page.get_by_role("button", name="version 3").click()
+    expect(page.locator("del, ins")).to_have_text(["- replicas: 7", "+ replicas: 8"])
+    page.get_by_role("combobox").select_option(f"revision {first:,}")
+    expect(page.locator("del, ins")).to_have_text([f"- {old}", "+ replicas: 8"])
+    client.compact(client.put("other", "").header.revision)
+    named(page, "button", "Current value").click()
+    expect(page.get_by_text("Earlier versions were compacted.")).to_be_visible()
+
+
+@both_servers
+def test_a_concurrent_change_is_not_lost(page: Page, client: Client, url: str) -> None:
+    lease = client.lease_grant(3600).ID
+    client.put("k", "first")
+    page.goto(url + "#keys?key=k")
+    edit(page, "first", "mine")
+    revision = client.put("k", "theirs", lease=lease).header.revision
+    named(page, "button", "Save").click()
+    expect(page.locator("del, ins")).to_have_text(["-first", "+theirs"])
+    assert client.get("k").value == b"theirs"
+    save(page, f"Replace revision {revision:,}")
+    assert (client.get("k").value, client.get("k").lease) == (b"mine", lease)
+
+    expect(named(page, "group", "Value")).to_have_text("mine")
+    named(page, "button", "Delete").click()
+    client.put("k", "again")
+    named(page.get_by_role("dialog"), "button", "Delete").click()
+    expect(page.get_by_role("dialog")).to_contain_text("nothing was written")
+    assert client.get("k").value == b"again"
+
+
+@one_server
+def test_binary_keys_and_values_keep_their_bytes(page: Page, client: Client, url: str) -> None:
+    client.put(b"\xff\0", b"a\r\n")
+    page.goto(url + "#keys")
+    named(page, "treeitem", r"\xff\x00").click()
+    edit(page, "61 0d", "fe 0d")
+    save(page)
+    assert client.get(b"\xff\0").value == b"\xfe\r\n"
+    named(page, "button", "New key").click()
+    named(page, "textbox", "Key").fill(r"é\x01")
+    named(page, "textbox", "Value").fill("ü")
+    save(page)
+    assert client.get("é\1").value == "ü".encode()
+    expect(named(page, "group", "Value")).to_have_text("ü")
+    named(page, "button", "Delete").click()
+    save(page, "Delete")
+    assert client.get("é\1") is None
+
+
+@one_server
+def test_keys_and_values_are_never_html(page: Page, client: Client, url: str) -> None:
+    attack = '"><img src=x onerror=alert(1)>'
+    page.goto(url + "#changes")
+    expect(figure(page, "Received")).to_have_text("0")
+    client.put(attack, attack)
+    named(page, "link", attack).click()
+    expect(named(page, "treeitem", attack)).to_be_visible()
+    expect(named(page, "group", "Value")).to_have_text(attack)
+    assert page.locator("img").count() == 0
+    with pytest.raises(Exception, match="TrustedHTML"):
+        page.evaluate("document.body.innerHTML = '<b>'")
+
+
+@both_servers
+def test_leases_and_locks_are_listed(page: Page, client: Client, url: str) -> None:
+    with client.lock("jobs/nightly", ttl=600):
+        (holder,) = client.range("jobs/", prefix=True).kvs
+        client.put("jobs/nightly/1", "", lease=client.lease_grant(900, 1).ID)
+        page.goto(url + "#leases")
+        cells = named(page, "region", "Locks and elections").get_by_role("cell")
+        expect(cells).to_have_text(["jobs/nightly", f"{holder.lease:x}", f"{holder.create_revision:,}", "1"])
+        expect(page.get_by_role("row", name="of 900 s jobs/nightly/1")).to_be_visible()
+        check_usable(page)
+
+
+@one_server
+def test_the_colours_follow_the_system(page: Page, url: str) -> None:
+    page.goto(url)
+    for scheme, pattern in (("dark", r"rgb\(\d\d,"), ("light", r"rgb\(2\d\d,")):
+        page.emulate_media(color_scheme=scheme)
+        expect(page.locator("body")).to_have_css("background-color", re.compile(pattern))
+
+
+def test_tls_and_authentication(page: Page, tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    certificate, key = authority.issue("client")
+    tls = ("--cacert", str(authority.file), "--cert", str(certificate), "--key", str(key))
+    with serve_tls(tmp_path / "server", authority) as endpoint:
+        for command in (
+            "put app/a 1",
+            "user add root:s3cret",
+            "user add ann:s3cret",
+            "role add reader",
+            "role grant-permission reader read app/ --prefix",
+            "user grant-role ann reader",
+            "auth enable",
+        ):
+            assert raftctl("--endpoints", endpoint, *tls, *LONG_TIMEOUTS, *command.split()).status == 0
+        with console(endpoint, *tls, "--user", "root:s3cret") as url:
+            page.goto(url)
+            expect(figure(page, "Put")).to_have_text("0")
+            named(page, "link", "Users and roles").click()
+            expect(page.get_by_text("Authentication is enabled")).to_be_visible()
+            expect(named(page, "row", "ann reader")).to_be_visible()
+            expect(named(page, "row", "reader read prefix app/")).to_be_visible()
+        with console(endpoint, *tls, "--user", "ann:s3cret") as url:
+            page.goto(url + "#keys")
+            expect(page.get_by_role("alert")).to_contain_text("Enter a prefix that your user may read")
+            named(page, "textbox", "Prefix").fill("app/")
+            page.keyboard.press("Enter")
+            named(page, "treeitem", "a").click()
+            edit(page, "1", "2")
+            named(page, "button", "Save").click()
+            expect(page.get_by_role("dialog")).to_contain_text("permission denied")

@@ -1,0 +1,119 @@
+"""The server of the console, without a browser: who may use it, and what its calls return."""
+
+import asyncio
+import contextlib
+import http.client
+import json
+import os
+import random
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from raftkv.client import AsyncClient
+from raftkv.console import tree
+from raftkv.console.keys import KeyBrowser
+from raftkv.console.site import SiteError
+from tests.cli.raftctl import raftctl
+from tests.cli.servers import serve
+from tests.ui.browser import console
+
+
+@pytest.fixture(scope="module")
+def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with serve("raftkv", tmp_path_factory.mktemp("server")) as address:
+        yield address
+
+
+@pytest.fixture(scope="module")
+def url(endpoint: str) -> Iterator[str]:
+    with console(endpoint) as address:
+        yield address
+
+
+def request(url: str, body: object = None, headers: dict[str, str] | None = None) -> http.client.HTTPResponse:
+    parts = urlsplit(url)
+    with contextlib.closing(http.client.HTTPConnection(parts.netloc, timeout=120)) as connection:
+        method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
+        connection.request(method, f"{parts.path}?{parts.query}", text, headers or {})
+        return connection.getresponse()
+
+
+def test_it_listens_only_on_loopback(url: str) -> None:
+    # A listener on all addresses would also accept this one.
+    with pytest.raises(ConnectionRefusedError):
+        request(url.replace("127.0.0.1", "127.0.0.2"))
+
+
+@pytest.mark.parametrize(
+    ("path", "body"), [("", None), ("dom.js", None), ("api/overview", {}), ('api/changes?{"prefix":""}', None)]
+)
+def test_every_request_needs_the_token_and_the_same_origin(url: str, path: str, body: object) -> None:
+    origin = url.rsplit("/", 2)[0]
+    assert request(url + path, body, {"Origin": origin}).status == 200
+    for wrong in (f"{origin}/", f"{origin}//", f"{origin}/%C3%A9/", f"{url[:-2]}/", f"{url[:-1]}x/"):
+        assert request(wrong + path, body).status == 403
+    for headers in (
+        {"Origin": "http://127.0.0.1:1"},
+        {"Origin": "null"},
+        {"Host": "rebound.example", "Origin": "http://rebound.example"},
+        {"Sec-Fetch-Site": "same-site", "Sec-Fetch-Dest": "iframe"},
+    ):
+        assert request(url + path, body, headers).status == 403
+
+
+def test_invalid_requests_are_refused(url: str) -> None:
+    assert request(url + "../site.py").status == 404
+    assert request(url + 'api/delete?{"key":"a","revision":1}').status == 404
+    for body in ([], {}, {"key": 1}, {"key": "€"}, {"key": "a", "other": 1}):
+        assert request(url + "api/value", body).status == 400
+
+
+def test_the_url_on_the_command_line_of_the_browser_works_once(endpoint: str, tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "opened")
+    with console(endpoint, BROWSER=f"sh -c 'echo %s > {tmp_path}/opened'") as url:
+        opened = (tmp_path / "opened").read_text().strip()
+        assert request(opened).headers["location"] == urlsplit(url).path
+        assert request(opened).status == 403
+
+
+def test_an_unusable_address_is_reported(endpoint: str) -> None:
+    for address, remedy in (("nonsense", "expected PORT or HOST:PORT"), (endpoint, "choose another address")):
+        result = raftctl("console", "--listen", address)
+        assert (result.status, remedy in result.stderr) == (128, True)
+
+
+def test_one_of_concurrent_edits_succeeds(endpoint: str) -> None:
+    async def run() -> None:
+        async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
+            revision = (await client.put("contested", "")).header.revision
+            edits = [KeyBrowser(client, None).save("contested", str(number), revision) for number in range(10)]
+            results = await asyncio.gather(*edits, return_exceptions=True)
+            assert sum(isinstance(result, SiteError) for result in results) == 9
+            assert (await client.get("contested")).value == b"%d" % results.index(None)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("page_keys", [1, 3, 10])
+def test_pages_contain_every_child_once(endpoint: str, page_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tree, "PAGE_KEYS", page_keys)
+    rng = random.Random(page_keys)
+    keys = {bytes(rng.choices(b"\0.//0\xff", k=rng.randint(1, 6))) for _ in range(300)}
+
+    async def run() -> None:
+        async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
+            await client.delete("", prefix=True)
+            await asyncio.gather(*(client.put(key, "") for key in keys))
+            for prefix in (b"", b"/", b"./", b"\xff", b"none"):
+                rests = [key[len(prefix) :] for key in sorted(keys) if key.startswith(prefix)]
+                expected = Counter(rest[: rest.find(b"/") + 1 or None] for rest in rests)
+                pages = [await tree.list_children(client, prefix)]
+                while pages[-1].next:
+                    pages.append(await tree.list_children(client, prefix, pages[-1].next))
+                assert [child for page in pages for child in page.children.items()] == list(expected.items())
+
+    asyncio.run(run())
