@@ -13,10 +13,11 @@ WHEEL := $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-dep
 CORE_TESTS := $(addprefix tests/unit/,raft wal mvcc lease watch auth replica config)
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 --no-annotate --no-header
 
-.PHONY: help check static run cluster compiled certs test soak sim mutant fuzz partition partition-compose failover bench bench-compare lint format docs proto sync-client kubernetes lock clean
+.PHONY: help check static run cluster lab screenshots compiled certs test soak sim mutant fuzz partition partition-compose failover bench bench-compare lint format docs proto sync-client kubernetes lock clean
 help:
 	@echo "make run                start one member on http://localhost:2379 (flags: ARGS='--name a')"
 	@echo "make cluster            start three members on this machine"
+	@echo "make lab                watch and break a cluster in the browser (ARGS='--members 5'; docs/lab.md)"
 	@echo "make certs              create certificates for development in ./certs (docs/tls.md)"
 	@echo "make compiled           compile the busiest modules; then use COMPILED=1 with run, cluster, test, partition or sim"
 	@echo "make wheel              build a compiled wheel and one in plain Python, in ./dist"
@@ -36,6 +37,7 @@ help:
 	@echo "make lint               check style, types, imports, generated files and known vulnerabilities"
 	@echo "make format             format the code"
 	@echo "make docs               update the tables of settings in docs/configuration.md"
+	@echo "make screenshots        render the pictures in docs/images; needs Chromium"
 	@echo "make proto              generate raftkv/pb from proto/"
 	@echo "make sync-client        generate the synchronous client from the asynchronous one"
 	@echo "make kubernetes         generate the types of Kubernetes objects; needs Go"
@@ -107,6 +109,9 @@ run: $(RUNS)
 cluster: $(RUNS)
 	@exec $(BIN)/python scripts/cluster.py $(ARGS)
 
+lab: $(RUNS)
+	@exec $(BIN)/raftkv lab $(ARGS)
+
 certs: $(RUNS)
 	@$(BIN)/python scripts/certs.py $(ARGS)
 
@@ -165,6 +170,9 @@ format: $(READY)
 
 docs: $(READY)
 	@$(BIN)/python scripts/settings.py
+
+screenshots: $(READY)
+	@$(BIN)/python -m tests.ui.screenshots
 
 proto: $(READY)
 	@$(BIN)/python scripts/proto.py

@@ -38,6 +38,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         from raftkv.simulation.command import main as simulate
 
         return simulate(arguments[1:])
+    if arguments[:1] == ["lab"]:
+        os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC reads it when it is imported.
+        from raftkv.lab.command import lab
+
+        lab.main(arguments[1:], "raftkv lab")
     try:
         config = parse(arguments, os.environ)
         failpoints.armed()

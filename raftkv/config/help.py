@@ -35,6 +35,8 @@ Examples:
       the same settings from a file; etcd's files also work
   raftkv wal dump default.raftkv
       print the log of a stopped member
+  raftkv lab
+      start a cluster, and watch and break it in a web browser
   raftkv sim --seeds 100
       run whole clusters under virtual time with faults, and check them"""
 

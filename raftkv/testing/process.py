@@ -18,8 +18,8 @@ from raftkv.client import Client, ClientError
 from raftkv.pb import rpc_pb2
 from raftkv.testing.waiting import PATIENCE_SECONDS, until
 
-_MAIN = "import ctypes, runpy; ctypes.CDLL(None).prctl(1, 9); runpy.run_module('raftkv', run_name='__main__')"
-"""`python -m raftkv` after prctl(PR_SET_PDEATHSIG, SIGKILL), so that no member outlives a test run that is killed."""
+_MAIN = "import ctypes, runpy; ctypes.CDLL(None).prctl(1, 9); runpy.run_module({!r}, run_name='__main__')"
+"""`python -m MODULE` after prctl(PR_SET_PDEATHSIG, SIGKILL), so that no member outlives a test run that is killed."""
 
 
 class MemberExited(RuntimeError):
@@ -63,6 +63,8 @@ class MemberProcess:
         ]
         self.environment: dict[str, str] = {}
         """Additional environment variables for all later starts."""
+        self.module = "raftkv"
+        """The Python module that runs the member."""
         self._behind_proxy = ""
         self._log = directory / f"{name}.log"
         self._prefix = prefix
@@ -128,7 +130,7 @@ class MemberProcess:
             self._process = self._spawn(log)
 
     def _spawn(self, log: IO[bytes]) -> "subprocess.Popen[bytes]":
-        command = [*self._prefix, sys.executable, "-P", "-c", _MAIN, *self.arguments]
+        command = [*self._prefix, sys.executable, "-P", "-c", _MAIN.format(self.module), *self.arguments]
         # The settings of a member that is installed on this machine must not affect a test.
         env = {name: value for name, value in os.environ.items() if not name.startswith(("RAFTKV_", "ETCD_"))}
         env |= {"RAFTKV_CONFIG_FILE": os.devnull, "RAFTKV_PURE": os.environ.get("RAFTKV_PURE", ""), **self.environment}

@@ -1,0 +1,11 @@
+"""`raftkv lab`: a real cluster with faults, in the browser (docs/lab.md).
+
+command     starts everything
+probe       a member that reports its Raft state
+cluster     the members and their links, from `raftkv.testing`
+traffic     a client for each member, and the checks of their history
+journal     everything that happened; the page only draws this
+controls    the calls behind the buttons
+tour        the eight scenes, which `stage` runs
+export      a run as one HTML file
+"""

@@ -1,0 +1,126 @@
+"""A cluster that is slow enough to watch, and that records its members, messages and faults in a journal."""
+
+import asyncio
+import contextlib
+import json
+import socket
+from collections.abc import Collection
+from itertools import product
+
+from raftkv.console.site import Json
+from raftkv.lab import probe
+from raftkv.lab.journal import Journal
+from raftkv.raft import messages
+from raftkv.testing import ActiveFault, Cluster, Envelope, MemberProcess
+
+LINK_SECONDS = 0.12
+"""Latency between members. On plain loopback, no message would ever be seen in flight."""
+DELAY_SECONDS = 0.3
+"""Additional latency of a delayed link."""
+_FLAGS = (
+    *("--heartbeat-interval", "300", "--election-timeout", "1800"),
+    *("--snapshot-count", "20", "--snapshot-catchup-entries", "150"),
+)
+_NO_DATA: Json = {"term": 0, "commit": 0, "snapshot": 0, "last": 0, "voters": 0, "terms": [], "changes": []}
+
+
+class LabCluster(Cluster):
+    """Run `record` as a task, and then call `start`."""
+
+    def __init__(self, members: int, journal: Journal) -> None:
+        super().__init__(members, flags=_FLAGS, start=False)
+        self.journal = journal
+        self._links_of: dict[ActiveFault, list[tuple[str, str]]] = {}
+        self._reports: dict[MemberProcess, Json] = {}
+        # The latency is not a fault, so `heal` must leave it.
+        self._faults.remove(self.delay(LINK_SECONDS))
+        self.observe(self._record_message)
+
+    def _new_member(self) -> MemberProcess:
+        member = super()._new_member()
+        member.module = probe.__name__
+        member.environment[probe.SOCKET_VARIABLE] = str(self.directory / "reports")
+        return member
+
+    def state(self, member: str) -> Json:
+        """Return what a member reported last. Its role may also be down, starting or paused."""
+        return self.journal.states.get(member) or _NO_DATA | {"role": "starting"}
+
+    def names(self, *without: str) -> list[str]:
+        """Return the names of all members except these."""
+        return [member.name for member in self.members if member.name not in without]
+
+    # Faults of links. The page draws the links that each of them affects.
+
+    def separate(self, group: Collection[str], others: Collection[str] = ()) -> ActiveFault:
+        """Cut the links between a group and `others`, by default all other members."""
+        others = others or self.names(*group)
+        fault = self.partition(group, others)
+        self._links_of[fault] = [*product(group, others), *product(others, group)]
+        return fault
+
+    def cut_direction(self, source: str, target: str) -> ActiveFault:
+        """Cut one direction of a link."""
+        fault = self.cut(source, target)
+        self._links_of[fault] = [(source, target)]
+        return fault
+
+    def delay_link(self, one: str, other: str) -> ActiveFault:
+        """Add `DELAY_SECONDS` to both directions of a link."""
+        fault = self.delay(DELAY_SECONDS, (one, other), (one, other))
+        self._links_of[fault] = [(one, other), (other, one)]
+        return fault
+
+    # Recording
+
+    async def record(self) -> None:
+        """Record the states of the members and the faults until cancelled."""
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as reports:
+            reports.bind(str(self.directory / "reports"))
+            reports.setblocking(False)
+            while True:
+                await asyncio.sleep(probe.SAMPLE_SECONDS)
+                with contextlib.suppress(BlockingIOError):
+                    while True:
+                        self._take_report(json.loads(reports.recv(1 << 16)))
+                members = self.members
+                for member in members:
+                    self._record_member(member)
+                faults = list(map(self._describe, self.faults))
+                names = [member.name for member in members]
+                self.journal.set("cluster", {"members": names, "faults": faults, "latency": LINK_SECONDS})
+
+    def _take_report(self, report: Json) -> None:
+        for member in self.members:
+            if member.pid == report["pid"]:
+                self._reports[member] = report
+                self._record_member(member)
+
+    def _record_member(self, member: MemberProcess) -> None:
+        if not member.running() and self._faults_of(member, "wipe"):
+            self._reports.pop(member, None)
+        state = dict(self._reports.get(member, _NO_DATA))
+        if not member.running():
+            state["role"] = "down"
+        elif not member.serving():
+            state["role"] = "paused"
+        elif state.get("pid") != member.pid:
+            state["role"] = "starting"
+        self.journal.set(member.name, state)
+
+    def _describe(self, fault: ActiveFault) -> Json:
+        links = self._links_of.get(fault, [])
+        label = "delay {} ↔ {}".format(*links[0]) if links and fault.kind == "delay" else str(fault).replace("->", "→")
+        member = next((member.name for member in self.members if fault.affects(member)), None)
+        return {"id": id(fault), "kind": fault.kind, "label": label, "member": member, "links": links}
+
+    def _record_message(self, envelope: Envelope) -> None:
+        link = envelope.sender.name, envelope.receiver.name
+        delays = sum(fault.kind == "delay" and link in self._links_of.get(fault, ()) for fault in self.faults)
+        message = envelope.message
+        event: Json = {"from": link[0], "to": link[1], "kind": type(message).__name__, "term": message.term}
+        if isinstance(message, messages.RequestVote | messages.RequestVoteResponse) and message.pre_vote:
+            event["kind"] = event["kind"].replace("Request", "Pre")
+        if isinstance(message, messages.RequestVoteResponse):
+            event["granted"] = message.granted
+        self.journal.add("message", event | {"fate": envelope.fate, "seconds": LINK_SECONDS + delays * DELAY_SECONDS})

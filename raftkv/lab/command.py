@@ -1,0 +1,70 @@
+"""The `raftkv lab` command."""
+
+import asyncio
+import platform
+import socket
+import sys
+from pathlib import Path
+
+import click
+
+from raftkv.client import AsyncClient
+from raftkv.console import console_site
+from raftkv.console.site import bind, run_until_signal, serve
+from raftkv.lab.cluster import LabCluster
+from raftkv.lab.controls import MAX_MEMBERS, MIN_MEMBERS, Controls, in_background
+from raftkv.lab.export import standalone_page
+from raftkv.lab.journal import Journal
+from raftkv.lab.tour import SCENES
+from raftkv.lab.traffic import Traffic
+
+
+@click.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
+@click.option(
+    "--members",
+    type=click.IntRange(MIN_MEMBERS, MAX_MEMBERS),
+    default=3,
+    metavar="N",
+    help="Number of members; default: 3.",
+)
+@click.option("--listen", default="0", metavar="[HOST:]PORT", help="Address of the page; default: a port on loopback.")
+@click.option("--no-browser", is_flag=True, help="Print the URL without opening it.")
+def lab(members: int, listen: str, no_browser: bool) -> None:
+    """Start a cluster, and watch and break it in a web browser.
+
+    The members are real processes. Their data is temporary, and is deleted when the command ends.
+
+    \b
+    Examples:
+      raftkv lab
+      raftkv lab --members 5
+      raftkv lab --listen 8080 --no-browser
+    """
+    if platform.system() != "Linux":
+        raise click.ClickException("the lab needs Linux: run it in a container or a virtual machine")
+    try:
+        listener = bind(listen)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from error
+    print(f"Starting {members} members …", file=sys.stderr)
+    run_until_signal(lambda: _run(members, listener, browser=not no_browser))
+
+
+async def _run(members: int, listener: socket.socket, *, browser: bool) -> None:
+    async def export() -> str:
+        return standalone_page(site.files, journal.batch())
+
+    journal = Journal()
+    journal.set("tour", {"scenes": [scene._asdict() | {"script": None} for scene in SCENES]})
+    with LabCluster(members, journal) as cluster:
+        async with AsyncClient(cluster.endpoints) as client, asyncio.TaskGroup() as tasks:
+            tasks.create_task(cluster.record())
+            await in_background(cluster.start)
+            traffic = Traffic(cluster)
+            tasks.create_task(traffic.run())
+            controls = Controls(cluster, traffic)
+            site = console_site(client, endpoints=[])
+            site.add_files(Path(__file__).with_name("static"), "lab/")
+            site.add_calls(journal.events, controls.act, controls.undo, controls.play, export)
+            print(f"For your own clients: export RAFTCTL_ENDPOINTS={cluster.endpoints}")
+            await serve(site, listener, browser=browser)

@@ -1,0 +1,135 @@
+"""The calls behind the lab's buttons. Each returns when its change is in effect, or raises `SiteError`."""
+
+import asyncio
+import inspect
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+
+from raftkv.console.site import SiteError
+from raftkv.lab.cluster import LabCluster
+from raftkv.lab.stage import perform
+from raftkv.lab.tour import SCENES
+from raftkv.lab.traffic import Traffic
+from raftkv.testing import MemberExited
+
+MIN_MEMBERS, MAX_MEMBERS = 3, 5
+"""Range of sizes. A smaller cluster survives no failure, and a larger one does not fit the page."""
+LEADER_SECONDS = 8.0
+"""Time to wait for a leader before an action that needs one is refused."""
+_MESSAGE_PROBABILITY = 0.3
+
+
+class Controls:
+    """Changes the cluster, one action at a time."""
+
+    def __init__(self, cluster: LabCluster, traffic: Traffic) -> None:
+        self._cluster = cluster
+        self._traffic = traffic
+        self._lock = threading.Lock()
+        self._actions: dict[str, Callable[..., object]] = {
+            "heal": cluster.heal,
+            "kill_leader": lambda: cluster.kill(self._leader()),
+            "partition": self._partition,
+            "add": self._add,
+            "lose_messages": lambda: cluster.lose_messages(_MESSAGE_PROBABILITY),
+            "duplicate_messages": lambda: cluster.duplicate_messages(_MESSAGE_PROBABILITY),
+            "reorder_messages": lambda: cluster.reorder_messages(_MESSAGE_PROBABILITY, seconds=0.5),
+            # One member
+            "kill": cluster.kill,
+            "restart": cluster.restart,
+            "pause": cluster.pause,
+            "isolate": lambda member: cluster.separate([member]),
+            "slow_disk": lambda member: cluster.slow_disk(member, 0.5),
+            "full_disk": cluster.full_disk,
+            "wipe": self._wipe,
+            "remove": self._remove,
+            # Two members
+            "cut": lambda one, other: cluster.separate([one], [other]),
+            "cut_direction": cluster.cut_direction,
+            "delay": cluster.delay_link,
+        }
+
+    async def act(self, action: str, member: str = "", other: str = "") -> None:
+        """Apply an action to the cluster, to a member, or to the link from that member to another one."""
+        members = list(filter(None, (member, other)))
+        function = self._actions.get(action)
+        if function is None or len(inspect.signature(function).parameters) != len(members):
+            raise SiteError(f"There is no action {action} for {len(members)} members.")
+        await self._run(partial(function, *members))
+
+    async def undo(self, fault: int) -> None:
+        """End the fault with this ID, if it is still in effect."""
+        for active in self._cluster.faults:
+            if id(active) == fault:
+                if active.kind == "wipe":
+                    await self._run(self._leader)
+                await self._run(active.undo)
+
+    async def play(self, title: str) -> None:
+        """Run a scene of the tour."""
+        scene = next((scene for scene in SCENES if scene.title == title), None)
+        if scene is None:
+            raise SiteError(f"There is no scene {title!r}.")
+        await self._run(partial(perform, scene, self._cluster, self._traffic))
+
+    async def _run(self, action: Callable[[], object]) -> None:
+        def alone() -> None:
+            with self._lock:
+                action()
+
+        try:
+            await in_background(alone)
+        except MemberExited as error:
+            raise SiteError(str(error).splitlines()[-1], 409) from error
+        except (KeyError, ValueError, TimeoutError) as error:
+            raise SiteError(error.args[0], 409) from error
+
+    def _leader(self) -> str:
+        try:
+            return self._cluster.leader(timeout=LEADER_SECONDS).name
+        except TimeoutError:
+            raise ValueError("This needs a leader, and there is none. End some faults first.") from None
+
+    def _partition(self) -> None:
+        """Leave the leader in the largest possible minority."""
+        leader = self._leader()
+        followers = self._cluster.names(leader)
+        self._cluster.separate([leader, *followers][: len(followers) // 2])
+
+    def _wipe(self, member: str) -> None:
+        if any(fault.kind == "wipe" for fault in self._cluster.faults):
+            raise ValueError("Replace the wiped member first. A cluster that loses most of its disks cannot recover.")
+        self._cluster.wipe(member)
+
+    def _add(self) -> None:
+        self._check_resize(+1)
+        self._cluster.add_member()
+
+    def _remove(self, member: str) -> None:
+        self._check_resize(-1)
+        self._cluster.remove_member(member)
+
+    def _check_resize(self, change: int) -> None:
+        if not MIN_MEMBERS <= len(self._cluster.members) + change <= MAX_MEMBERS:
+            raise ValueError(f"The lab runs {MIN_MEMBERS} to {MAX_MEMBERS} members.")
+        # The change could wait for a quorum for minutes, and block the action that restores it.
+        if self._cluster.faults:
+            raise ValueError("Heal the cluster before you change its members.")
+
+
+async def in_background(function: Callable[[], None]) -> None:
+    """Run a function in a thread. Unlike `asyncio.to_thread`, it does not delay the exit after Ctrl-C."""
+    done: Future[None] = Future()
+    done.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            function()
+            done.set_result(None)
+        except Exception as error:
+            done.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    await asyncio.wrap_future(done)

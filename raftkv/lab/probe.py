@@ -1,0 +1,74 @@
+"""Runs a member for the lab, and reports its Raft state to a Unix socket.
+
+The etcd API shows neither candidates nor logs, and a member that is cut off sends no messages that would reveal them.
+"""
+
+import asyncio
+import contextlib
+import json
+import os
+import socket
+import sys
+
+from raftkv.config import StartError
+from raftkv.config.flags import parse
+from raftkv.member import Member
+from raftkv.observe.logs import set_up
+from raftkv.raft import EntryKind, RaftNode
+
+SOCKET_VARIABLE = "LAB_REPORT_SOCKET"
+SAMPLE_SECONDS = 0.02
+"""Time between two looks at the node. A role lasts longer, because it ends with a timeout or after a round trip."""
+REPORTED_ENTRIES = 32
+
+
+def _role(node: RaftNode) -> str:
+    if node.id in node.conf_state.all_voters():
+        return node.role.value
+    # A new member has yet to apply the entry that adds it.
+    return "learner" if node.id in node.conf_state.learners else "non-member"
+
+
+def _state(node: RaftNode) -> dict[str, object]:
+    log = node.log
+    entries = log.slice(max(log.snapshot_index, log.last_index - REPORTED_ENTRIES) + 1, log.last_index + 1)
+    return {
+        "pid": os.getpid(),
+        "id": f"{node.id:x}",
+        "role": _role(node),
+        "term": node.term,
+        "vote": f"{node.voted_for:x}",
+        "voters": len(node.conf_state.voters),
+        "commit": log.commit,
+        "snapshot": log.snapshot_index,
+        "last": log.last_index,
+        "terms": [entry.term for entry in entries],
+        "changes": [entry.index for entry in entries if entry.kind is EntryKind.CONF_CHANGE],
+    }
+
+
+async def _run() -> None:
+    config = parse(sys.argv[1:], os.environ)
+    set_up(config.log_level, config.log_format)
+    member = Member(config)
+    await member.start()
+    failed = asyncio.ensure_future(member.wait_failed())
+    reported = None
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as lab:
+        lab.setblocking(False)
+        while not failed.done():
+            if (state := _state(member.replica.node)) != reported:
+                with contextlib.suppress(BlockingIOError):
+                    lab.sendto(json.dumps(state).encode(), os.environ[SOCKET_VARIABLE])
+                    reported = state
+            await asyncio.wait([failed], timeout=SAMPLE_SECONDS)
+    print(f"raftkv: stopped: {failed.result()}", file=sys.stderr, flush=True)
+    # Memory may be ahead of the disk, so nothing more may be sent or written.
+    os._exit(1)
+
+
+if __name__ == "__main__":
+    try:
+        asyncio.run(_run())
+    except StartError as error:
+        sys.exit(f"raftkv: {error}")

@@ -1,0 +1,113 @@
+// The lab's page. Every panel is a function of the run and the moment that is shown.
+
+import { badge, card, html, stat, svg, update } from "../dom.js";
+import { duration, number, plural } from "../format.js";
+import { logs } from "./logs.js";
+import { MESSAGE_LEGEND, messagesInFlight, network, viewBox } from "./network.js";
+import { Timeline } from "./timeline.js";
+import { Tour } from "./tour.js";
+
+const LATENCY_SECONDS = 10;
+const reducedMotion = matchMedia("(prefers-reduced-motion)");
+
+/** `controls` is null in an exported run. */
+export function labPage({ signal }, run, controls) {
+  const tour = new Tour(run, controls);
+  const timeline = new Timeline(run, Boolean(controls));
+  const panels = new Map();
+
+  /** Return an element whose content is redrawn continuously. */
+  function panel(element, draw) {
+    panels.set(element, draw);
+    return element;
+  }
+
+  const messages = svg("g.messages", { "aria-hidden": true });
+  const picture = svg("svg", { role: "group", "aria-label": "Network" });
+  picture.append(
+    panel(svg("g"), () => network(run, controls)),
+    messages,
+  );
+  const cluster = card(
+    "Cluster",
+    [
+      panel(html("span.status", { role: "status" }), () => status(run)),
+      panel(html("div.row"), () => controls?.tools()),
+    ],
+    html(
+      "div.cluster",
+      html("div.network", picture, MESSAGE_LEGEND),
+      controls && panel(html("div.controls"), () => controls.buttons()),
+    ),
+    panel(html("div.row.faults", { role: "group", "aria-label": "Faults" }), () => faults(run, controls)),
+  );
+  const element = html(
+    "div.lab",
+    html(
+      "div.stack",
+      panel(html("div"), () => checks(run)),
+      panel(html("div"), () => tour.draw()),
+    ),
+    html(
+      "div.stack",
+      cluster,
+      panel(html("div"), () => logs(run, cluster.clientWidth)),
+      timeline.element,
+    ),
+  );
+
+  let [lastFrame, lastDrawn] = [0, -Infinity];
+  function frame(now) {
+    if (signal.aborted) return;
+    requestAnimationFrame(frame);
+    if (!run.tracks.cluster) return;
+    run.advance((now - lastFrame) / 1000);
+    lastFrame = now;
+    // Only messages move fast enough to need every frame.
+    const due = now - lastDrawn > (reducedMotion.matches ? 400 : 60);
+    if (due || !reducedMotion.matches) update(messages, messagesInFlight(run));
+    if (!due) return;
+    lastDrawn = now;
+    picture.setAttribute("viewBox", viewBox(run.members));
+    timeline.draw();
+    for (const [parent, draw] of panels) update(parent, draw());
+  }
+  requestAnimationFrame(frame);
+  return element;
+}
+
+function status(run) {
+  const leaders = run.members.filter(({ role }) => role === "leader");
+  const text = leaders.map(({ name, term }) => `${name} leads term ${term}`).join(", ");
+  return [
+    badge(text || "No leader", leaders.length === 1 ? "good" : "warn"),
+    " ",
+    !run.live && badge("Replay", "info"),
+  ];
+}
+
+function faults(run, controls) {
+  if (run.faults.length === 0) return html("small", "No faults.", controls && " Click a link to break it.");
+  return run.faults.map((fault) => (controls ? controls.faultButton(fault) : badge(fault.label, "bad")));
+}
+
+function checks(run) {
+  const { operations = 0, writes = 0, lost, violation, undecided } = run.state("checks") ?? {};
+  const recent = run.between("operation", run.time - LATENCY_SECONDS, run.time);
+  const latency = (label, wanted) => {
+    const succeeded = recent.filter(({ kind, outcome }) => kind === wanted && outcome === "ok");
+    const seconds = succeeded.map(({ began, time }) => time - began).sort((a, b) => a - b);
+    return stat(label, duration(seconds[seconds.length >> 1]), `slowest ${duration(seconds.at(-1))}`);
+  };
+  let [verdict, tone] = undecided || !operations ? ["Unknown", ""] : ["Yes", "good"];
+  if (violation) [verdict, tone] = ["No", "bad"];
+  return html(
+    "section.card.checks",
+    { "aria-label": "What clients see" },
+    stat("Linearizable", verdict, violation || plural(operations, "operation"), tone),
+    stat("Lost writes", number(lost), `of ${number(writes)}`, lost ? "bad" : "good"),
+    latency("Median write", "put"),
+    latency("Median read", "get"),
+    html("small", `Links are slowed to ${duration(run.state("cluster").latency)}, so that you can see the messages.`),
+  );
+}

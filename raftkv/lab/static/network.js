@@ -1,0 +1,110 @@
+// The members on a ring, the links between them, and the messages in flight.
+
+import { html, svg } from "../dom.js";
+import { family, faultsOfLink, reach } from "./run.js";
+
+export const MESSAGE_LEGEND = html(
+  "div.legend",
+  ["heartbeat", "append", "vote", "snapshot"].map((name) => html("span", html(`i.${name}`), name)),
+  html("span", html("i.heartbeat.hollow"), "reply"),
+  html("span", html("i.bad.hollow"), "refusal"),
+);
+
+const RADIUS = 42;
+const LANE_OFFSET = 4;
+const MESSAGE_RADIUS = { heartbeat: 2.5, append: 3.5, vote: 5.5, snapshot: 9 };
+
+/** Return the radii of the ring. It grows with the cluster, so that links stay long enough to click. */
+const ring = ({ length }) => ({ x: 144 + 6 * length, y: 54 + 14 * length });
+
+export function viewBox(members) {
+  const [x, y] = Object.values(ring(members)).map((radius) => radius + RADIUS + 6);
+  return `${-x} ${-y} ${2 * x} ${2 * y}`;
+}
+
+/** Return the centres by name, on a ring that is stretched to fill the picture. */
+function positions(members) {
+  const angles = members.map((_, index) => (2 * Math.PI * index) / members.length);
+  const height = 1 - Math.min(...angles.map(Math.cos));
+  const { x, y } = ring(members);
+  const centre = (angle) => ({ x: x * Math.sin(angle), y: (2 * y * (1 - Math.cos(angle))) / height - y });
+  return Object.fromEntries(members.map(({ name }, index) => [name, centre(angles[index])]));
+}
+
+/** Return the point at `share` of the way between the rims of two members. Each direction has its own lane. */
+function along(from, to, share, offset = LANE_OFFSET) {
+  const length = Math.hypot(to.x - from.x, to.y - from.y);
+  const [dx, dy] = [(to.x - from.x) / length, (to.y - from.y) / length];
+  const rim = RADIUS + 7;
+  const distance = rim + share * (length - 2 * rim);
+  return [from.x + dx * distance - dy * offset, from.y + dy * distance + dx * offset];
+}
+
+/** Return the attributes that make a shape a button or, without an action, an image. */
+function accessible(label, pressed, action) {
+  if (!action) return { role: "img", "aria-label": label };
+  const onkeydown = (event) => {
+    if (event.key !== "Enter" && event.key !== " ") return;
+    event.preventDefault();
+    action();
+  };
+  return { role: "button", tabindex: 0, "aria-label": label, "aria-pressed": pressed, onclick: action, onkeydown };
+}
+
+export function network({ members, faults }, controls) {
+  const at = positions(members);
+
+  function lane(from, to) {
+    const kinds = faultsOfLink(faults, from, to).map(({ kind }) => kind);
+    const state = kinds.some((kind) => kind !== "delay") ? "cut" : kinds.length ? "delayed" : "up";
+    const point = (...place) => along(at[from], at[to], ...place);
+    const length = Math.hypot(at[to].x - at[from].x, at[to].y - at[from].y) - 2 * RADIUS;
+    const arrow = `M${point(0)} L${point(1)} L${point(1 - 9 / length, LANE_OFFSET + 5)}`;
+    return { state, shape: svg(`path.lane.${state}`, { d: arrow }) };
+  }
+
+  function link(a, b) {
+    const [forth, back] = [lane(a, b), lane(b, a)];
+    const state = forth.state === back.state ? forth.state : `cut from ${forth.state === "cut" ? a : b}`;
+    const point = (...place) => along(at[a], at[b], ...place);
+    const target = svg("polygon.target", { points: [point(0, 9), point(1, 9), point(1, -9), point(0, -9)] });
+    const cross = svg(
+      "g.cross",
+      { transform: `translate(${point(0.5, 0)})` },
+      svg("circle", { r: 10 }),
+      svg("path", { d: "M-4-4 4 4M-4 4 4-4" }),
+    );
+    const attributes = accessible(`Link ${a} to ${b}: ${state}`, null, controls && (() => controls.clickLink(a, b)));
+    return svg("g.link", attributes, target, forth.shape, back.shape, state === "cut" && cross);
+  }
+
+  function node({ name, role, term }) {
+    const select = controls && (() => controls.select(name));
+    const attributes = accessible(`${name}: ${role}, term ${term}`, controls?.member === name, select);
+    return svg(
+      `g.member.${role}`,
+      { ...attributes, transform: `translate(${at[name].x} ${at[name].y})` },
+      svg("circle.halo", { r: RADIUS + 4 }),
+      svg("circle.body", { r: RADIUS }),
+      svg("text.name", { y: -11 }, name),
+      svg("text.role", { y: 6 }, role),
+      svg("text", { y: 22 }, term ? `term ${term}` : "no data"),
+    );
+  }
+
+  const links = members.flatMap((a, index) => members.slice(index + 1).map((b) => link(a.name, b.name)));
+  return [links, members.map(node)];
+}
+
+export function messagesInFlight(run) {
+  const at = positions(run.members);
+  return run.between("message", run.time - 2, run.time).map((message) => {
+    const { from, to, kind, granted } = message;
+    const share = (run.time - message.time) / message.seconds;
+    if (share > 1 || !at[from] || !at[to]) return null;
+    const [cx, cy] = along(at[from], at[to], Math.min(share, reach(message)));
+    const style = `${granted === false ? "bad" : family(message)}.${kind.endsWith("Response") ? "hollow" : ""}`;
+    const opacity = share > reach(message) ? 1 - share : 1;
+    return svg(`circle.${style}`, { cx, cy, opacity, r: MESSAGE_RADIUS[family(message)] });
+  });
+}

@@ -1,0 +1,134 @@
+"""A client for each member, and the live checks of their history.
+
+All clients read and write one register, whose history is checked after each operation. The register moves to a new key
+regularly, so the check stays fast however long the lab runs. Each write also creates a key of its own, its receipt. An
+acknowledged write whose receipt is missing has been lost.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import random
+import time
+from collections import deque
+from collections.abc import Iterator
+
+from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
+from raftkv.console.site import Json
+from raftkv.lab.cluster import LabCluster
+from raftkv.pb import rpc_pb2
+from raftkv.simulation.linearizability import FOREVER, Access, linearizable
+from raftkv.testing import MemberProcess
+
+CALL_SECONDS = 2.5
+PAUSE_SECONDS = 0.15
+"""Mean pause of a client between two operations, for each member of the cluster."""
+REGISTER_OPERATIONS = 200
+"""Number of operations after which the register moves to a new key."""
+AUDIT_SECONDS = 1.0
+AUDITED_WRITES = 5000
+"""Number of acknowledged writes, the newest ones, that each audit looks for."""
+_NOT_SERVING = ("starting", "non-member", "learner")
+
+
+class Traffic:
+    """Records the tracks `operation` and `checks`."""
+
+    def __init__(self, cluster: LabCluster) -> None:
+        self.calls = 0
+        """Number of operations in progress."""
+        self._paused = False
+        self._cluster = cluster
+        self._journal = cluster.journal
+        self._numbers = itertools.count()
+        self._history: list[Access] = []
+        self._receipts: deque[bytes] = deque(maxlen=AUDITED_WRITES)
+        self._lost: set[bytes] = set()
+        self._checks: Json = {
+            "operations": 0,
+            "violation": "",
+            "undecided": False,
+            "writes": 0,
+            "lost": 0,
+            "audited": 0.0,
+        }
+
+    @contextlib.contextmanager
+    def pause(self) -> Iterator[None]:
+        """Begin no operations inside this context."""
+        self._paused = True
+        try:
+            yield
+        finally:
+            self._paused = False
+
+    async def run(self) -> None:
+        """Run the clients and the audits until cancelled."""
+        served: set[MemberProcess] = set()
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                for member in set(self._cluster.members) - served:
+                    served.add(member)
+                    tasks.create_task(self._use(member))
+                await asyncio.sleep(AUDIT_SECONDS)
+                for member in self._cluster.members:
+                    if self._cluster.state(member.name)["role"] == "leader":
+                        with contextlib.suppress(ClientError):
+                            await self._audit(member)
+
+    async def _use(self, member: MemberProcess) -> None:
+        async with AsyncClient(member.endpoint, timeout=CALL_SECONDS, dial_timeout=0.5) as client:
+            for kind in itertools.cycle(("put", "get")):
+                await asyncio.sleep(random.uniform(0.5, 1.5) * PAUSE_SECONDS * len(self._cluster.members))
+                if member not in self._cluster.members:
+                    return
+                if not self._paused and self._cluster.state(member.name)["role"] not in _NOT_SERVING:
+                    self.calls += 1
+                    await self._operate(client, member.name, kind)
+                    self.calls -= 1
+
+    async def _operate(self, client: AsyncClient, member: str, kind: str) -> None:
+        number = next(self._numbers)
+        if number % REGISTER_OPERATIONS == 0:
+            self._history = []
+        key, history = f"/lab/registers/{number // REGISTER_OPERATIONS:04}", self._history
+        access = Access(kind, time.monotonic_ns(), FOREVER, b"%d" % number)
+        history.append(access)
+        event = {"member": member, "kind": kind, "began": self._journal.now(), "outcome": "ok"}
+        try:
+            response = await (self._write(client, key, number) if kind == "put" else client.range(key))
+            access.answer(time.monotonic_ns(), response)
+        except ClientError as error:
+            definite = kind == "get" or isinstance(error, Refused | NotConnected)
+            event |= {"outcome": "failed" if definite else "unknown", "error": str(error)}
+            if definite:
+                history.remove(access)
+        self._journal.add("operation", event)
+        self._check(key, history)
+
+    async def _write(self, client: AsyncClient, key: str, number: int) -> None:
+        request, receipt = rpc_pb2.TxnRequest(), b"/lab/receipts/%08d" % number
+        for written in (key.encode(), receipt):
+            request.success.add(request_put=rpc_pb2.PutRequest(key=written, value=b"%d" % number))
+        await client.txn(request)
+        self._receipts.append(receipt)
+        self._checks["writes"] += 1
+
+    def _check(self, key: str, history: list[Access]) -> None:
+        # An unanswered write that nobody has read may never take effect. Each of these would double the search.
+        seen = {access.seen for access in history}
+        verdict = linearizable([access for access in history if access.returned < FOREVER or access.value in seen])
+        self._checks["operations"] += 1
+        self._checks["undecided"] |= verdict is None
+        if verdict is False:
+            self._checks["violation"] = key
+        self._journal.set("checks", dict(self._checks))
+
+    async def _audit(self, member: MemberProcess) -> None:
+        began, expected = self._journal.now(), set(self._receipts)
+        if expected:
+            async with AsyncClient(member.endpoint, timeout=CALL_SECONDS) as client:
+                found = await client.range(min(expected), max(expected) + b"\0", keys_only=True)
+            self._lost |= expected - {kv.key for kv in found.kvs}
+            self._checks |= {"lost": len(self._lost), "audited": began}
+            self._journal.set("checks", dict(self._checks))

@@ -1,0 +1,37 @@
+"""Uses the lab's page, and reads its journal."""
+
+import json
+import urllib.request
+from typing import Any
+
+from playwright.sync_api import Page, expect
+
+from raftkv.lab.stage import Scene
+from tests.ui.browser import named
+
+Event = dict[str, Any]
+
+
+def journal(url: str) -> list[Event]:
+    """Return all events so far."""
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url + "api/events", timeout=120) as stream:
+        return json.loads(stream.readline().removeprefix(b"data:"))["events"]
+
+
+def having(events: list[Event], **fields: object) -> list[Event]:
+    return [event for event in events if fields.items() <= event.items()]
+
+
+def press(page: Page, label: str, status: int = 200) -> None:
+    """Click a button, and wait until its action is complete."""
+    with page.expect_response(lambda response: response.request.method == "POST", timeout=400_000) as response:
+        named(page, "button", label).click()
+    assert response.value.status == status, response.value.text()
+
+
+def play(page: Page, scene: Scene) -> None:
+    """Run a scene, and wait until the page has ticked everything to look for."""
+    named(page, "navigation", "Scenes").get_by_role("button", name=scene.title).click()
+    press(page, scene.action)
+    expect(named(page, "button", "Replay")).to_be_visible()
+    expect(page.locator(".steps .seen")).to_contain_text(list(scene.look_for))

@@ -1,0 +1,123 @@
+"""The controls, the checks and the export of `raftkv lab`. The tests share one cluster."""
+
+import re
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from raftkv.client import Client
+from raftkv.lab import journal as journal_module
+from raftkv.testing import until
+from tests.ui.browser import check_usable, figure, named, serving
+from tests.ui.lab import having, journal, press
+
+
+@pytest.fixture(scope="module")
+def url(browser: object) -> Iterator[str]:
+    """A lab, which must leave neither files nor processes behind."""
+    with tempfile.TemporaryDirectory() as directory:
+        with serving("raftkv", "lab", TMPDIR=directory) as address:
+            yield address
+            pids = {
+                event["pid"]
+                for event in {event["track"]: event for event in journal(address)}.values()
+                if "pid" in event
+            }
+        assert list(Path(directory).iterdir()) == []
+    assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
+
+
+def wait_for_event(url: str, **fields: object) -> None:
+    until(lambda: having(journal(url), **fields), f"an event has {fields}", pause=0.3)
+
+
+def test_one_click_cuts_a_link(page: Page, url: str) -> None:
+    page.goto(url)
+    expect(page.locator(".messages circle").first).to_be_attached()
+    press(page, "Link m0 to m1: up")
+    # Only links to the leader carry messages, and one of any two links leads there.
+    named(page, "button", "Link m0 to m2: up").press("Enter")
+    wait_for_event(url, fate="cut")
+    press(page, "Link m0 to m2: cut")
+    press(page, "End partition m0 | m1")
+    named(page, "button", "One way").click()
+    for state in ("up", "cut from m0", "cut from m1"):
+        press(page, f"Link m0 to m1: {state}")
+    named(page, "button", "Delay").click()
+    press(page, "Link m0 to m1: up")
+    press(page, "Link m0 to m1: delayed")
+    check_usable(page)
+
+
+def test_faults_of_messages(page: Page, url: str) -> None:
+    page.goto(url)
+    for label, fate in (("Duplicate", "duplicated"), ("Reorder", "late"), ("Lose", "lost")):
+        press(page, label)
+        wait_for_event(url, fate=fate)
+    press(page, "Heal all")
+
+
+def test_faults_of_a_member(page: Page, url: str) -> None:
+    page.goto(url)
+    press(page, "Remove", 409)
+    expect(page.get_by_role("alert")).to_have_text("The lab runs 3 to 5 members.")
+    page.get_by_role("button", name="m1: ").last.click()
+    expect(page.get_by_text("Member m1")).to_be_visible()
+    press(page, "Full disk")
+    wait_for_event(url, error="etcdserver: mvcc: database space exceeded")
+    for label, role in (("Pause", "paused"), ("Kill", "down")):
+        press(page, label)
+        expect(page.get_by_role("button", name=f"m1: {role}")).to_be_visible()
+    named(page, "link", "Overview").click()
+    expect(figure(page, "Health")).to_have_text("Degraded")
+    expect(page.get_by_text("2 of 3 members healthy")).to_be_visible()
+    named(page, "link", "Lab").click()
+    press(page, "Heal all")
+    expect(figure(page, "Linearizable")).to_have_text("Yes")
+    expect(figure(page, "Lost writes")).to_have_text("0")
+
+
+def test_an_exported_run_needs_no_server(page: Page, url: str, tmp_path: Path) -> None:
+    page.goto(url)
+    press(page, "Link m1 to m2: up")
+    expect(named(page, "button", "Link m1 to m2: cut")).to_be_visible()
+    with page.expect_download() as download:
+        named(page, "button", "Export").click()
+    download.value.save_as(file := tmp_path / "run.html")
+    press(page, "Link m1 to m2: cut")
+    assert url.split("/")[3] not in file.read_text()
+    page.context.set_offline(True)
+    page.goto(file.as_uri())
+    expect(named(page, "img", "Link m1 to m2: cut")).to_be_visible()
+    page.get_by_role("slider").press("Home")
+    expect(named(page, "img", "Link m1 to m2: up")).to_be_visible()
+    expect(page.get_by_role("status")).to_contain_text("No leader")
+    check_usable(page)
+
+
+def test_the_checks_notice_tampering(page: Page, url: str) -> None:
+    """This spoils the history, so it is the last test that uses the lab."""
+    page.goto(url + "#overview")
+    endpoint = page.get_by_text(re.compile("^http://")).first.inner_text()
+    named(page, "link", "Lab").click()
+    with Client(endpoint) as client:
+
+        def noticed() -> bool:
+            client.delete("/lab/", prefix=True)
+            return figure(page, "Linearizable").inner_text() == "No"
+
+        until(noticed, "a client reads a register that was deleted")
+    expect(figure(page, "Lost writes")).to_have_text(re.compile("^[1-9]"))
+
+
+def test_the_journal_drops_old_events_but_not_current_states(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(journal_module, "KEPT_SECONDS", 0)
+    recorded = journal_module.Journal()
+    for track, term in (("m0", 1), ("m0", 2), ("m1", 3), ("m1", 3)):
+        recorded.set(track, {"term": term})
+    first, second = recorded.since(-1)
+    assert (first["term"], second["term"]) == (2, 3)
+    assert recorded.since(first["time"]) == [second]

@@ -1,0 +1,151 @@
+"""Every scene of the tour shows what its text says.
+
+A browser starts each scene. The checks then ignore what its script reported, and examine the members' states, their
+messages and the clients' operations.
+"""
+
+from collections.abc import Iterator
+from itertools import groupby, permutations
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from raftkv.lab.stage import Scene
+from raftkv.lab.tour import SCENES, term_at
+from tests.ui.browser import figure, named, serving
+from tests.ui.lab import Event, having, journal, play
+
+
+class Claims:
+    """One method for each scene, with the name of its script."""
+
+    def __init__(self, events: list[Event]) -> None:
+        self.scene = having(events, track="scene")[-1]
+        self.before = {event["track"]: event for event in events if event["time"] <= self.scene["began"]}
+        self.after = {event["track"]: event for event in events}
+        self.events = [event for event in events if event["time"] > self.scene["began"]]
+        self.names = self.before["cluster"]["members"]
+        self.old = max(having([self.before[name] for name in self.names], role="leader"), key=lambda one: one["term"])
+        self.leader, self.term = self.old["track"], self.old["term"]
+        self.followers = [name for name in self.names if name != self.leader]
+
+    def find(self, **fields: object) -> list[Event]:
+        return having(self.events, **fields)
+
+    def during_faults(self) -> list[Event]:
+        changes = self.find(track="cluster")
+        start = next(event["time"] for event in changes if event["faults"])
+        end = next(event["time"] for event in having(changes, faults=[]) if event["time"] > start)
+        return [event for event in self.events if start < event["time"] < end]
+
+    def wrote_after(self, event: Event) -> bool:
+        return any(put["began"] > event["time"] for put in self.find(kind="put", outcome="ok"))
+
+    def elected(self) -> Event:
+        """Return the first state of the next leader, which needs the votes of a majority."""
+        new = next(state for state in self.find(role="leader") if state["term"] > self.term)
+        votes = self.find(kind="RequestVoteResponse", to=new["track"], term=new["term"], granted=True)
+        assert len({vote["from"] for vote in votes}) + 1 > len(self.names) / 2
+        assert new["track"] != self.leader
+        return new
+
+    def election(self) -> None:
+        new = self.elected()
+        sent = self.find(term=new["term"], **{"from": new["track"]})
+        assert having(sent, kind="PreVote")[0]["time"] < having(sent, kind="RequestVote")[0]["time"] < new["time"]
+        assert {state["vote"] == state["id"] for state in self.find(role="candidate")} == {True}
+        assert self.find(track=self.leader, role="follower", term=new["term"])
+
+    def lost_leader(self) -> None:
+        new, restarted = self.elected(), self.after[self.leader]
+        assert self.find(track=self.leader, role="down")[0]["time"] < new["time"]
+        assert self.wrote_after(new)
+        assert term_at(new, self.old["commit"]) == term_at(self.old, self.old["commit"]) is not None
+        assert self.after["checks"]["audited"] > new["time"]
+        assert restarted["pid"] != self.old["pid"]
+        assert self.find(pid=restarted["pid"], role="follower")[-1]["commit"] >= new["last"]
+
+    def minority(self) -> None:
+        split, group = self.during_faults(), self.followers[len(self.names) // 2 :]
+        puts = [put for put in having(split, kind="put") if put["began"] > split[0]["time"]]
+        assert having(split, kind="put", outcome="ok")
+        assert not any(put["member"] in group for put in having(puts, outcome="ok"))
+        assert any(put["member"] in group for put in self.find(outcome="failed", error="etcdserver: no leader"))
+        assert self.find(kind="PreVote", fate="cut")
+        for member in group:
+            assert all(state["term"] == self.term for state in having(split, track=member))
+            assert self.after[member]["commit"] > self.old["commit"]
+
+    def stale_leader(self) -> None:
+        new, states = self.elected(), self.find(track=self.leader)
+        stale = having(states, role="leader", term=self.term)[-1]
+        assert stale["time"] > new["time"]
+        lonely = range(stale["commit"] + 1, stale["last"] + 1)
+        assert {term_at(stale, index) for index in lonely} == {self.term}
+        assert new["term"] in {term_at(state, index) for state in having(states, role="follower") for index in lonely}
+
+    def split_vote(self) -> None:
+        tied = self.term + 1
+        for one, other in permutations(self.followers, 2):
+            assert self.find(track=one, role="candidate", term=tied, vote=self.before[one]["id"])
+            assert self.find(kind="RequestVoteResponse", term=tied, granted=False, to=other, **{"from": one})
+        assert self.elected()["term"] > tied
+
+    def lost_disk(self) -> None:
+        member = self.followers[0]
+        empty = [role for role, _ in groupby(state["role"] for state in self.find(track=member, last=0))]
+        assert empty[:4] == ["down", "starting", "down", "starting"]
+        assert having(self.during_faults(), kind="put", outcome="ok")
+        assert self.after[member]["id"] != self.before[member]["id"]
+        assert self.after[member]["commit"] > self.old["last"]
+
+    def membership(self) -> None:
+        size, states = len(self.names), [self.old, *self.find(track=self.leader)]
+        added = self.find(role="learner")[-1]
+        assert added["track"] not in self.names
+        assert (added["voters"], added["commit"] > self.old["commit"]) == (size, True)
+        assert [voters for voters, _ in groupby(state["voters"] for state in states)] == [size, size + 1, size]
+        assert len({index for state in states for index in state["changes"] if index > self.old["last"]}) == 3
+        assert self.wrote_after(having(states, voters=size + 1)[0])
+
+    def snapshot(self) -> None:
+        member = self.followers[0]
+        sent = self.find(kind="InstallSnapshot", to=member)[0]
+        then = self.before | {event["track"]: event for event in self.events if event["time"] < sent["time"]}
+        assert then[sent["from"]]["snapshot"] > then[member]["last"]
+        assert self.after[member]["commit"] > self.after[member]["snapshot"] > then[member]["last"]
+
+
+@pytest.fixture(scope="module", params=["3", pytest.param("5", marks=pytest.mark.soak)])
+def url(request: pytest.FixtureRequest, browser: object) -> Iterator[str]:
+    with serving("raftkv", "lab", "--members", request.param) as address:
+        yield address
+
+
+def check(page: Page, url: str, scene: Scene) -> Claims:
+    play(page, scene)
+    expect(page.locator(".faults button")).to_have_count(0)
+    claims = Claims(journal(url))
+    getattr(claims, scene.script.__name__)()
+    expect(figure(page, "Linearizable")).to_have_text("Yes")
+    expect(figure(page, "Lost writes")).to_have_text("0")
+    if scene.script.__name__ == "stale_leader":
+        page.locator(".steps button").nth(1).click()
+        expect(named(page, "group", "Network").get_by_role("button", name=": leader")).to_have_count(2)
+    return claims
+
+
+every_scene = pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.script.__name__)
+
+
+@every_scene
+def test_a_scene_shows_what_it_says(page: Page, url: str, scene: Scene) -> None:
+    page.goto(url)
+    check(page, url, scene)
+
+
+@pytest.mark.soak
+@every_scene
+def test_ten_times_in_a_row(page: Page, url: str, scene: Scene) -> None:
+    page.goto(url)
+    assert [check(page, url, scene).scene["attempt"] for _ in range(10)] == [1] * 10
