@@ -40,7 +40,8 @@ class LinearizableReads:
         self._timeout = timeout_seconds
         self._life = rng.getrandbits(64)
         self._counter = 0
-        self._context = b""
+        self._contexts: list[bytes] = []
+        """Contexts of all attempts of the current round. Each was sent after its reads arrived, so each counts."""
         self._sent_at = 0.0
         self._waiting: list[Waiter] = []
         self._round: list[Waiter] = []
@@ -63,22 +64,22 @@ class LinearizableReads:
         """Start a round for the waiting reads, unless one is in progress or no leader is known."""
         if self._round or not self._waiting or not self._node.leader:
             return
-        self._round, self._waiting = self._waiting, []
+        self._round, self._waiting, self._contexts = self._waiting, [], []
         self._send()
 
     def _send(self) -> None:
         self._counter += 1
-        self._context = _CONTEXT.pack(self._life, self._counter)
+        self._contexts.append(_CONTEXT.pack(self._life, self._counter))
         self._sent_at = self._loop.time()
         try:
-            self._node.read_index(self._context)
+            self._node.read_index(self._contexts[-1])
         except ProposalDropped:
-            self._context = b""
+            self._contexts.pop()
 
     def confirmed(self, states: Iterable[ReadState], applied: int) -> None:
         """Process the results of rounds; those of abandoned rounds are ignored."""
         for state in states:
-            if state.context == self._context and self._round:
+            if state.context in self._contexts and self._round:
                 self._applying.append((state.index, self._round))
                 self._round = []
         self.applied(applied)
