@@ -18,6 +18,7 @@ from raftkv.member.rejoin_check import may_start
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb.peer_pb2 import Acquaintance
 from raftkv.wal.disk import OsDisk
+from tests.support.disk import WrappedDisk
 from tests.support.processes import Cluster, Process, cluster, wait_log
 
 
@@ -167,11 +168,11 @@ def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
 def test_a_cancelled_call_does_not_affect_the_next_one(tmp_path: Path) -> None:
     started, proceed = threading.Event(), threading.Event()
 
-    class SlowDisk(OsDisk):
+    class SlowDisk(WrappedDisk):
         def rename(self, source: str, target: str) -> None:
             started.set()
             assert proceed.wait(60)
-            super().rename(source, target)
+            self._disk.rename(source, target)
 
     async def scenario() -> None:
         peers = KnownPeers(SlowDisk(), str(tmp_path))
@@ -190,7 +191,7 @@ def test_a_cancelled_call_does_not_affect_the_next_one(tmp_path: Path) -> None:
 
 
 def test_a_peer_is_reported_as_known_even_if_it_could_not_be_written(tmp_path: Path) -> None:
-    class FullDisk(OsDisk):
+    class FullDisk(WrappedDisk):
         def rename(self, source: str, target: str) -> None:
             raise OSError(28, "No space left on device")
 

@@ -11,6 +11,7 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.wal import CorruptLog, Wal, WalError
 from raftkv.wal.disk import File, OsDisk
 from raftkv.wal.format import SECTOR_BYTES
+from tests.support.disk import WrappedDisk
 
 SEGMENT = 8 << 10
 Groups = list[list[Entry]]
@@ -216,7 +217,7 @@ def contents_end(path: Path) -> int:
     return len(path.read_bytes().rstrip(b"\0"))
 
 
-class FailingDisk(OsDisk):
+class FailingDisk(WrappedDisk):
     """A disk whose n-th sync fails. Later ones succeed, as in Linux after a failed write-back."""
 
     def __init__(self, fail_at: int) -> None:
@@ -295,7 +296,7 @@ def test_an_entry_larger_than_the_rest_of_its_segment_is_read_back(tmp_path: Pat
     assert [(entry[1], len(entry[3])) for entry in contents.entries] == list(enumerate(sizes, 1))
 
 
-class NearlyFull(OsDisk):
+class NearlyFull(WrappedDisk):
     """A disk without space for a whole segment."""
 
     left = 1 << 30

@@ -168,6 +168,7 @@ def test_heartbeats_overtake_queued_entries_but_entries_keep_their_order() -> No
     run(scenario())
 
 
+@pytest.mark.plain_python("replaces decode_batch")
 def test_messages_sent_together_share_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     batches: list[int] = []
     decode = transport.codec.decode_batch
