@@ -64,6 +64,7 @@ def test_an_entry_that_cannot_be_applied_stops_the_member(tmp_path: Path) -> Non
     asyncio.run(scenario())
 
 
+@pytest.mark.plain_python("replaces methods of compiled classes")
 @pytest.mark.parametrize("broken", ["compaction", "tick"])
 def test_a_failed_background_task_stops_the_member(
     broken: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
