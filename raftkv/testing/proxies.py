@@ -38,6 +38,7 @@ class Proxies:
         self._pipes: set[Pipe] = set()
         self._changed = asyncio.Event()
         self._sockets = contextlib.ExitStack()
+        self._listeners: list[int] = []
         self._thread = LoopThread()
         self._closed = False
 
@@ -63,6 +64,7 @@ class Proxies:
 
         server = await asyncio.start_server(accepted, "127.0.0.1", 0)
         self._sockets.callback(server.close)
+        self._listeners.append(server.sockets[0].fileno())
         return int(server.sockets[0].getsockname()[1])
 
     async def _serve(
@@ -144,6 +146,11 @@ class Proxies:
 
     def close(self) -> None:
         async def close_sockets() -> None:
+            for listener in self._listeners:
+                asyncio.get_running_loop().remove_reader(listener)
+            # An accepted connection reaches its handler a few iterations later, and only the handler closes it.
+            for _ in range(10):
+                await asyncio.sleep(0)
             self._sockets.close()
 
         self._closed = True
