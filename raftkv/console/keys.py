@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from raftkv import errors
 from raftkv.client import AsyncClient
 from raftkv.console.site import Json, SiteError
-from raftkv.console.tree import list_children
+from raftkv.console.tree import TreePage, list_children
 from raftkv.console.values import ObjectFormat, key_bytes, key_text, parse, show
 from raftkv.pb import kv_pb2, rpc_pb2
 
@@ -28,9 +28,7 @@ class KeyBrowser:
 
     async def children(self, prefix: str, start: str = "") -> Json:
         """Return a page of the folders and keys directly below a prefix."""
-        page = await list_children(self._client, key_bytes(prefix), key_bytes(start))
-        children = [(key_text(name), count) for name, count in page.children.items()]
-        return {"children": children, "next": key_text(page.next), "revision": page.revision}
+        return _page(await list_children(self._client, key_bytes(prefix), key_bytes(start)))
 
     async def value(self, key: str, revision: int = 0) -> Json | None:
         """Return a key with its value as text, or None if it does not exist."""
@@ -106,6 +104,15 @@ class KeyBrowser:
                 receiving.result()
             finally:
                 receiving.cancel()
+
+
+def _page(page: TreePage) -> Json:
+    return {
+        "children": [(key_text(name), count) for name, count in page.children.items()],
+        "next": key_text(page.next),
+        "revision": page.revision,
+        "inner": page.inner and _page(page.inner),
+    }
 
 
 def _version(kv: kv_pb2.KeyValue) -> Json:

@@ -12,11 +12,14 @@ from typing import NamedTuple
 
 from raftkv.client import AsyncClient
 from raftkv.client.requests import key_range, prefix_end
+from raftkv.pb.rpc_pb2 import RangeResponse
 
 PAGE_KEYS = 100
 """Limit of one request, and the number of children after which a page ends."""
-PAGE_SECONDS = 0.2
+PAGE_SECONDS = 0.1
 """Time after which a page ends, so that the browser can show it."""
+MAX_DESCENT = 8
+"""Depth up to which a page includes that of its only folder."""
 
 
 class TreePage(NamedTuple):
@@ -27,10 +30,17 @@ class TreePage(NamedTuple):
     next: bytes
     """Key at which the next page starts; empty on the last page."""
     revision: int
+    inner: "TreePage | None" = None
+    """First page of the only child, if that is a large folder."""
 
 
-async def list_children(client: AsyncClient, prefix: bytes, start: bytes = b"") -> TreePage:
-    """Return the children of `prefix` in key order, beginning at the key `start`. Raises the client's errors."""
+async def list_children(
+    client: AsyncClient, prefix: bytes, start: bytes = b"", known: RangeResponse | None = None
+) -> TreePage:
+    """Return the children of `prefix` in key order, beginning at the key `start`. Raises the client's errors.
+
+    `known` is the response to the first request, if the caller has it.
+    """
 
     async def count(key: bytes, range_end: bytes) -> int:
         return (await client.range(key, range_end, count_only=True, revision=revision)).count
@@ -40,8 +50,8 @@ async def list_children(client: AsyncClient, prefix: bytes, start: bytes = b"") 
     children: Counter[bytes] = Counter()
     deadline = time.monotonic() + PAGE_SECONDS
     while not children or (len(children) < PAGE_KEYS and time.monotonic() < deadline):
-        found = await client.range(cursor, window_end, limit=PAGE_KEYS, keys_only=True, revision=revision)
-        revision = revision or found.header.revision
+        found = known or await client.range(cursor, window_end, limit=PAGE_KEYS, keys_only=True, revision=revision)
+        revision, known = revision or found.header.revision, None
         children.update(b"".join(kv.key[len(prefix) :].partition(b"/")[:2]) for kv in found.kvs)
         if not found.more:
             if window_end == end:
@@ -58,7 +68,10 @@ async def list_children(client: AsyncClient, prefix: bytes, start: bytes = b"") 
                 # The first folder often holds all keys, so the rest is faster to count.
                 children[last] = found.count - await count(cursor, end)
             if not before and children[last] == found.count:
-                return TreePage(children, b"", revision)
+                # The folder has the same keys, so etcd need not count them again.
+                descend = not start and prefix.count(b"/") < MAX_DESCENT
+                inner = await list_children(client, prefix + last, known=found) if descend else None
+                return TreePage(children, b"", revision, inner)
         if before:
             shared = commonprefix([before[-1], last]) or b""  # noqa: RUF071 (keys are not paths)
             window_end = prefix_end(prefix + shared)

@@ -14,6 +14,7 @@ from raftctl.kubernetes.objects import decode
 from raftkv.client import Client
 from raftkv.client.requests import ALARM
 from raftkv.pb import rpc_pb2
+from raftkv.testing import until
 from tests.cli.raftctl import LONG_TIMEOUTS, raftctl
 from tests.cli.servers import KINDS, serve, serve_tls
 from tests.support.certificates import Authority
@@ -96,6 +97,16 @@ def test_the_tree_works_with_the_keyboard_and_follows_changes(page: Page, client
     expect(page.get_by_role("treeitem")).to_have_text(["a/3", "1", "15", "2", "c/1"])
     expect(named(page, "group", "Value")).to_have_text("changed")
     check_usable(page)
+
+
+@one_server
+def test_a_large_folder_loads_while_it_is_scrolled(page: Page, client: Client, url: str) -> None:
+    put_all(client, [("/only/a/1", b""), *((f"/only/k{number:03}", b"") for number in range(250))])
+    page.goto(url + "#keys")
+    expect(page.get_by_role("treeitem")).to_contain_text(["/251", "only/251", "a/1", "k000"])
+    until(lambda: page.get_by_role("tree").press("End") or named(page, "treeitem", "k249").count())
+    expect(named(page, "treeitem", "k249")).to_have_attribute("aria-posinset", "251")
+    assert page.get_by_role("treeitem").count() < 60
 
 
 @one_server

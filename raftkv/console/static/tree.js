@@ -25,6 +25,15 @@ class TreeNode {
     return this.pages.at(-1)?.next === "";
   }
 
+  /** Append a page of children. A folder without siblings opens by itself. */
+  add({ children, inner, ...page }) {
+    this.children.push(...children.map(([name, count]) => new TreeNode(this, name, count)));
+    this.pages.push(page);
+    const [first, second] = this.children;
+    if (this.complete && first?.isFolder && !second) first.open = true;
+    if (inner) first.add(inner);
+  }
+
   /** Count a key that was created (version 1) or deleted (version 0), unless its page already reflects that. */
   apply(change) {
     const page = this.pages.find(({ next }) => next === "" || change.key < next);
@@ -89,11 +98,7 @@ export class KeyTree {
   async load(folder) {
     this.loading = true;
     try {
-      const { children, ...page } = await call("children", { prefix: folder.path, start: folder.pages.at(-1)?.next });
-      folder.children.push(...children.map(([name, count]) => new TreeNode(folder, name, count)));
-      folder.pages.push(page);
-      const [first, second] = folder.children;
-      if (folder.complete && first?.isFolder && !second) first.open = true;
+      folder.add(await call("children", { prefix: folder.path, start: folder.pages.at(-1)?.next }));
     } catch (error) {
       folder.failed = true;
       this.report(error);
