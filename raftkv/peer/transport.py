@@ -183,6 +183,8 @@ class PeerTransport:
         for reader in self._incoming:
             reader.cancel()
         for stream in (*self._leaving, *self._streams.values()):
+            # A leader that has removed itself has no later chance to announce that commit.
+            stream.send_delayed()
             self._retire(stream)
         for timer in self._leaving.values():
             timer.cancel()
@@ -276,7 +278,7 @@ class _Stream:
     def delay(self, message: Message) -> bool:
         """Keep a silent append that the next append is likely to replace. Return False if the message must be sent."""
         if not isinstance(message, AppendEntries):
-            self._send_delayed()
+            self.send_delayed()
             return False
         now, replaced = time.monotonic(), self._take_delayed()
         if not message.silent:
@@ -285,7 +287,7 @@ class _Stream:
         self._committed_at = now
         if replaced is not None or not self._in_series or now - self.forwarded_at < FORWARDING_SECONDS:
             return False
-        self._delayed = message, asyncio.get_running_loop().call_later(COMMIT_DELAY_SECONDS, self._send_delayed)
+        self._delayed = message, asyncio.get_running_loop().call_later(COMMIT_DELAY_SECONDS, self.send_delayed)
         return True
 
     def _take_delayed(self) -> Message | None:
@@ -296,7 +298,8 @@ class _Stream:
         timer.cancel()
         return message
 
-    def _send_delayed(self) -> None:
+    def send_delayed(self) -> None:
+        """Send the delayed append now, if there is one."""
         if (message := self._take_delayed()) is not None:
             self.put(message)
             self.flush()

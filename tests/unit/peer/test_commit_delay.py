@@ -70,3 +70,14 @@ def test_a_write_on_the_follower_does_not_wait() -> None:
             await follower.until(lambda: commit(2) in follower.received)
 
     run(main())
+
+
+def test_the_last_commit_is_sent_before_the_leader_stops() -> None:
+    async def main() -> None:
+        async with series() as (leader, follower):
+            leader.send(commit(2))
+            assert leader.transport is not None
+            await leader.transport.close()
+            await follower.until(lambda: commit(2) in follower.received)
+
+    run(main())
