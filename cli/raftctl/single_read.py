@@ -11,6 +11,8 @@ import threading
 import time
 from typing import Any
 
+from google.protobuf.message import DecodeError
+
 from raftkv import client
 from raftkv.client.requests import HTTPS, A, Q, Rpc, targets
 from raftkv.client.tls import ClientTls
@@ -34,7 +36,7 @@ def read(rpc: Rpc[Q, A], request: Q, endpoints: list[str], *, timeout: float, **
     message = struct.pack(">BI", 0, request.ByteSize()) + request.SerializeToString()
     simple = not options["user"] and not options["token"] and len(message) <= _MAX_FRAME and len(target) < 127
     if simple and (connection := _connect(target, options["tls"], options["dial_timeout"] * DIAL_SHARE)):
-        with connection, contextlib.suppress(OSError):
+        with connection, contextlib.suppress(OSError, DecodeError):
             headers = _headers(rpc, target, deadline - time.monotonic())
             connection.sendall(_frame(_HEADERS, _END_HEADERS, 1, headers) + _frame(_DATA, _END_STREAM, 1, message))
             blocks, body = _response(connection, deadline)

@@ -86,7 +86,13 @@ def truncate(server: FaultyServer, connection: h2.connection.H2Connection, strea
     return True
 
 
-@pytest.mark.parametrize("fault", [close, reset, truncate, answer(14, "etcdserver: no leader")])
+def garble(server: FaultyServer, connection: h2.connection.H2Connection, stream: int) -> bool:
+    connection.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
+    connection.send_data(stream, b"\0\0\0\0\x01\xff", end_stream=True)
+    return True
+
+
+@pytest.mark.parametrize("fault", [close, reset, truncate, garble, answer(14, "etcdserver: no leader")])
 def test_a_failed_read_goes_to_the_next_endpoint(live: str, fault: Fault) -> None:
     with faulty(fault) as server:
         assert run("--endpoints", f"{server.endpoint},{live}", *TIMEOUTS, "get", "small").stdout == b"small\nvalue\n"
