@@ -158,7 +158,7 @@ def main() -> None:
     """Run raftctl and exit."""
     # gRPC would log to stderr. It reads the variable when it is imported.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-    # Imports create many objects and little garbage. Searching it, here and at exit, slows down short commands.
+    # Imports create many objects and little garbage. Collections, including the one at exit, slow down short commands.
     gc.set_threshold(50_000)
     # protobuf imports its Python implementation even if it uses the one in C.
     _defer_import("google.protobuf.internal.python_message")

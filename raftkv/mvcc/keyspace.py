@@ -379,7 +379,7 @@ class Keyspace:
     # Writes, called by `Writer`
 
     def record_put(self, key: bytes, encoded_kv: bytes, newest: bytes | None, main: int, sub: int) -> None:
-        """Store a new version of a key, whose newest version so far is given."""
+        """Store a new version of a key. `newest` is the version that it replaces, if any."""
         for scan in self._scans:
             scan.before_change(key, newest)
         if newest is None:

@@ -58,7 +58,7 @@ class UnaryCall(CancelScope):
         self._max_send_bytes = max_send_bytes
         self._create: Callable[[], Response] | None = None
         self._unsent: asyncio.Future[Outcome | None] | None = None
-        """Returns what `serve` has to send; None if the request has no task."""
+        """Future for the outcome that `serve` must send; None if the request has no task."""
 
     def start(self, message: bytes, context: Context, deadlines: Deadlines) -> None:
         """Run the handler, and respond when its result is ready."""
