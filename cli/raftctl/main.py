@@ -2,7 +2,7 @@
 
 import contextlib
 import gc
-import importlib.util
+import importlib
 import os
 import sys
 from typing import NamedTuple
@@ -160,8 +160,6 @@ def main() -> None:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     # Imports create many objects and little garbage. Collections, including the one at exit, slow down short commands.
     gc.set_threshold(50_000)
-    # protobuf imports its Python implementation even if it uses the one in C.
-    _defer_import("google.protobuf.internal.python_message")
     if "_RAFTCTL_COMPLETE" in os.environ:
         raftctl.main(prog_name="raftctl")
     try:
@@ -173,16 +171,6 @@ def main() -> None:
         status = BROKEN_PIPE
     gc.freeze()
     sys.exit(status)
-
-
-def _defer_import(name: str) -> None:
-    """Load a submodule, if it exists, when it is first used instead of when it is imported."""
-    with contextlib.suppress(ImportError):
-        if name not in sys.modules and (spec := importlib.util.find_spec(name)) and spec.loader:
-            module = sys.modules[name] = importlib.util.module_from_spec(spec)
-            importlib.util.LazyLoader(spec.loader).exec_module(module)
-            parent, _, child = name.rpartition(".")
-            setattr(sys.modules[parent], child, module)
 
 
 def _run() -> int:

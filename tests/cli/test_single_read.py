@@ -18,17 +18,7 @@ from tests.support.certificates import Authority
 from tests.unit.client.faulty import Fault, FaultyServer, answer, close, faulty, refusing, silence
 
 TIMEOUTS = ("--command-timeout", "170s", "--dial-timeout", "170s")
-SLOW_IMPORTS = {
-    "asyncio",
-    "cryptography",
-    "google.protobuf.text_format",
-    "grpc",
-    "hpack",
-    "json",
-    "logging",
-    "ssl",
-    "yaml",
-}
+SLOW_IMPORTS = {"asyncio", "cryptography", "grpc", "hpack", "json", "logging", "ssl", "yaml"}
 LARGE = bytes(range(256)) * 4096
 
 
