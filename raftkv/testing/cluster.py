@@ -304,11 +304,15 @@ class Cluster(MemberGroup):
             yield PATIENCE_SECONDS
 
     def _disarm(self, member: MemberProcess, seconds: float = PATIENCE_SECONDS) -> None:
-        request = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=member.id, alarm="NOSPACE")
+        """Disarm the NOSPACE alarm of a member, and those of former IDs: a wiped member returns with a new one."""
+        others = {other.id for other in self.members if other is not member}
 
-        def disarmed() -> rpc_pb2.AlarmResponse:
+        def disarmed() -> bool:
             with self._leader_client(seconds) as client:
-                return client.call(req.ALARM, request)
+                alarms = client.call(req.ALARM, rpc_pb2.AlarmRequest(action="GET", alarm="NOSPACE")).alarms
+                for owner in {member.id, *(alarm.memberID for alarm in alarms)} - others:
+                    client.call(req.ALARM, rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=owner, alarm="NOSPACE"))
+            return True
 
         until(disarmed, f"the alarm of {member} is disarmed", seconds)
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import platform
 import random
 import signal
 import tempfile
@@ -52,9 +53,11 @@ class MemberGroup(Endpoints):
 
         Raises:
             ValueError: an argument is not valid.
-            OSError: namespaces are not available.
+            OSError: the system is not Linux, or namespaces are not available.
             MemberExited: a member refused to start, for example because of a flag.
         """
+        if (system := platform.system()) != "Linux":
+            raise OSError(f"a test cluster needs Linux, not {system}: run it in a container or a virtual machine")
         if members < 1:
             raise ValueError(f"members={members}: a cluster needs at least one member")
         if network not in ("proxies", "namespaces"):

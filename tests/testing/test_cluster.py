@@ -190,6 +190,7 @@ def test_members_are_added_and_removed(cluster: Cluster) -> None:
 
 def test_heal_ends_faults_that_depend_on_each_other(cluster: Cluster) -> None:
     a, b, c = cluster.members
+    cluster.full_disk(a)  # Its alarm outlives its ID.
     cluster.full_disk(b)
     cluster.wipe(a)
     cluster.kill(b)
@@ -215,6 +216,12 @@ def test_mistakes_are_explained(cluster: Cluster, mistake: Callable, message: st
     with pytest.raises((KeyError, ValueError, MemberExited), match=message):
         mistake(cluster)
     assert cluster.faults == []
+
+
+def test_other_systems_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("platform.system", lambda: "Darwin")
+    with pytest.raises(OSError, match="needs Linux, not Darwin"):
+        Cluster()
 
 
 def test_the_exception_of_an_observer_is_raised_at_the_end() -> None:
