@@ -59,9 +59,9 @@ def relay_requests(page: Page) -> None:
     """
 
     def relay(route: Route) -> None:
-        # The tab or the server may be closed meanwhile.
+        # The tab or the server may be closed meanwhile. The retry is for an idle connection that the server closes.
         with contextlib.suppress(Error):
-            route.fulfill(response=route.fetch(timeout=0))
+            route.fulfill(response=route.fetch(timeout=0, max_retries=1))
 
     page.route(re.compile(r"^http:(?!.*/api/(events|changes))"), relay)
 

@@ -1,6 +1,7 @@
 """Uses the lab's page, and reads its journal."""
 
 import json
+import re
 import urllib.request
 from typing import Any
 
@@ -22,10 +23,17 @@ def having(events: list[Event], **fields: object) -> list[Event]:
     return [event for event in events if fields.items() <= event.items()]
 
 
-def press(page: Page, label: str, status: int = 200) -> None:
-    """Click a button, and wait until its action is complete."""
-    with page.expect_response(lambda response: response.request.method == "POST", timeout=400_000) as response:
-        named(page, "button", label).click()
+def press(page: Page, label: str, status: int = 200, key: str = "") -> None:
+    """Click a button, or press a key on it, and wait until its action is complete.
+
+    `relay_requests` only works during calls of Playwright, so a request that is not awaited may never be sent.
+    """
+    button = named(page, "button", label)
+    with page.expect_response(re.compile("/api/(act|undo|play)$"), timeout=400_000) as response:
+        if key:
+            button.press(key)
+        else:
+            button.click()
     assert response.value.status == status, response.value.text()
 
 

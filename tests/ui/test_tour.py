@@ -71,7 +71,8 @@ class Claims:
         assert having(split, kind="put", outcome="ok")
         assert not any(put["member"] in group for put in having(puts, outcome="ok"))
         assert any(put["member"] in group for put in self.find(outcome="failed", error="etcdserver: no leader"))
-        assert self.find(kind="PreVote", fate="cut")
+        # Its pre-votes may never reach the proxy: pings can end the connections before the election timeout.
+        assert having(split, track=group[0], role="pre-candidate")
         for member in group:
             assert all(state["term"] == self.term for state in having(split, track=member))
             assert self.after[member]["commit"] > self.old["commit"]
