@@ -59,6 +59,11 @@ class LabCluster(Cluster):
         self._links_of[fault] = [*product(group, others), *product(others, group)]
         return fault
 
+    def isolate(self, member: MemberProcess | str) -> ActiveFault:
+        fault, name = super().isolate(member), self[member].name
+        self._links_of[fault] = [link for other in self.names(name) for link in ((name, other), (other, name))]
+        return fault
+
     def cut_direction(self, source: str, target: str) -> ActiveFault:
         """Cut one direction of a link."""
         fault = self.cut(source, target)

@@ -9,15 +9,15 @@ from functools import partial
 
 from raftkv.console.site import SiteError
 from raftkv.lab.cluster import LabCluster
-from raftkv.lab.stage import perform
+from raftkv.lab.stage import STEP_SECONDS, perform
 from raftkv.lab.tour import SCENES
 from raftkv.lab.traffic import Traffic
-from raftkv.testing import MemberExited
+from raftkv.testing import ActiveFault, MemberExited
 
 MIN_MEMBERS, MAX_MEMBERS = 3, 5
 """Range of sizes. A smaller cluster survives no failure, and a larger one does not fit the page."""
 LEADER_SECONDS = 8.0
-"""Time to wait for a leader before an action that needs one is refused."""
+"""Time to wait for a leader before an action that needs one is refused, if faults may prevent an election."""
 _MESSAGE_PROBABILITY = 0.3
 
 
@@ -38,9 +38,9 @@ class Controls:
             "reorder_messages": lambda: cluster.reorder_messages(_MESSAGE_PROBABILITY, seconds=0.5),
             # One member
             "kill": cluster.kill,
-            "restart": cluster.restart,
+            "restart": self._restart,
             "pause": cluster.pause,
-            "isolate": lambda member: cluster.separate([member]),
+            "isolate": cluster.isolate,
             "slow_disk": lambda member: cluster.slow_disk(member, 0.5),
             "full_disk": cluster.full_disk,
             "wipe": self._wipe,
@@ -63,9 +63,7 @@ class Controls:
         """End the fault with this ID, if it is still in effect."""
         for active in self._cluster.faults:
             if id(active) == fault:
-                if active.kind == "wipe":
-                    await self._run(self._leader)
-                await self._run(active.undo)
+                await self._run(partial(self._undo, active))
 
     async def play(self, title: str) -> None:
         """Run a scene of the tour."""
@@ -88,7 +86,7 @@ class Controls:
 
     def _leader(self) -> str:
         try:
-            return self._cluster.leader(timeout=LEADER_SECONDS).name
+            return self._cluster.leader(timeout=LEADER_SECONDS if self._cluster.faults else STEP_SECONDS).name
         except TimeoutError:
             raise ValueError("This needs a leader, and there is none. End some faults first.") from None
 
@@ -102,6 +100,21 @@ class Controls:
         if any(fault.kind == "wipe" for fault in self._cluster.faults):
             raise ValueError("Replace the wiped member first. A cluster that loses most of its disks cannot recover.")
         self._cluster.wipe(member)
+
+    def _undo(self, fault: ActiveFault) -> None:
+        self._check_wiped(fault)
+        fault.undo()
+
+    def _restart(self, member: str) -> None:
+        for fault in self._cluster.faults:
+            if fault.affects(self._cluster[member]):
+                self._check_wiped(fault)
+        self._cluster.restart(member)
+
+    def _check_wiped(self, fault: ActiveFault) -> None:
+        # A wiped member could wait for the others for minutes, and block the action that reconnects them.
+        if fault.kind == "wipe" and len(self._cluster.faults) > 1:
+            raise ValueError(f"{fault.member} has no data and needs the other members. End the other faults first.")
 
     def _add(self) -> None:
         self._check_resize(+1)

@@ -12,7 +12,7 @@ from raftkv.client import Client
 from raftkv.lab import journal as journal_module
 from raftkv.testing import until
 from tests.ui.browser import check_usable, figure, named, serving
-from tests.ui.lab import having, journal, press
+from tests.ui.lab import Event, having, journal, press
 
 
 @pytest.fixture(scope="module")
@@ -34,12 +34,22 @@ def wait_for_event(url: str, **fields: object) -> None:
     until(lambda: having(journal(url), **fields), f"an event has {fields}", pause=0.3)
 
 
+def state(url: str, member: str) -> Event:
+    """Return the last state that a member reported itself."""
+    return until(lambda: [event for event in having(journal(url), track=member) if "id" in event], pause=0.3)[-1]
+
+
+def select(page: Page, member: str) -> None:
+    page.get_by_role("button", name=re.compile(f"^{member}: ")).press("Enter")
+    expect(page.get_by_text(f"Member {member}")).to_be_visible()
+
+
 def test_one_click_cuts_a_link(page: Page, url: str) -> None:
     page.goto(url)
     expect(page.locator(".messages circle").first).to_be_attached()
     press(page, "Link m0 to m1: up")
     # Only links to the leader carry messages, and one of any two links leads there.
-    named(page, "button", "Link m0 to m2: up").press("Enter")
+    press(page, "Link m0 to m2: up", key="Enter")
     wait_for_event(url, fate="cut")
     press(page, "Link m0 to m2: cut")
     press(page, "End partition m0 | m1")
@@ -64,8 +74,7 @@ def test_faults_of_a_member(page: Page, url: str) -> None:
     page.goto(url)
     press(page, "Remove", 409)
     expect(page.get_by_role("alert")).to_have_text("The lab runs 3 to 5 members.")
-    page.get_by_role("button", name="m1: ").last.click()
-    expect(page.get_by_text("Member m1")).to_be_visible()
+    select(page, "m1")
     press(page, "Full disk")
     wait_for_event(url, error="etcdserver: mvcc: database space exceeded")
     for label, role in (("Pause", "paused"), ("Kill", "down")):
@@ -76,6 +85,38 @@ def test_faults_of_a_member(page: Page, url: str) -> None:
     expect(page.get_by_text("2 of 3 members healthy")).to_be_visible()
     named(page, "link", "Lab").click()
     press(page, "Heal all")
+    expect(figure(page, "Linearizable")).to_have_text("Yes")
+    expect(figure(page, "Lost writes")).to_have_text("0")
+
+
+def test_a_member_is_restarted_wiped_and_replaced(page: Page, url: str) -> None:
+    page.goto(url)
+    old = state(url, "m0")
+    press(page, "Restart")
+    until(lambda: state(url, "m0")["pid"] != old["pid"], "m0 is a new process", pause=0.3)
+    for label in ("Slow disk", "Isolate", "Wipe disk"):
+        press(page, label)
+        expect(named(page, "button", label)).to_have_attribute("aria-pressed", "true")
+    expect(page.get_by_role("button", name=": cut")).to_have_count(2)
+    for label in ("Restart", "End wipe m0"):
+        press(page, label, 409)
+        expect(page.get_by_role("alert")).to_contain_text("End the other faults first.")
+    for label in ("Slow disk", "Isolate", "Wipe disk"):
+        press(page, label)
+    until(lambda: state(url, "m0")["id"] != old["id"], "m0 has a new ID", pause=0.3)
+
+
+def test_faults_and_changes_of_the_cluster(page: Page, url: str) -> None:
+    page.goto(url)
+    for label, effect, count in (("Partition", ": cut", 2), ("Kill leader", ": down", 1)):
+        press(page, label)
+        expect(page.get_by_role("button", name=effect)).to_have_count(count)
+        press(page, "Heal all")
+    press(page, "Add member")
+    wait_for_event(url, track="m3", voters=4)
+    select(page, "m3")
+    press(page, "Remove")
+    expect(page.get_by_role("button", name="m3: ")).to_have_count(0)
     expect(figure(page, "Linearizable")).to_have_text("Yes")
     expect(figure(page, "Lost writes")).to_have_text("0")
 

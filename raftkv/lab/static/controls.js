@@ -103,8 +103,9 @@ export class Controls {
     const toggle =
       (member) =>
       ([action, label]) => {
+        // A single cut link is also a partition, so that button does not toggle.
         const fault = this.cluster.faults.find(
-          (one) => one.kind === action && (one.member ?? "") === member && !one.links.length,
+          (one) => one.kind === action && (one.member ?? "") === member && action !== "partition",
         );
         if (fault) return this.callButton(label, "undo", { fault: fault.id }, { class: "bad", "aria-pressed": true });
         return this.callButton(label, "act", { action, member });
