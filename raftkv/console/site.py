@@ -190,6 +190,8 @@ def _arguments(function: Callable[..., Any], text: str | bytes) -> Json:
     for name, value in arguments.items():
         if not isinstance(value, kind := signature.parameters[name].annotation):
             raise SiteError(f"The argument {name} of {function.__name__} must be of type {kind.__name__}.")
+        if isinstance(value, int) and value.bit_length() > 63:
+            raise SiteError(f"The argument {name} of {function.__name__} is out of range: {value}.")
     return arguments
 
 

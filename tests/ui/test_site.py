@@ -68,7 +68,7 @@ def test_every_request_needs_the_token_and_the_same_origin(url: str, path: str, 
 def test_invalid_requests_are_refused(url: str) -> None:
     assert request(url + "../site.py").status == 404
     assert request(url + 'api/delete?{"key":"a","revision":1}').status == 404
-    for body in ([], {}, {"key": 1}, {"key": "€"}, {"key": "a", "other": 1}):
+    for body in ([], {}, {"key": 1}, {"key": "€"}, {"key": "a", "other": 1}, {"key": "a", "revision": 2**63}):
         assert request(url + "api/value", body).status == 400
 
 
