@@ -72,8 +72,9 @@ class Member:
 
     def _start(self) -> None:
         with self._log.open("wb") as output:
+            # Not a new session: Linux shares CPUs equally among sessions, so the loops of `awake` would not yield.
             self._process = subprocess.Popen(
-                self._command, cwd=self._directory, stdout=output, stderr=output, start_new_session=True
+                self._command, cwd=self._directory, stdout=output, stderr=output, process_group=0
             )
         self.connection = Connection(self.endpoint)
 
