@@ -22,6 +22,14 @@ from raftkv.wal.format import CorruptLog, LogRecord, RecordType, SegmentHeader, 
 SEGMENT_BYTES = 64 << 20
 SHORT_SEGMENT_FACTOR = 16
 """New segments are smaller by this factor if the disk has no space for a full one."""
+ZERO_AHEAD_BYTES = 256 << 10
+"""A small group that crosses a multiple of this size is followed by zeros up to the next one.
+
+The first write to an allocated block also changes the file's metadata, which fdatasync must then write as well. With
+the zeros, one group pays for this instead of every group that reaches a new block.
+"""
+SMALL_GROUP_BYTES = 16 << 10
+"""For larger groups, writing each block twice costs more than the metadata."""
 
 
 class EntryLike(Protocol):
@@ -233,12 +241,19 @@ class Wal:
         if self._position + needed > self._size:
             self._rotate(needed)
         assert self._file is not None, "the log is closed"
-        self._file.write(self._position, records + fmt.encode_marker(self._position, groups[-1].chain))
+        marker = fmt.encode_marker(self._position, groups[-1].chain)
+        self._file.write(self._position, records + marker + self._zeros_after(needed))
         self._file.sync()
         self._position += needed
         self._written = groups[-1]
         segment = self._segments[-1]
         segment.last_index = max(segment.last_index, *(group.last_index for group in groups))
+
+    def _zeros_after(self, group_bytes: int) -> bytes:
+        end = self._position + group_bytes
+        if end % ZERO_AHEAD_BYTES < group_bytes <= SMALL_GROUP_BYTES:
+            return bytes(min(ZERO_AHEAD_BYTES - end % ZERO_AHEAD_BYTES, self._size - end))
+        return b""
 
     def release(self, index: int) -> None:
         """Remove segments that contain only entries up to `index`, except the last segment. Blocks, as `write`.

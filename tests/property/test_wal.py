@@ -11,6 +11,7 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.wal import CorruptLog, Wal, WalError
 from raftkv.wal.disk import File, OsDisk
 from raftkv.wal.format import SECTOR_BYTES
+from raftkv.wal.log import SMALL_GROUP_BYTES, ZERO_AHEAD_BYTES
 from tests.support.disk import WrappedDisk
 
 SEGMENT = 8 << 10
@@ -71,6 +72,21 @@ def read(directory: Path) -> tuple[list[tuple[int, int, int, bytes]], tuple[int,
     wal.close()
     assert contents.identity == b"identity"
     return contents.entries, contents.hard_state, contents.repaired
+
+
+@pytest.mark.parametrize(("size", "zeros"), [(2000, 1.5), (SMALL_GROUP_BYTES, 0)])
+def test_small_groups_write_zeros_ahead_within_their_segment(tmp_path: Path, size: int, zeros: float) -> None:
+    disk, segment = OsDisk(), 5 * ZERO_AHEAD_BYTES // 2
+    wal = Wal.create(disk, str(tmp_path), b"identity", segment)
+    made = [[Entry(1, index + 1, EntryKind.NORMAL, b"\xa5" * size)] for index in range(segment // size + 2)]
+    for group in made:
+        wal.write([wal.encode(None, group)])
+    wal.close()
+    files = [path.read_bytes() for path in tmp_path.glob("*.wal")]
+    assert [len(data) for data in files] == [segment, segment]
+    extra = disk.times.written_bytes - sum(len(data.rstrip(b"\0")) for data in files)
+    assert extra / ZERO_AHEAD_BYTES == pytest.approx(zeros, abs=0.02)
+    assert read(tmp_path) == (replay(made), (0, 0, 0), None)
 
 
 def test_a_log_truncated_within_its_header_is_refused_or_empty(tmp_path: Path) -> None:
