@@ -17,7 +17,8 @@ SETTINGS_BYTES_PER_WORK = 1 << 10
 MAX_OUTPUT_BYTES = 1 << 20
 """Maximum bytes waiting for a peer that does not read; above it, the peer is not read either. Ping responses and resets
 have no flow-control window and would pile up."""
-_WRITE_BYTES = 64 << 10
+_WRITE_BYTES = 192 << 10
+"""Data bytes that are collected for one write to the socket."""
 
 
 class SendQueue:
@@ -309,32 +310,34 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
             self._ready.append(stream)
 
     def _send_ready(self) -> None:
-        """Send queued data, one frame per stream in turn."""
+        """Send queued data. Streams that compete send one frame each in turn."""
         ready = self._ready
         while ready and self._window > 0 and not self._writing_paused:
             stream = ready.popleft()
             stream.queued = False
             # The stream may have been reset since it was queued, or its window may have shrunk.
             if stream.unsent and self._initial_window + stream.window_offset > 0:
-                self._send_frame(stream)
+                self._send_frames(stream, frames.FRAME_BYTES if ready else _WRITE_BYTES)
                 self._enqueue(stream)
                 stream.frame_sent()
 
-    def _send_frame(self, stream: StreamT) -> None:
+    def _send_frames(self, stream: StreamT, max_bytes: int) -> None:
         data = stream.unsent[0]
-        size = min(len(data), self._window, self._initial_window + stream.window_offset, frames.FRAME_BYTES)
+        size = min(len(data), self._window, self._initial_window + stream.window_offset, max_bytes)
         if size == len(data):
             stream.unsent.popleft()
         else:
             stream.unsent[0] = data[size:]
-            data = data[:size]
         self._window -= size
         stream.window_offset -= size
         stream.unsent_bytes -= size
         self.load.bytes -= size
         flags = 0 if stream.unsent else stream.last_flags
-        self._output.append(frames.FRAME_HEADER.pack(0, size, frames.DATA, flags, stream.id))
-        self._output.append(data)
+        start, full = 0, frames.FRAME_HEADER.pack(0, frames.FRAME_BYTES, frames.DATA, 0, stream.id)
+        for end in range(frames.FRAME_BYTES, size, frames.FRAME_BYTES):
+            self._output += full, data[start:end]
+            start = end
+        self._output += frames.FRAME_HEADER.pack(0, size - start, frames.DATA, flags, stream.id), data[start:size]
         self._output_bytes += size
         if self._output_bytes >= _WRITE_BYTES:
             self._write_output()

@@ -448,6 +448,8 @@ def test_a_reset_during_a_request_is_not_answered_with_a_reset() -> None:
         client.connection_made(transport)
         client.data_received(frames.settings([]))
         call = asyncio.create_task(client.call("/a", bytes(1 << 20), ()))
+        # One iteration starts the call, and the next one writes its frames.
+        await asyncio.sleep(0)
         await asyncio.sleep(0)
         sent = len(transport.written)
         assert sent > 1 << 15
