@@ -261,7 +261,7 @@ class Replica:
 
     @_fail_stop
     def receive(self, *messages: Message) -> None:
-        """Process messages from a peer that arrived together, and run the pump immediately."""
+        """Process messages from a peer that arrived together."""
         for message in messages:
             if isinstance(message, InstallSnapshot):
                 # `install` processes this message together with the store that belongs to it.
@@ -269,7 +269,7 @@ class Replica:
             if self.leadership.silent:
                 self.leadership.silent.discard(message.sender)
             self.node.step(message)
-        self._pump()
+        self.wake()
 
     @_fail_stop
     def unreachable(self, peer: NodeId) -> None:

@@ -83,6 +83,7 @@ def test_a_vote_is_in_the_log_before_it_is_sent(tmp_path: Path) -> None:
         writes: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
         server = member_of_three(tmp_path, sent, lambda work, done: writes.append((work, done)))
         server.receive(RequestVote(2, 1, 1, 0, 0, False, False))
+        await asyncio.sleep(0)
         ((work, done),) = writes
         assert sent == []
         work()
@@ -116,13 +117,15 @@ def test_a_proposal_sent_to_one_leader_is_not_sent_to_the_next(tmp_path: Path) -
     asyncio.run(scenario())
 
 
-def test_messages_received_together_share_one_immediate_write(tmp_path: Path) -> None:
+def test_messages_of_one_event_loop_iteration_share_a_write(tmp_path: Path) -> None:
     async def scenario() -> None:
         sent: list[Message] = []
         writes: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
         server = member_of_three(tmp_path, sent, lambda work, done: writes.append((work, done)))
         entries = [Entry(1, index, EntryKind.NORMAL, b"") for index in (1, 2)]
-        server.receive(*(AppendEntries(2, 1, 1, index, min(index, 1), [entries[index]], 0) for index in (0, 1)))
+        for index in (0, 1):
+            server.receive(AppendEntries(2, 1, 1, index, min(index, 1), [entries[index]], 0))
+        await asyncio.sleep(0)
         ((work, done),) = writes
         work()
         done(None)
@@ -248,11 +251,13 @@ def test_a_full_member_raises_its_alarm_once_the_proposal_queue_has_room(tmp_pat
         entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in (1, 2, 3)]
         most, server.proposals.max_pending_bytes = server.proposals.max_pending_bytes, 0
         server.receive(AppendEntries(2, 1, 1, 0, 0, entries[:1], 1))
+        await asyncio.sleep(0)
         assert (server.applier.index, len(server.proposals)) == (1, 0)
         assert not server.stopped
         server.proposals.max_pending_bytes = most
         for index in (2, 3):
             server.receive(AppendEntries(2, 1, 1, index - 1, 1, [entries[index - 1]], index))
+            await asyncio.sleep(0)
             # The alarm is proposed only once.
             assert (server.applier.index, len(server.proposals)) == (index, 1)
 
