@@ -141,8 +141,8 @@ def _tune_interpreter() -> None:
     gc.set_threshold(10_000, 10, 20)
     gc.callbacks.append(_set_aside)
     sys.setswitchinterval(0.0005)
-    # glibc keeps up to twice the largest block that was ever freed (mallopt(3), M_MMAP_THRESHOLD). Without this one, it
-    # would return the buffers of a large response to the kernel after each write, and fault them in for the next.
+    # Freeing a large block raises glibc's mmap and trim thresholds (mallopt(3)). Otherwise glibc would return the
+    # buffers of a large response to the kernel after each write.
     bytes(4 << 20)
 
 

@@ -18,7 +18,7 @@ MAX_OUTPUT_BYTES = 1 << 20
 """Maximum bytes waiting for a peer that does not read; above it, the peer is not read either. Ping responses and resets
 have no flow-control window and would pile up."""
 _WRITE_BYTES = 192 << 10
-"""Data bytes that are collected for one write to the socket."""
+"""Buffered bytes that trigger a write to the socket."""
 
 
 class SendQueue:
@@ -34,7 +34,7 @@ class SendQueue:
         self.last_flags = 0
         """Flags of the frame that empties the queue."""
 
-    def frame_sent(self) -> None:
+    def data_sent(self) -> None:
         """Continue after queued data was sent."""
 
 
@@ -310,16 +310,17 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
             self._ready.append(stream)
 
     def _send_ready(self) -> None:
-        """Send queued data. Streams that compete send one frame each in turn."""
+        """Send queued data. Competing streams take turns, one frame each."""
         ready = self._ready
         while ready and self._window > 0 and not self._writing_paused:
             stream = ready.popleft()
             stream.queued = False
             # The stream may have been reset since it was queued, or its window may have shrunk.
             if stream.unsent and self._initial_window + stream.window_offset > 0:
-                self._send_frames(stream, frames.FRAME_BYTES if ready else _WRITE_BYTES)
+                room = 0 if ready else _WRITE_BYTES - self._output_bytes
+                self._send_frames(stream, max(room, frames.FRAME_BYTES))
                 self._enqueue(stream)
-                stream.frame_sent()
+                stream.data_sent()
 
     def _send_frames(self, stream: StreamT, max_bytes: int) -> None:
         data = stream.unsent[0]

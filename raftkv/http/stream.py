@@ -265,7 +265,7 @@ class Stream(SendQueue):
         self._connection.response_sent(self)
         return True
 
-    def frame_sent(self) -> None:
+    def data_sent(self) -> None:
         """Continue after queued data was sent."""
         if self._send_waiter is not None and self.unsent_bytes <= MAX_UNSENT_BYTES // 2:
             _wake(self._send_waiter)
