@@ -60,13 +60,16 @@ class Leadership:
             self.changes += 1
             self._leaderless_ticks = 0
             logger.info("member %x follows leader %x in term %d", self._node.id, leader, self._node.term)
-            for future in self._waiters:
-                if not future.done():
-                    future.set_result(None)
+            self._wake_waiters()
         else:
             self._lost_at = self._loop.time()
             logger.info("member %x has no leader in term %d", self._node.id, self._node.term)
         self._led_by = leader
+
+    def _wake_waiters(self) -> None:
+        for future in self._waiters:
+            if self._node.leader and not future.done():
+                future.set_result(None)
 
     def tick(self) -> None:
         """End `calls` when there has been no leader for too many ticks.
@@ -75,6 +78,8 @@ class Leadership:
         """
         # `node.leader` is already cleared in the tick that starts an election; `changed` is called after it.
         if self._led_by:
+            # `changed` is not called if the leader was lost and returned between two runs of the pump.
+            self._wake_waiters()
             return
         self._leaderless_ticks += 1
         if self._leaderless_ticks < self._max_leaderless_ticks:

@@ -317,10 +317,14 @@ def test_heartbeats_are_answered_while_a_backlog_of_expired_leases_is_applied(tm
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("iterations", range(8))
-def test_a_compaction_that_begins_as_another_ends_is_completed(iterations: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("iterations", range(1, 9))
+def test_a_compaction_that_begins_as_another_ends_is_completed(
+    iterations: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The second compaction used to be forgotten: its history remained, and a task that waited for its end blocked the
     event loop."""
+    # Each pause then lasts one iteration, so that the first compaction ends within the tested ones.
+    monkeypatch.setattr("raftkv.replica.compaction.PAUSE", 0)
 
     async def scenario() -> None:
         def run_wal(work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
@@ -374,3 +378,19 @@ def test_compaction_pauses_between_its_steps_until_it_is_complete(
         assert paused == pytest.approx([expected] * len(paused))
 
     asyncio.run(scenario())
+
+
+def test_a_wait_for_a_leader_ends_if_the_same_leader_returns_before_the_pump(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        loop = asyncio.get_running_loop()
+        server = member_of_three(tmp_path, [], write_immediately)
+        server.start()
+        server.receive(Heartbeat(2, 1, 1, 0, b""))
+        await asyncio.sleep(0)
+        loop.call_soon(server.receive, RequestVote(3, 1, 2, 0, 0, False, True))
+        waiting = asyncio.ensure_future(server.leadership.wait(patient=False))
+        loop.call_soon(server.receive, Heartbeat(2, 1, 3, 0, b""))
+        await asyncio.wait_for(waiting, 5.0)
+        await server.close()
+
+    virtual.run(scenario())
