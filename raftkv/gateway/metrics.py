@@ -144,7 +144,7 @@ class Metrics:
         backend = replica.store.backend
         yield histogram("etcd_disk_wal_fsync_duration_seconds", "Fsyncs of the write-ahead log.", disk.syncs)
         yield histogram("etcd_disk_wal_write_duration_seconds", "Writes to the write-ahead log.", disk.writes)
-        yield gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the write-ahead log.", disk.written_bytes)
+        yield gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log, including zeros.", disk.written_bytes)
         yield histogram("etcd_disk_backend_commit_duration_seconds", "Commits of the store.", self._flush_seconds)
         yield histogram("etcd_disk_backend_defrag_duration_seconds", "Defragmentations.", timings.defragment)
         yield histogram("etcd_disk_backend_snapshot_duration_seconds", "Snapshots for clients.", timings.backup)

@@ -23,13 +23,13 @@ SEGMENT_BYTES = 64 << 20
 SHORT_SEGMENT_FACTOR = 16
 """New segments are smaller by this factor if the disk has no space for a full one."""
 ZERO_AHEAD_BYTES = 256 << 10
-"""A small group that crosses a multiple of this size is followed by zeros up to the next one.
+"""Size of the regions that are zeroed in advance: a small group that enters one fills the rest with zeros.
 
 The first write to an allocated block also changes the file's metadata, which fdatasync must then write as well. With
 the zeros, one group pays for this instead of every group that reaches a new block.
 """
 SMALL_GROUP_BYTES = 16 << 10
-"""For larger groups, writing each block twice costs more than the metadata."""
+"""Maximum size of a group that is followed by zeros. Large groups would gain little from writing each block twice."""
 
 
 class EntryLike(Protocol):

@@ -342,3 +342,19 @@ def test_segments_are_smaller_on_a_nearly_full_disk(tmp_path: Path) -> None:
     wal.close()
     assert [entry[1] for entry in contents.entries] == list(range(1, last + 1))
     assert 11 <= last < 30
+
+
+@pytest.mark.parametrize("lost", range(-2, 3))
+def test_a_torn_group_with_zeros_ahead_is_removed(lost: int, tmp_path: Path) -> None:
+    disk, sizes = OsDisk(), (ZERO_AHEAD_BYTES - 1500, 2500)
+    made = [[Entry(1, index, EntryKind.NORMAL, b"\xa5" * size)] for index, size in enumerate(sizes, 1)]
+    wal = Wal.create(disk, str(tmp_path), b"identity", 3 * ZERO_AHEAD_BYTES)
+    for group in made:
+        wal.write([wal.encode(None, group)])
+    wal.close()
+    assert disk.times.written_bytes == 2 * ZERO_AHEAD_BYTES
+    with next(tmp_path.glob("*.wal")).open("r+b") as file:
+        file.seek(ZERO_AHEAD_BYTES + lost * SECTOR_BYTES)
+        file.write(bytes(SECTOR_BYTES))
+    entries, _, repaired = read(tmp_path)
+    assert (entries, bool(repaired)) == (replay(made[:1]), True)
