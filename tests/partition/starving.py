@@ -25,7 +25,8 @@ from typing import Protocol
 from tests.partition.disks import PREFIX, NotPermitted, Target
 
 RUN_MS, OF_MS = 20, 200
-ADJUST_SECONDS = 1.0
+ADJUST_SECONDS = 0.4
+"""Time without throttling after which the quota is halved. Some scenarios last only five seconds."""
 MIN_QUOTA_US = 2500
 """Minimum quota: with less, a member makes no progress."""
 NEIGHBOURS = 5
