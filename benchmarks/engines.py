@@ -72,7 +72,7 @@ class Member:
 
     def _start(self) -> None:
         with self._log.open("wb") as output:
-            # Not a new session: Linux shares CPUs equally among sessions, so the loops of `awake` would not yield.
+            # Not a new session: with autogroups, sessions get equal CPU shares, and the loops of `awake` would compete.
             self._process = subprocess.Popen(
                 self._command, cwd=self._directory, stdout=output, stderr=output, process_group=0
             )
