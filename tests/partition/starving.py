@@ -3,7 +3,7 @@
 The first permitted method is used, unless RAFTKV_PARTITION_STARVING names one of them:
 
 - `quota`: the member's control group (version 1 or 2) may use 20 ms of every 200 ms for all threads together, and is
-  suspended for the rest. The quota is halved after each second in which it was sufficient.
+  suspended for the rest. The quota is halved whenever it has been sufficient for `ADJUST_SECONDS`.
 - `neighbours`: the member is bound to one processor, on which other processes run without pause.
 - `slices`: the member is stopped and continued with signals. This does not really limit its CPU time, but needs no
   permissions.
