@@ -25,6 +25,8 @@ MARK = b"#event#"
 VALUE_BYTES = 64
 OVERDUE_SECONDS = 20.0
 """Time without any event after which the run fails."""
+RECOUNT_SECONDS = 2.0
+"""Time without any event after which events are decoded and counted, because a frame header may split a marker."""
 QUIET_SECONDS = 0.1
 """Time after the last expected event in which an additional one would be noticed."""
 NANO = 10**9
@@ -120,7 +122,6 @@ class Listener:
 
     def __init__(self, plan: Watching, place: int) -> None:
         self.connection = Connection(plan.endpoint, WATCH)
-        self._messages = Messages()
         self._first: dict[int, int] = {}
         """Number of the first watcher of each stream. The others follow, and the server numbers them from 0."""
         for stream in range(place * plan.streams, (place + 1) * plan.streams):
@@ -137,9 +138,10 @@ class Listener:
         Raises:
             BadResponse: one was refused.
         """
+        messages = Messages()
         while count:
             for one in self.connection.receive():
-                for message in self._messages.take(one):
+                for message in messages.take(one):
                     response = pb.WatchResponse.FromString(message)
                     if not response.created or response.canceled:
                         raise BadResponse(f"a watcher was not created: {response.cancel_reason}")
@@ -162,13 +164,13 @@ class Listener:
 
     def deliveries(self) -> Iterator[tuple[int, int, pb.WatchResponse]]:
         """Yield the number of the watcher, the time of arrival (ns) and the response for everything received."""
-        data = b"".join(self._pieces)
+        data, messages = b"".join(self._pieces), Messages()
         place, arrived = 0, len(self._pieces[0])
         for one, end in split(data):
             while arrived < end:
                 place += 1
                 arrived += len(self._pieces[place])
-            for message in self._messages.take(one) if one.stream else ():
+            for message in messages.take(one) if one.stream else ():
                 response = pb.WatchResponse.FromString(message)
                 yield self._first[one.stream] + response.watch_id, self._times[place], response
 
@@ -205,7 +207,7 @@ class Writer:
         return 0
 
 
-def drive(plan: Watching, writer: Writer, selector: selectors.BaseSelector) -> float:
+def drive(plan: Watching, writer: Writer, listeners: list[Listener], selector: selectors.BaseSelector) -> float:
     """Send all puts and receive all events. Return the rate at which the puts were sent, per second.
 
     Raises:
@@ -228,6 +230,8 @@ def drive(plan: Watching, writer: Writer, selector: selectors.BaseSelector) -> f
             raise BadResponse(
                 f"received {counted} of {expected} events, and responses to {writer.answered} of {plan.puts} puts"
             )
+        elif now - last_received > RECOUNT_SECONDS:
+            counted = sum(len(response.events) for one in listeners for _, _, response in one.deliveries())
         for key, _ in ready:
             take: Callable[[], int] = key.data
             counted += take()
@@ -294,7 +298,7 @@ def run(plan: Watching) -> Outcome:
         gc.collect()
         gc.disable()
         wall, processor = time.perf_counter(), time.process_time()
-        puts_per_second = drive(plan, writer, selector)
+        puts_per_second = drive(plan, writer, listeners, selector)
         wall, processor = time.perf_counter() - wall, time.process_time() - processor
     first, last, latencies = judge(plan, listeners)
     return Outcome(

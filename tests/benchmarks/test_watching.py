@@ -11,7 +11,7 @@ from benchmarks.generator import BadResponse
 from benchmarks.http2 import DATA, Frame
 from benchmarks.load import Load
 from benchmarks.measure import Cell
-from benchmarks.watchers import MARK, Marks, Messages, Watching, judge
+from benchmarks.watchers import MARK, Marks, Messages, Watching, judge, run
 from benchmarks.watching import Shape
 from benchmarks.wire import frame
 from raftkv.pb import rpc_pb2 as pb
@@ -107,6 +107,17 @@ def test_marks_are_counted_across_pieces_of_any_size(size: int) -> None:
     data = (MARK + b"...") * 5 + b"#even" + MARK * 3 + b"#"
     marks = Marks()
     assert sum(marks.count(data[begin : begin + size]) for begin in range(0, len(data), size)) == 8
+
+
+def test_events_count_even_if_their_markers_are_split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Marks, "count", lambda *_: 0)
+    monkeypatch.setattr("benchmarks.watchers.RECOUNT_SECONDS", 0.0)
+    with engines.running(engines.PLAIN, 1, tmp_path / "data") as engine:
+        endpoint = engine.members[0].endpoint
+        plan = Watching(
+            endpoint=endpoint, connections=1, streams=2, watchers=2, keys=1, prefix=False, puts=5, rate=0, window=3
+        )
+        assert run(plan).events == 20
 
 
 @pytest.mark.parametrize("size", [1, 4, 5, 6, 1000])
