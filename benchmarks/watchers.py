@@ -26,7 +26,10 @@ VALUE_BYTES = 64
 OVERDUE_SECONDS = 20.0
 """Time without any event after which the run fails."""
 RECOUNT_SECONDS = 2.0
-"""Time without any event after which events are decoded and counted, because a frame header may split a marker."""
+"""Time without any event after which events are decoded and counted, because a frame header may split a marker.
+
+The wait distorts `Outcome.busy`, and also the rate if puts remain to be sent.
+"""
 QUIET_SECONDS = 0.1
 """Time after the last expected event in which an additional one would be noticed."""
 NANO = 10**9
