@@ -300,6 +300,7 @@ def run(plan: Watching) -> Outcome:
             listener.wait_created(plan.streams * plan.watchers)
         gc.collect()
         gc.disable()
+        stack.callback(gc.enable)
         wall, processor = time.perf_counter(), time.process_time()
         puts_per_second = drive(plan, writer, listeners, selector)
         wall, processor = time.perf_counter() - wall, time.process_time() - processor

@@ -1,5 +1,6 @@
 """The watch benchmark measures both engines, and rejects events that a watcher should not have received."""
 
+import gc
 import json
 from pathlib import Path
 
@@ -118,6 +119,7 @@ def test_events_count_even_if_their_markers_are_split(tmp_path: Path, monkeypatc
             endpoint=endpoint, connections=1, streams=2, watchers=2, keys=1, prefix=False, puts=5, rate=0, window=3
         )
         assert run(plan).events == 20
+    assert gc.isenabled()
 
 
 @pytest.mark.parametrize("size", [1, 4, 5, 6, 1000])

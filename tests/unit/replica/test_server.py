@@ -317,7 +317,7 @@ def test_heartbeats_are_answered_while_a_backlog_of_expired_leases_is_applied(tm
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("iterations", range(1, 9))
+@pytest.mark.parametrize("iterations", range(9))
 def test_a_compaction_that_begins_as_another_ends_is_completed(
     iterations: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
