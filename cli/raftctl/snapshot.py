@@ -32,7 +32,8 @@ def save(path: str) -> None:
     """Save a snapshot of a member to FILE.
 
     The snapshot contains all keys and their history at one revision, in etcd's format. FILE is created after the
-    snapshot has been verified and synced to disk. --command-timeout does not apply.
+    snapshot has been verified and synced to disk. --command-timeout does not apply. A member of raftkv without a
+    quorum sends what it has, and a warning is printed.
 
     \b
     Example:
@@ -55,13 +56,13 @@ def _save(path: str) -> str:
     endpoints = session().endpoints
     if len(endpoints) != 1:
         raise Failure(f"--endpoints {','.join(endpoints)}: a snapshot is saved from exactly one endpoint")
-    part, received, version = path + ".part", 0, ""
+    part, received, version, unconfirmed = path + ".part", 0, "", False
     try:
         with session().client() as client, open(part, "wb", opener=_private) as file, ProgressBar("receiving") as bar:
             for piece in client.snapshot():
                 file.write(piece.blob)
                 received += len(piece.blob)
-                version = piece.version
+                version, unconfirmed = piece.version, piece.HasField("header")
                 bar(received, received + piece.remaining_bytes)
             file.flush()
             os.fsync(file.fileno())
@@ -74,6 +75,13 @@ def _save(path: str) -> str:
         # The file may not exist. In an unwritable directory, this fails as well.
         with contextlib.suppress(OSError):
             os.unlink(part)
+    if unconfirmed:
+        print(
+            f"Warning: {endpoints[0]} could not confirm with a quorum that it is up to date, so {path} may lack "
+            "acknowledged writes. If other members are running, save their snapshots too, and keep the one with the "
+            "highest revision.",
+            file=sys.stderr,
+        )
     return version
 
 

@@ -1,6 +1,7 @@
 """etcdserverpb.Maintenance: the status of this member, alarms, snapshots, hashes and defragmentation."""
 
 import hashlib
+import logging
 import os
 import re
 import time
@@ -21,6 +22,8 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import SENDING
 from raftkv.rpc import Context
 from raftkv.status import Code, StatusError
+
+logger = logging.getLogger(__name__)
 
 _VERSION = re.compile(r"[0-9]+\.[0-9]+(\.[0-9]+(-[0-9A-Za-z.-]*)?(\+[0-9A-Za-z.-]*)?)?")
 """The versions that etcd accepts: semantic versions, or only major and minor."""
@@ -121,11 +124,27 @@ class MaintenanceService:
             if replica.store.compacted_revision == compacted:
                 return
 
+    async def _catch_up(self) -> bool:
+        """Wait until every write that was acknowledged so far has been applied here. Return False if no quorum confirms
+        that in time."""
+        try:
+            await self._replica.leadership.wait(patient=False)
+            await self._replica.linearizable()
+        except (errors.NoLeader, errors.Timeout) as error:
+            logger.warning("sending a backup that may lack acknowledged writes: %s", error.message)
+            return False
+        return True
+
     async def snapshot(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
-        """Send the current store as an etcd database, followed by its SHA-256."""
+        """Send the current store as an etcd database, followed by its SHA-256.
+
+        Without a quorum it is sent as well, because a backup is the way to recover from that state. Only then do the
+        responses have a header, which lets raftctl warn.
+        """
         replica = self._replica
         scratch = os.path.join(replica.options.data_dir, SENDING)
         started = time.perf_counter()
+        header = b"" if await self._catch_up() else replica.header()
         await self._settled()
         view = replica.store.backend.view()
         try:
@@ -145,8 +164,8 @@ class MaintenanceService:
                 for start in range(0, len(data), BLOB_BYTES):
                     blob = data[start : start + BLOB_BYTES]
                     left -= len(blob)
-                    yield _snapshot_response(left, blob)
-            yield _snapshot_response(0, digest.digest())
+                    yield header + _snapshot_response(left, blob)
+            yield header + _snapshot_response(0, digest.digest())
         replica.timings.backup.observe(time.perf_counter() - started)
 
     async def move_leader(self, request: bytes, context: Context) -> bytes:

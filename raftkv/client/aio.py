@@ -258,6 +258,7 @@ class AsyncClient(Connections):
     async def snapshot(self) -> AsyncIterator[rpc_pb2.SnapshotResponse]:
         """Yield the store of a member in pieces. The last one is the SHA-256 of the others.
 
+        If the pieces have a header, the member had no quorum, and acknowledged writes may be missing.
         The timeout does not apply. Raises: NotConnected, Unavailable, Refused.
         """
         async for piece in self._stream(req.SNAPSHOT, rpc_pb2.SnapshotRequest(), rpc_pb2.SnapshotResponse):

@@ -286,6 +286,7 @@ class Client:
     def snapshot(self) -> Iterator[rpc_pb2.SnapshotResponse]:
         """Yield the store of a member in pieces. The last one is the SHA-256 of the others.
 
+        If the pieces have a header, the member had no quorum, and acknowledged writes may be missing.
         The timeout does not apply. Raises: NotConnected, Unavailable, Refused.
         """
         return self._loop.iterate(self._async.snapshot())

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv import ETCD_API_VERSION
+from raftkv import ETCD_API_VERSION, testing
 from raftkv.client.requests import HASH_KV
 from raftkv.pb import rpc_pb2
-from tests.support.processes import Cluster, cluster
+from tests.support.processes import CALL_SECONDS, Cluster, cluster
 from tests.support.restoring import history_of
 
 RAFTCTL = [sys.executable, "-m", "raftctl"]
@@ -106,3 +106,34 @@ def test_a_failed_backup_leaves_no_file(tmp_path: Path) -> None:
     done = run("--endpoints", "127.0.0.1:1", "--dial-timeout", "300ms", "snapshot", "save", str(tmp_path / "s.db"))
     assert done.returncode == 5
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_backup_of_a_follower_that_lags_has_every_acknowledged_write(tmp_path: Path) -> None:
+    path = tmp_path / "s.db"
+    with testing.Cluster(3, network="proxies") as running:
+        leader = running.leader()
+        follower = next(member for member in running.members if member is not leader)
+        with leader.client(timeout=CALL_SECONDS) as writer, follower.client(timeout=CALL_SECONDS) as reader:
+            reader.get("k")
+            running.delay(0.3, leader, follower)
+            written = writer.put("k", "v").header.revision
+            pieces = list(reader.snapshot())
+    path.write_bytes(b"".join(piece.blob for piece in pieces))
+    assert history_of(path)[1] == written
+    assert not any(piece.HasField("header") for piece in pieces)
+
+
+def test_a_backup_without_a_quorum_is_saved_with_a_warning(tmp_path: Path) -> None:
+    path = tmp_path / "s.db"
+    with cluster(tmp_path, 2) as running:
+        survivor, lost = running.members
+        with survivor.client() as client:
+            written = client.put("k", "v").header.revision
+        save = ("--endpoints", survivor.endpoint, "snapshot", "save", str(path))
+        assert run(*save).stderr == b""
+        lost.stop()
+        saved = run(*save)
+        assert saved.returncode == 0
+        assert b"may lack acknowledged writes" in saved.stderr
+        assert "may lack acknowledged writes" in survivor.log()
+    assert history_of(path)[1] == written
