@@ -29,6 +29,7 @@ COPY --from=build /opt/raftkv /opt/raftkv
 RUN ln -s /opt/raftkv/bin/raftkv /opt/raftkv/bin/raftctl /usr/local/bin/ \
  && ln -s /opt/raftkv/bin/raftkv /usr/local/bin/etcd \
  && ln -s /opt/raftkv/bin/raftctl /usr/local/bin/etcdctl \
+ && ln -s /opt/raftkv/bin/raftctl /usr/local/bin/etcdutl \
  && install -d -o 2379 -g 2379 -m 0700 /data
 # Defaults for containers. Flags and variables take precedence over this file.
 RUN printf '%s\n' \

@@ -1,6 +1,8 @@
 """click commands that accept flags in every form that etcdctl does: `--flag=false`, `-w=json`, `-wjson`."""
 
 import inspect
+import os
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -36,6 +38,16 @@ DURATION = GoType("duration", golang.parse_duration)
 def switch(*names: str, help: str, default: bool | None = False) -> Callable[[F], F]:
     """Add a boolean flag. Unlike one of click, it can have a value."""
     return click.option(*names, type=BOOL, default=default, metavar="", help=help)
+
+
+lock_timeout = click.option("--timeout", type=DURATION, hidden=True, expose_value=False)
+"""etcdutl's time to wait for a locked file. It has no effect: a directory that is in use is refused immediately."""
+
+
+def program_name() -> str:
+    """Return `etcdctl` or `etcdutl` if raftctl was started through a link with that name, otherwise `raftctl`."""
+    name = os.path.basename(sys.argv[0])
+    return name if name in ("etcdctl", "etcdutl") else "raftctl"
 
 
 class GlobalOption(click.Option):

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import click
 
 from raftctl.failure import BROKEN_PIPE, INTERRUPTED, Failure
-from raftctl.flags import GLOBAL_OPTIONS, CommandGroup
+from raftctl.flags import GLOBAL_OPTIONS, CommandGroup, program_name
 from raftctl.session import Session
 from raftkv import ETCD_API_VERSION, __version__
 
@@ -35,6 +35,7 @@ PLACES = {
     "elect": CommandEntry("concurrency", "elect", "Campaign in a leader election, or observe it."),
     "endpoint": CommandEntry("endpoint", "endpoint", "Print the status, health or hash of endpoints."),
     "get": CommandEntry("kv", "get", "Print a key or a range of keys."),
+    "hashkv": CommandEntry("snapshot", "hashkv", "Print the hash of the history in a snapshot or a data directory."),
     "lease": CommandEntry("lease", "lease", "Grant, renew, revoke and list leases."),
     "lock": CommandEntry("concurrency", "lock", "Acquire a lock, and hold it until interrupted or while COMMAND runs."),
     "make-mirror": CommandEntry(
@@ -92,6 +93,9 @@ def version(*_: str) -> None:
     Example:
       raftctl version
     """
+    if program_name() != "raftctl":
+        # Installers read the version from the first line.
+        print(f"{program_name()} version: {ETCD_API_VERSION}")
     print(f"raftctl version: {__version__}\nAPI version: {ETCD_API_VERSION.rpartition('.')[0]}")
 
 

@@ -9,7 +9,7 @@ from raftctl import golang
 from raftctl.client_errors import text
 from raftctl.endpoint import endpoints, in_cluster
 from raftctl.failure import BAD_ARGUMENTS, Failure
-from raftctl.flags import Command, CommandGroup
+from raftctl.flags import Command, CommandGroup, lock_timeout, program_name
 from raftctl.member import member_id
 from raftctl.progress import at
 from raftctl.session import session
@@ -44,16 +44,29 @@ def move_leader(member: str) -> None:
 
 @click.command("defrag", cls=Command)
 @in_cluster
-def defrag(*_: str, cluster: bool) -> None:
+@click.option("--data-dir", metavar="DIR", help="Defragment the data directory of a stopped member instead.")
+@lock_timeout
+def defrag(*_: str, cluster: bool, data_dir: str | None) -> None:
     """Defragment the storage of the members.
 
     This releases the space of deleted and compacted data to the file system. Members are defragmented one after the
     other, and keep serving requests.
 
     \b
-    Example:
+    Examples:
       raftctl defrag --cluster --command-timeout 60s
+      raftctl defrag --data-dir default.raftkv
     """
+    if data_dir is not None:
+        if cluster:
+            raise Failure("--data-dir and --cluster cannot be used together", BAD_ARGUMENTS)
+        # Imported here because it is slow, and the other commands do not need it.
+        from raftctl.snapshot import defragment_directory
+
+        defragment_directory(data_dir)
+        return
+    if program_name() == "etcdutl":
+        raise Failure("--data-dir is required: to defragment running members, use `raftctl defrag`")
     failed = 0
     with session().client() as client:
         targets = endpoints(cluster)

@@ -1,4 +1,4 @@
-"""snapshot save, status, restore, read-etcd."""
+"""snapshot save, status, restore, read-etcd, and the other commands that work on files: hashkv, defrag --data-dir."""
 
 import contextlib
 import os
@@ -11,7 +11,7 @@ import click
 from raftctl import golang, kv
 from raftctl.client_errors import failing
 from raftctl.failure import BAD_ARGUMENTS, ERROR, NOT_SAVED, Failure
-from raftctl.flags import UINT, CommandGroup, switch
+from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, switch
 from raftctl.progress import ProgressBar
 from raftctl.session import TABLE_FORMATS, session
 from raftkv.backup import EtcdFile, OfflineError, Summary, check_digest, examine, range_of_file
@@ -99,22 +99,23 @@ def _refusals() -> Iterator[None]:
 
 
 @snapshot.command("status", arguments="FILE")
-def status(path: str) -> None:
-    """Verify a snapshot, and print its hash, revision, number of records and size.
+@switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
+def status(path: str, *, skip_hash_check: bool) -> None:
+    """Verify a snapshot, and print its hash, revision, number of keys, size and storage version.
 
     \b
     Example:
       raftctl snapshot status backup.db -w table
     """
     with _refusals(), ProgressBar("checking") as progress:
-        _print_summary(examine(path, progress))
+        _print_summary(examine(path, progress, skip_hash_check=skip_hash_check))
 
 
 def _print_summary(found: Summary) -> None:
-    row = (f"{found.hash:x}", str(found.revision), str(found.records), golang.humanize(found.size_bytes))
-    names = ("hash", "revision", "totalKey", "totalSize")
-    printer = session().printer(*TABLE_FORMATS)
-    printer.table(("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"), [row], dict(zip(names, found, strict=True)))
+    row = (f"{found.hash:x}", str(found.revision), str(found.keys), golang.humanize(found.size_bytes), found.version)
+    headings = ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION")
+    names = ("hash", "revision", "totalKey", "totalSize", "version")
+    session().printer(*TABLE_FORMATS).table(headings, [row], dict(zip(names, found, strict=True)))
 
 
 @snapshot.command("restore", arguments="FILE")
@@ -135,7 +136,7 @@ def _print_summary(found: Summary) -> None:
     metavar="TEXT",
     help="Distinguishes clusters with the same URLs.  [default: etcd-cluster]",
 )
-@click.option("--wal-dir", default="", metavar="DIR", help="Not supported: the WAL is in the data directory.")
+@click.option("--wal-dir", default="", metavar="DIR", help="No effect: the WAL is in the data directory.")
 @switch("--from-etcd", help="Fail if FILE is not in etcd's format.")
 @switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
 @click.option("--bump-revision", type=UINT, default=0, metavar="N", help="Increase the revision by N.")
@@ -165,7 +166,7 @@ def restore(
       raftctl snapshot restore etcd.db --data-dir migrated
     """
     if wal_dir:
-        raise Failure("--wal-dir is not supported: the WAL is in the data directory", BAD_ARGUMENTS)
+        print("Note: --wal-dir has no effect: the WAL is in the data directory", file=sys.stderr)
     if mark_compacted != bool(bump_revision):
         raise Failure("--bump-revision and --mark-compacted must be used together", BAD_ARGUMENTS)
     # Imported here because it is slow, and only this command needs it.
@@ -184,6 +185,37 @@ def restore(
         print(f"Note: {note}", file=sys.stderr)
     member = f"member {done.member_id:x} of cluster {done.cluster_id:x}"
     print(f"Restored {done.keys} keys at revision {done.revision} to {done.data_dir}: {member}")
+
+
+@click.command("hashkv", cls=Command, arguments="PATH")
+@click.option("--rev", type=INT, default=0, metavar="N", help="Last revision to hash.  [default: the newest]")
+@lock_timeout
+def hashkv(path: str, *, rev: int) -> None:
+    """Print the hash of the history in a snapshot or a data directory.
+
+    PATH is a snapshot, the file member/snap/db of a stopped etcd, or the data directory of a stopped member of raftkv.
+    The hash is that of `raftctl endpoint hashkv`. It is followed by its revision and the compacted revision.
+
+    \b
+    Example:
+      raftctl hashkv backup.db --rev 1000
+    """
+    from raftkv.member.offline import hash_offline
+
+    printer = session().printer(*TABLE_FORMATS)
+    with _refusals():
+        found = hash_offline(path, rev)
+    record = dict(zip(("hash", "hashRevision", "compactRevision"), found, strict=True))
+    printer.table(("HASH", "HASH REVISION", "COMPACT REVISION"), [tuple(map(str, found))], record)
+
+
+def defragment_directory(path: str) -> None:
+    """Defragment the store of a stopped member, and print its size before and after to stderr."""
+    from raftkv.member.offline import defragment
+
+    with _refusals():
+        before, after = defragment(path)
+    print(f"{path}: {golang.humanize(before)} before, {golang.humanize(after)} now", file=sys.stderr)
 
 
 _FILE = "raftctl.snapshot.file"
@@ -226,7 +258,7 @@ def _print_status() -> None:
 
 @read_etcd.command("status")
 def etcd_status() -> None:
-    """Print the hash, revision, number of records and size of the snapshot.
+    """Print the hash, revision, number of keys, size and storage version of the snapshot.
 
     \b
     Example:

@@ -9,7 +9,7 @@ from raftkv.backup.etcd_file import EtcdFile
 from raftkv.backup.memory import MemoryBackend
 from raftkv.backup.snapshot_file import OfflineError, Progress, Summary, examine_lmdb, has_etcd_format, no_progress
 from raftkv.lease import load_leases
-from raftkv.mvcc import Backend, Store, load_revision, load_tombstone, load_version
+from raftkv.mvcc import Backend, Store, load_bump, load_revision, load_tombstone, load_version
 from raftkv.mvcc.interval import Interval, contains, interval
 from raftkv.pb import rpc_pb2
 from raftkv.status import StatusError
@@ -32,6 +32,8 @@ def convert(file: EtcdFile, backend: Backend, span: Interval = ALL_KEYS, progres
         done += len(kv.key) + len(kv.value)
         if number % _TELL_RECORDS == 0:
             progress(min(done, file.size_bytes), file.size_bytes)
+        if not kv.key and main <= file.compacted_revision:
+            load_bump(backend, main)
         if not kv.key or not contains(span, kv.key):
             continue
         if deleted:
@@ -74,9 +76,9 @@ def range_of_file(file: EtcdFile, request: rpc_pb2.RangeRequest) -> rpc_pb2.Rang
     return response
 
 
-def examine(path: str, progress: Progress = no_progress) -> Summary:
+def examine(path: str, progress: Progress = no_progress, *, skip_hash_check: bool = False) -> Summary:
     """Verify a snapshot and return its summary, or raise OfflineError; `progress` reports the verification."""
     if not has_etcd_format(path):
-        return examine_lmdb(path, progress)
-    with EtcdFile(path, progress=progress) as file:
+        return examine_lmdb(path, progress, skip_hash_check=skip_hash_check)
+    with EtcdFile(path, skip_hash_check=skip_hash_check, progress=progress) as file:
         return file.summary()

@@ -2,7 +2,7 @@
 
     key      main u64 · `_` · sub u64, big endian, and `t` for a deletion -> mvccpb.KeyValue (then the key alone)
     lease    id i64, big endian -> leasepb.Lease
-    meta     scheduledCompactRev, finishedCompactRev -> main u64 · `_` · sub u64
+    meta     scheduledCompactRev, finishedCompactRev -> main u64 · `_` · sub u64; storageVersion -> text
     auth     authEnabled -> 1 byte, authRevision -> u64
     authUsers, authRoles  name -> authpb.User, authpb.Role
     members  id in hexadecimal -> JSON
@@ -81,6 +81,7 @@ class EtcdFile:
         compacted = [_revision(meta[name])[0] for name in _COMPACTIONS if name in meta]
         self.compacted_revision = max(compacted, default=-1)
         """Oldest revision with a history; -1: nothing was compacted."""
+        self._version = meta.get(b"storageVersion", b"").decode("ascii", "replace")
         self.leases = [_lease(key, value) for key, value in self._small(_LEASE).items()]
         """Ordered by ID, positive ones first."""
         self.members = [_member(name) for name in self._small(b"members")]
@@ -132,17 +133,21 @@ class EtcdFile:
                 yield record
 
     def summary(self) -> Summary:
-        """Return what `etcdctl snapshot status` prints: a CRC-32C over all buckets, and their number of entries."""
-        crc, count, revision = 0, 0, 0
+        """Return what `etcdutl snapshot status` prints. The hash is a CRC-32C over all buckets.
+
+        As there, the empty record of a bumped revision counts as a key.
+        """
+        crc = revision = 0
+        keys: set[bytes] = set()
         with self._reading():
             for name, bucket in self._buckets.items():
                 crc = google_crc32c.extend(crc, name)
                 for key, value in bucket.items():
                     crc = google_crc32c.extend(google_crc32c.extend(crc, key), value)
-                    count += 1
                     if name == _KEY:
-                        revision = _revision(key)[0]
-        return Summary(crc, revision, count, self.size_bytes)
+                        revision, _, deleted, kv = _record(key, value)
+                        (keys.discard if deleted else keys.add)(kv.key)
+        return Summary(crc, revision, len(keys), self.size_bytes, self._version)
 
 
 def _revision(packed: bytes) -> tuple[int, int]:

@@ -21,7 +21,7 @@ from typing import Any, BinaryIO
 from raftkv.auth import stored_auth
 from raftkv.backup.bbolt import Writer
 from raftkv.lease import stored_leases
-from raftkv.mvcc import REVISIONS, Tables, View, etcd_items, stored_compaction
+from raftkv.mvcc import Tables, View, etcd_history, stored_compaction
 from raftkv.mvcc.encoding import int_field
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState
@@ -61,7 +61,7 @@ def write_etcd_file(tables: Tables, file: BinaryIO) -> None:
     writer.add_bucket(b"authRoles", sorted((role.name, role.SerializeToString()) for role in auth.roles.values()))
     writer.add_bucket(b"authUsers", sorted((user.name, user.SerializeToString()) for user in auth.users.values()))
     writer.add_bucket(b"cluster", [(b"clusterVersion", STORAGE_VERSION)])
-    writer.add_bucket(b"key", etcd_items(tables.scan(REVISIONS)))
+    writer.add_bucket(b"key", etcd_history(tables))
     writer.add_bucket(b"lease", _leases(tables))
     writer.add_bucket(b"members", sorted((_hexadecimal(one.ID), _json(_member(one))) for one in members))
     writer.add_bucket(b"members_removed", sorted((_hexadecimal(one), b"removed") for one in removed))

@@ -5,7 +5,7 @@ The database is etcd's, or LMDB's in snapshots of older versions of raftkv. docs
 
 import hashlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 import google_crc32c
@@ -13,6 +13,8 @@ import lmdb
 
 from raftkv.backup.bbolt import pages
 from raftkv.mvcc.backend import RECORD
+from raftkv.mvcc.hashing import record_key
+from raftkv.mvcc.keyspace import DELETED
 from raftkv.mvcc.lmdb_file import check_length
 
 DIGEST_BYTES = 32
@@ -39,12 +41,16 @@ def unreadable(path: str, error: OSError) -> OfflineError:
 
 
 class Summary(NamedTuple):
-    """Contents of a snapshot. `size_bytes` is the size of its pages."""
+    """Contents of a snapshot."""
 
     hash: int
     revision: int
-    records: int
+    keys: int
+    """Number of keys that exist at `revision`."""
     size_bytes: int
+    """Size of its pages."""
+    version: str = ""
+    """Version of etcd's storage format; empty before etcd 3.6, and for raftkv's older format."""
 
 
 def check_digest(path: str, progress: Progress = no_progress) -> int:
@@ -69,11 +75,19 @@ def content_bytes(path: str, *, skip_hash_check: bool, progress: Progress = no_p
     OfflineError."""
     if not skip_hash_check:
         return check_digest(path, progress)
+    return _size(path) - DIGEST_BYTES * has_digest(path)
+
+
+def has_digest(path: str) -> bool:
+    """Whether a file has the size of whole pages and a digest. Raises OfflineError if it cannot be read."""
+    return _size(path) % _PAGE_BYTES == DIGEST_BYTES
+
+
+def _size(path: str) -> int:
     try:
-        size = os.stat(path).st_size
+        return os.stat(path).st_size
     except OSError as error:
         raise unreadable(path, error) from error
-    return size - DIGEST_BYTES if size % _PAGE_BYTES == DIGEST_BYTES else size
 
 
 def has_etcd_format(path: str) -> bool:
@@ -94,30 +108,32 @@ def check_lmdb(path: str) -> None:
         raise OfflineError(f"{error}: copy or save the snapshot again") from error
 
 
-def examine_lmdb(path: str, progress: Progress = no_progress) -> Summary:
+def examine_lmdb(path: str, progress: Progress = no_progress, *, skip_hash_check: bool = False) -> Summary:
     """Verify a snapshot in the older format and return its contents, or raise OfflineError; `progress` reports the
     verification."""
-    size = check_digest(path, progress)
+    size = content_bytes(path, skip_hash_check=skip_hash_check, progress=progress)
     check_lmdb(path)
     try:
         with lmdb.open(path, subdir=False, readonly=True, lock=False, max_dbs=3) as environment:
             tables = {name: environment.open_db(name, create=False) for name in (b"meta", b"revisions")}
             with environment.begin() as txn:
                 revision = int.from_bytes(txn.get(b"revision", db=tables[b"meta"]) or b"\0\0\0\0\0\0\0\1", "big")
-                crc = records = 0
+                crc = 0
+                exists: dict[bytes, bool] = {}
                 with txn.cursor(db=tables[b"revisions"]) as cursor:
                     for _, block in cursor:
                         crc = google_crc32c.extend(crc, bytes(block))
-                        records += _count(bytes(block))
+                        exists.update(_changes(bytes(block)))
     except lmdb.Error as error:
         raise OfflineError(f"{path} is not a snapshot: {error}") from error
-    return Summary(crc, revision, records, size)
+    return Summary(crc, revision, sum(exists.values()), size)
 
 
-def _count(block: bytes) -> int:
-    count = offset = 0
+def _changes(block: bytes) -> Iterator[tuple[bytes, bool]]:
+    """Yield the key of each record in a block, and whether it exists after that change."""
+    offset = 0
     while offset < len(block):
         _, length = RECORD.unpack_from(block, offset)
         offset += RECORD.size + length
-        count += 1
-    return count
+        record = block[offset - length : offset]
+        yield record_key(record), not record.startswith(DELETED)

@@ -36,7 +36,7 @@ from raftkv.member.data_dir import DataDir
 from raftkv.member.identity import Identity, first_members
 from raftkv.member.known_peers import FILE as KNOWN_PEERS
 from raftkv.member.known_peers import note_heard
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import LmdbBackend, Store, load_bump
 from raftkv.mvcc import encoding as enc
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, NodeId
@@ -187,6 +187,7 @@ def _take_over(
         if store.revision > REVISION_MAX:
             raise OfflineError(f"--bump-revision {bump_revision} is too large")
         store.compact(store.revision)
+        load_bump(store.backend, store.revision)
     attached = (enc.decode_kv(encoded_kv).lease for encoded_kv in store.select(ALL_KEYS))
     lost = sum(1 for lease in attached if lease and not leases.exists(lease))
     if lost:

@@ -4,8 +4,8 @@ It does not depend on Raft or on an event loop: the replica calls `Store` in log
 """
 
 from raftkv.mvcc.backend import AUTH, LEASES, META, REVISIONS, Backend, Flush, Tables, View
-from raftkv.mvcc.hashing import EtcdHash, HistoryHash, etcd_items, hash_as_etcd, hash_history
-from raftkv.mvcc.keyspace import Event, load_revision, load_tombstone, load_version, stored_compaction
+from raftkv.mvcc.hashing import EtcdHash, HistoryHash, etcd_history, hash_as_etcd, hash_history
+from raftkv.mvcc.keyspace import Event, load_bump, load_revision, load_tombstone, load_version, stored_compaction
 from raftkv.mvcc.lmdb_backend import LmdbBackend
 from raftkv.mvcc.ranges import RangePart
 from raftkv.mvcc.store import Store
@@ -25,9 +25,10 @@ __all__ = [
     "Store",
     "Tables",
     "View",
-    "etcd_items",
+    "etcd_history",
     "hash_as_etcd",
     "hash_history",
+    "load_bump",
     "load_revision",
     "load_tombstone",
     "load_version",

@@ -9,19 +9,36 @@ on disk, on flushes, or on the progress of a compaction.
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import reduce
+from heapq import merge
 from itertools import chain, takewhile
 from typing import NamedTuple
 
 import google_crc32c
 
 from raftkv import errors
-from raftkv.mvcc.backend import RECORD, Tables
-from raftkv.mvcc.encoding import bytes_field, kv_key
-from raftkv.mvcc.keyspace import DELETED, REVISION, stored_compaction, stored_revision
+from raftkv.mvcc.backend import RECORD, REVISIONS, Tables
+from raftkv.mvcc.encoding import FIELD_2, bytes_field, kv_key
+from raftkv.mvcc.keyspace import DELETED, REVISION, stored_bump, stored_compaction, stored_revision
 from raftkv.mvcc.store import Store
 
 
-def etcd_items(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+def etcd_history(tables: Tables) -> Iterator[tuple[bytes, bytes]]:
+    """Iterate over the keys and values that etcd's bucket `key` would have for this store."""
+    return _etcd_items(merge(tables.scan(REVISIONS), _bump_records(tables)))
+
+
+def _bump_records(tables: Tables) -> list[tuple[bytes, bytes]]:
+    """Return the record of an empty KeyValue, if a restore has raised the revision.
+
+    `etcdutl snapshot restore --bump-revision` writes one at the new revision. etcd treats it as the current version of
+    the empty key, so it outlives compactions until the next bump. Here it is not in the revision table, where reads and
+    watches would have to skip it. It is never above the compacted revision.
+    """
+    revision = stored_bump(tables)
+    return [(REVISION.pack(revision, 0), bytes_field(FIELD_2, b""))] if revision else []
+
+
+def _etcd_items(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
     """Convert records of the revision table to keys and values of etcd's bucket `key`."""
     for revision, record in records:
         # The sub revision has 4 bytes here and 8 in etcd.
@@ -62,7 +79,7 @@ def hash_as_etcd(tables: Tables, revision: int = 0) -> EtcdHash:
         records = takewhile(lambda record: record[0] < end, after)
         if compacted > 0:
             records = chain(_compacted_versions(tables, compacted, last), records)
-    keys_and_values = chain.from_iterable(etcd_items(records))
+    keys_and_values = chain.from_iterable(_etcd_items(records))
     return EtcdHash(reduce(google_crc32c.extend, keys_and_values, google_crc32c.value(b"key")), last, compacted)
 
 
@@ -74,22 +91,24 @@ def _compacted_versions(tables: Tables, compacted: int, last: int) -> Iterator[t
     """Whether a key exists at `last`, for each key that has changed since the compacted revision."""
     for packed, record in takewhile(lambda record: record[0] < end, tables.revisions(first)):
         if packed < after:
-            changed_then.add(_key(record))
+            changed_then.add(record_key(record))
         else:
-            exists[_key(record)] = not record.startswith(DELETED)
+            exists[record_key(record)] = not record.startswith(DELETED)
 
     def kept() -> Iterator[tuple[bytes, bytes, bytes]]:
         for packed, record in takewhile(lambda record: record[0] < after, tables.revisions(b"")):
-            key = _key(record)
+            key = record_key(record)
             # Unlike etcd, this store keeps the version that a change at the compacted revision replaced.
             if not record.startswith(DELETED) and (packed >= first or key not in changed_then):
                 yield key, packed, record
 
-    everything = not any(exists.values()) and all(key in exists for key, _, _ in kept())
-    return ((packed, record) for key, packed, record in kept() if everything or key not in exists)
+    bump = _bump_records(tables)
+    everything = not bump and not any(exists.values()) and all(key in exists for key, _, _ in kept())
+    return merge(((packed, record) for key, packed, record in kept() if everything or key not in exists), bump)
 
 
-def _key(record: bytes) -> bytes:
+def record_key(record: bytes) -> bytes:
+    """Return the key that a record of the revision table changes."""
     return record[len(DELETED) :] if record.startswith(DELETED) else kv_key(record)
 
 

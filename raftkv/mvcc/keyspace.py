@@ -26,6 +26,7 @@ REVISION: Final = struct.Struct(">QI")
 _NUMBER = struct.Struct(">Q")
 _CURRENT = b"revision"
 _COMPACTED = b"compacted"
+_BUMPED = b"bumped"
 DELETED: Final = b"d"
 """First byte of a tombstone's record. The record of a put is its encoded KeyValue, which starts with another byte."""
 
@@ -445,6 +446,17 @@ def load_revision(backend: Backend, revision: int, compacted_revision: int) -> N
     backend.put(META, _CURRENT, _NUMBER.pack(revision))
     if compacted_revision >= 0:
         backend.put(META, _COMPACTED, _NUMBER.pack(compacted_revision))
+
+
+def load_bump(backend: Backend, revision: int) -> None:
+    """Store the revision to which a restore has raised the store, in place of any earlier one."""
+    backend.put(META, _BUMPED, _NUMBER.pack(revision))
+
+
+def stored_bump(tables: Tables) -> int:
+    """Return the revision to which a restore last raised the store in these tables; 0: none did."""
+    bumped = tables.get(META, _BUMPED)
+    return 0 if bumped is None else _NUMBER.unpack(bumped)[0]
 
 
 def stored_revision(tables: Tables) -> int:

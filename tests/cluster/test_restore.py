@@ -249,7 +249,6 @@ ERRORS = [
     (["good", "--mark-compacted"], "--bump-revision and --mark-compacted must be used together"),
     (["good", "--bump-revision", str((1 << 63) - 5), "--mark-compacted"], "is too large"),
     (["good", "--bump-revision", "-1", "--mark-compacted"], "is not an unsigned integer"),
-    (["good", "--wal-dir", "elsewhere"], "--wal-dir is not supported"),
     (["good", "no-hash"], "unexpected argument"),
     ([], "missing argument FILE"),
 ]

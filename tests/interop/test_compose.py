@@ -248,6 +248,10 @@ def test_the_image_replaces_that_of_etcd(settings: dict[str, str]) -> None:
             assert compose("exec", "-T", "etcd-0", command, "put", "/registry/hello", command) == "OK\n"
             assert compose("exec", "-T", "etcd-2", command, "get", "/registry/hello").endswith(f"{command}\n")
         assert compose("exec", "-T", "etcd-1", "ls", "/etcd-data").split()
+        compose("exec", "-T", "etcd-0", "etcdctl", "snapshot", "save", "/tmp/s.db")
+        restore = ("snapshot", "restore", "/tmp/s.db", "--data-dir", "/tmp/restored")
+        for command in (restore, ("defrag", "--data-dir", "/tmp/restored"), ("hashkv", "/tmp/s.db")):
+            compose("exec", "-T", "etcd-0", "etcdutl", *command)
 
 
 def test_the_image_is_compiled_and_can_run_plain_python(settings: dict[str, str]) -> None:

@@ -18,6 +18,7 @@ from raftkv.pb import rpc_pb2 as pb
 from tests.cli.raftctl import LONG_TIMEOUTS
 from tests.cli.zygote import Zygote
 from tests.interop.test_mvcc_oracle import started_etcd_endpoint
+from tests.support import etcd_programs
 from tests.support.processes import Cluster
 from tests.support.restoring import all_keys, changes, raftctl, restored
 
@@ -178,12 +179,13 @@ def test_a_snapshot_is_restored_to_three_members(source: Source, tmp_path: Path)
         assert len(hashes) == 1
 
 
-def test_the_status_of_a_snapshot_matches_etcdctl(source: Source) -> None:
-    theirs = etcdctl("127.0.0.1:1", "snapshot", "status", str(source.file), "-w", "json")
-    assert raftctl("snapshot", "read-etcd", str(source.file), "status", "-w", "json").stdout == theirs
-    assert raftctl("snapshot", "read-etcd", str(source.file)).stdout == etcdctl(
-        "127.0.0.1:1", "snapshot", "status", str(source.file)
-    )
+@etcd_programs.required
+def test_the_status_of_a_snapshot_matches_etcdutl(source: Source) -> None:
+    status = ("snapshot", "status", str(source.file))
+    for form in ("json", "fields", "table"):
+        theirs = etcd_programs.run("etcdutl", *status, "-w", form)
+        assert raftctl("snapshot", "read-etcd", str(source.file), "status", "-w", form).stdout == theirs
+    assert raftctl("snapshot", "read-etcd", str(source.file)).stdout == etcd_programs.run("etcdutl", *status)
 
 
 @pytest.fixture(scope="module")

@@ -24,9 +24,11 @@ _NAMES = {
     "alarm": "AlarmType",
     "clientURLs": "ClientURL",
     "cluster_id": "ClusterID",
+    "compactRevision": "Compact revision",
     "dbSize": "DBSize",
     "dbSizeInUse": "DBSizeInUse",
     "dbSizeQuota": "DBSizeQuota",
+    "hashRevision": "Hash revision",
     "keys": "Key",
     "member_id": "MemberID",
     "peerURLs": "PeerURL",
@@ -34,6 +36,8 @@ _NAMES = {
     "totalSize": "Size",
 }
 """Printed names that are not the .proto name in CamelCase."""
+_UNQUOTED = ("error", "took", "version")
+"""Texts of health checks and snapshots that etcdctl and etcdutl print without quotes."""
 _PREFIXES = {"downgradeInfo": "Downgrade", "prev_kv": "Prev", "prev_kvs": "Prev"}
 """Prefixes for the fields of some nested messages."""
 
@@ -54,9 +58,8 @@ class FieldsPrinter(Printer):
                 for line in self._lines(response, endpoint=record["Endpoint"]):
                     write_line(line)
             else:
-                # etcdctl quotes only the endpoint of a health check.
                 for name, value in record.items():
-                    write_line(f'"{_label(name)}" : {value if name in ("took", "error") else _text(value)}')
+                    write_line(f'"{_label(name)}" : {value if name in _UNQUOTED else _text(value)}')
             if record is not records:
                 write_line("")
 

@@ -48,7 +48,7 @@ def render(value: Any) -> Any:
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
     if isinstance(value, dict):
-        return {name: render(item) for name, item in value.items() if item != ""}
+        return {name: render(item) for name, item in value.items() if (name, item) != ("error", "")}
     return value if isinstance(value, (str, int)) else [render(item) for item in value]
 
 

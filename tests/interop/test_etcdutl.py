@@ -1,0 +1,148 @@
+"""raftctl replaces etcdutl: the same commands on the same files give the same output, and the same clusters."""
+
+import json
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftkv import ETCD_API_VERSION
+from raftkv.client import Client
+from raftkv.client.requests import HASH_KV
+from raftkv.pb import rpc_pb2
+from tests.cli.raftctl import run as run_program
+from tests.cli.zygote import raftctl
+from tests.support.etcd_programs import required, run, serving
+from tests.support.processes import Cluster, cluster
+from tests.support.restoring import all_keys, restore_flags, restored
+
+BUMP = ("--bump-revision", "1000", "--mark-compacted")
+
+
+def ours(*arguments: str | Path) -> bytes:
+    done = raftctl(*map(str, arguments))
+    assert done.status == 0, done.stderr
+    return done.stdout
+
+
+def save(client: Client, path: Path) -> Path:
+    path.write_bytes(b"".join(piece.blob for piece in client.snapshot()))
+    return path
+
+
+def status(path: Path) -> tuple[int, int]:
+    found = json.loads(ours("snapshot", "status", path, "-w", "json"))
+    return found["revision"], found["totalKey"]
+
+
+@pytest.fixture(scope="module")
+def backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A backup of raftkv at revision 100, with 10 keys and 5 deleted ones."""
+    directory = tmp_path_factory.mktemp("backup")
+    with cluster(directory, 1) as running, running.client() as client:
+        for number in range(94):
+            client.put(f"key{number % 15}", str(number))
+        for number in range(5):
+            client.delete(f"key{number}")
+        client.compact(50, physical=True)
+        return save(client, directory / "backup.db")
+
+
+def test_the_status_counts_the_keys_that_exist(backup: Path) -> None:
+    assert status(backup) == (100, 10)
+
+
+@required
+@pytest.mark.parametrize("form", ["simple", "json", "fields", "table"])
+def test_status_and_hashkv_print_what_etcdutl_prints(backup: Path, tmp_path: Path, form: str) -> None:
+    for command in (("snapshot", "status"), ("hashkv",), ("hashkv", "--rev", "70")):
+        # etcdutl hashkv writes to its file.
+        copy = shutil.copy(backup, tmp_path / "copy.db")
+        assert ours(*command, backup, "-w", form) == run("etcdutl", *command, copy, "-w", form)
+
+
+def hashes_while_changing(client: Client, directory: Path) -> list[tuple[object, ...]]:
+    """Change and compact a restored cluster. Return its hash and the status of a backup after each step."""
+
+    def observe() -> tuple[object, ...]:
+        found = client.call(HASH_KV, rpc_pb2.HashKVRequest())
+        return found.hash, found.hash_revision, *status(save(client, directory / "step.db"))
+
+    client.put("key7", "after the restore")
+    seen = [observe()]
+    client.compact(client.put("new", "1").header.revision, physical=True)
+    client.put("new", "2")
+    seen.append(observe())
+    # The hash of a store without keys is a special case, unless its revision was bumped.
+    client.delete("\0", "\0")
+    seen.append(observe())
+    client.put("last", "1")
+    return seen
+
+
+@required
+def test_bumped_revisions_give_the_same_hashes_and_backups_as_in_etcd(backup: Path, tmp_path: Path) -> None:
+    source = backup
+    for name in ("first", "second"):
+        directory = tmp_path / name
+        directory.mkdir()
+        etcd = Cluster(directory, 1)
+        run("etcdutl", "snapshot", "restore", source, *restore_flags(etcd, 0), *BUMP)
+        # etcd has not compacted this file yet.
+        unstarted = shutil.copy(etcd.members[0].data / "member/snap/db", directory / "unstarted.db")
+        assert ours("hashkv", unstarted) == run("etcdutl", "hashkv", unstarted)
+        with serving(etcd.members[0]), etcd.members[0].client() as client:
+            revision = client.status().header.revision
+            expected = hashes_while_changing(client, directory)
+            last = client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash
+            following = save(client, directory / "etcd.db")
+        with restored(directory / "raftkv", 1, source, *BUMP) as running, running.client() as client:
+            assert status(save(client, directory / "fresh.db"))[0] == revision
+            assert hashes_while_changing(client, directory) == expected
+        with restored(directory / "imported", 1, following) as running, running.client() as client:
+            assert client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash == last
+        source = following
+
+
+def test_a_stopped_member_is_defragmented_and_hashed(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1) as running:
+        member = running.members[0]
+        store = member.data / "store" / "data.mdb"
+        with member.client() as client:
+            for number in range(100):
+                revision = client.put(f"key{number % 5}", bytes(50_000)).header.revision
+            client.call(HASH_KV, rpc_pb2.HashKVRequest())
+            client.compact(revision, physical=True)
+            keys, crc = all_keys(client), client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash
+        refused = raftctl("defrag", "--data-dir", str(member.data))
+        assert (refused.status, "is in use by" in refused.stderr) == (1, True)
+        member.stop()
+        if os.geteuid() == 0:
+            os.chown(store, 2379, 2379)
+        before = store.stat()
+        assert ours("defrag", "--data-dir", member.data, "--timeout", "5s") == b""
+        assert store.stat().st_size < before.st_size / 4
+        assert (store.stat().st_uid, store.stat().st_mode) == (before.st_uid, before.st_mode)
+        assert ours("hashkv", member.data) == f"{crc}, {revision}, {revision}\n".encode()
+        running.start()
+        with member.client() as client:
+            assert all_keys(client) == keys
+
+
+def test_other_directories_are_not_defragmented(tmp_path: Path) -> None:
+    for path in (tmp_path, tmp_path / "missing", ""):
+        done = raftctl("defrag", "--data-dir", str(path))
+        assert (done.status, "is not a data directory of raftkv" in done.stderr) == (1, True)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_link_named_etcdutl_runs_the_commands_of_scripts(backup: Path, tmp_path: Path) -> None:
+    etcdutl, data = tmp_path / "etcdutl", str(tmp_path / "data")
+    etcdutl.symlink_to(Path(sys.executable).with_name("raftctl"))
+    assert run_program([str(etcdutl), "version"]).stdout.startswith(f"etcdutl version: {ETCD_API_VERSION}\n".encode())
+    restore = ("snapshot", "restore", str(backup), "--data-dir", data, "--wal-dir", f"{data}/wal")
+    for command in (restore, ("defrag", "--data-dir", data)):
+        assert run_program([str(etcdutl), *command]).status == 0
+    assert "--data-dir is required" in run_program([str(etcdutl), "defrag"]).stderr
