@@ -33,7 +33,7 @@ RUN ln -s /opt/raftkv/bin/raftkv /opt/raftkv/bin/raftctl /usr/local/bin/ \
  && install -d -o 2379 -g 2379 -m 0700 /data
 # Defaults for containers. Flags and variables take precedence over this file.
 RUN printf '%s\n' \
-    'data-dir: /data/member' \
+    'data-dir: /data' \
     'listen-client-urls: http://0.0.0.0:2379' \
     'advertise-client-urls: http://localhost:2379' \
     'listen-peer-urls: http://0.0.0.0:2380' \

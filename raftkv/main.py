@@ -82,9 +82,10 @@ def _wal(arguments: Sequence[str]) -> int:
         return 0
     if len(arguments) != 2 or arguments[0] != "dump":
         return _refuse("usage: raftkv wal dump DIR")
+    from raftkv.member.data_dir import member_directory
     from raftkv.wal.dump import dump
 
-    inner = os.path.join(arguments[1], "wal")
+    inner = os.path.join(member_directory(arguments[1]), "wal")
     try:
         problem = dump(inner if os.path.isdir(inner) else arguments[1], sys.stdout)
         sys.stdout.flush()

@@ -1,12 +1,16 @@
 """The data directory: locking it, and explaining why it cannot be used.
 
-The lock is an flock on the directory itself, so it ends with the process and leaves nothing behind. A refused start
+As in etcd, all data of a member is in the subdirectory `member`, so that scripts which test for, move, replace or
+delete it have the effect that they intend (docs/decisions/0018). Other programs may keep files beside it.
+
+The lock is an flock on that subdirectory, so it ends with the process and leaves nothing behind. A refused start
 leaves the disk unchanged: everything this process created is removed again, unless a log exists by then.
 """
 
 import contextlib
 import errno
 import fcntl
+import glob
 import os
 import shutil
 import tempfile
@@ -14,31 +18,59 @@ import tempfile
 from raftkv.config import StartError
 from raftkv.wal.disk import OsDisk
 
+MEMBER = "member"
+_FIXTURES = "fixtures"
 _IGNORED = frozenset({"lost+found"})
 """Entries of a newly created file system."""
-
 
 _FIRST_BYTES = 256 << 10
 """Free space required at the first start. This is enough to reach the point from which a full disk is reported like any
 other error."""
 
 
+def member_directory(data_dir: str) -> str:
+    """Return the directory of the log and the store for a --data-dir. Older versions kept them in --data-dir itself,
+    where they stay."""
+    # etcd's --wal-dir may also be `wal`, but the names of its segments have two numbers.
+    patterns = ("store/data.mdb", f"wal/{'[0-9a-f]' * 16}.wal")
+    flat = any(glob.glob(os.path.join(glob.escape(data_dir), pattern)) for pattern in patterns)
+    return data_dir if flat else os.path.join(data_dir, MEMBER)
+
+
 class DataDir:
-    """A member's directory. `wal` and `store` are the paths of its two parts.
+    """A member's directory. `root` is --data-dir, `path` its `member_directory`, and `wal` and `store` are the paths of
+    the two parts in there.
 
     Invariant: between `lock` and `close`, no other process that takes the lock uses the directory.
     """
 
     def __init__(self, path: str, import_command: str = "") -> None:
         """`import_command` is the command that imports the data of an etcd from this directory; errors mention it."""
-        self.path = os.path.abspath(path)
+        self.root = os.path.abspath(path)
+        self.path = member_directory(self.root)
         self._import_command = import_command
         self.wal = os.path.join(self.path, "wal")
         self.store = os.path.join(self.path, "store")
         self._fd: int | None = None
         self._created: list[str] = []
         self.was_empty = False
-        """Whether the directory was empty when it was locked."""
+        """Whether `path` was empty when it was locked."""
+        self._beside: set[str] = set()
+        """Entries of `root` other than `member`, when it was locked."""
+
+    @property
+    def other_files(self) -> list[str]:
+        """Names of the entries that other programs have put beside `member`, known once locked."""
+        return sorted(self._beside - {_FIXTURES})
+
+    def warnings(self) -> list[str]:
+        """Return what is unusual about the locked directory, one line each."""
+        if self.path == self.root:
+            return [
+                f"{self.root} has the layout of an older version, so scripts that move or delete `{MEMBER}` have no "
+                f"effect: stop this member, and move wal, store and heard into {os.path.join(self.root, MEMBER)}"
+            ]
+        return [f"ignoring other files in {self.root}: {', '.join(self.other_files)}"] if self.other_files else []
 
     def lock(self) -> None:
         """Create the directory if it is missing, and lock it. If it is locked, not writable, not a directory or holds
@@ -51,7 +83,9 @@ class DataDir:
             self._try_to_write()
         except OSError as error:
             self.close()
-            raise disk_error(error, self.path) from error
+            if error.filename == self.path and not os.path.lexists(self.path):
+                error.filename = self.root
+            raise disk_error(error, self.root) from error
         except StartError:
             self.close()
             raise
@@ -95,19 +129,36 @@ class DataDir:
         except BlockingIOError:
             holder = lock_holder(fd)
             who = f"process {holder}" if holder else "another process"
-            raise StartError(f"{self.path} is in use by {who}: stop it, or choose another --data-dir") from None
+            raise StartError(f"{self.root} is in use by {who}: stop it, or choose another --data-dir") from None
 
     def _check_contents(self) -> None:
-        names = sorted(set(os.listdir(self.path)) - _IGNORED)
+        names = set(os.listdir(self.path)) - _IGNORED
+        if self.path != self.root:
+            self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
         self.was_empty = not names
-        if names and not {"wal", "store"} & set(names):
-            if "member" in names and self._import_command:
-                raise StartError(
-                    f"{self.path} holds etcd's data, which was left untouched. Stop etcd, run "
-                    f"`{self._import_command}`, and start this member with that --data-dir"
-                )
-            what = "holds etcd's data" if "member" in names else f"holds other files ({names[0]})"
-            raise StartError(f"{self.path} {what}, not raftkv's: choose an empty or a new --data-dir")
+        # etcd has this directory whatever its --wal-dir is.
+        if os.path.lexists(os.path.join(self.root, MEMBER, "snap")):
+            raise StartError(self._etcd_problem(also_ours="store" in names))
+        if MEMBER in names:
+            raise StartError(
+                f"{self.path} contains another directory `{MEMBER}`, whose data would be ignored: move the data that "
+                f"you want to use to {os.path.join(self.root, MEMBER)}, and the rest out of {self.root}"
+            )
+        if names and not {"wal", "store"} & names:
+            raise StartError(
+                f"{self.path} holds other files ({min(names)}), but neither a log nor a store: move it away, or "
+                "choose another --data-dir"
+            )
+
+    def _etcd_problem(self, *, also_ours: bool) -> str:
+        found = f"{self.root} holds etcd's data{' as well as that of raftkv' if also_ours else ''}"
+        if not self._import_command:
+            return f"{found}: choose an empty or a new --data-dir"
+        keep = f". To keep raftkv's data instead, move etcd's files out of {self.root}/{MEMBER}" if also_ours else ""
+        return (
+            f"{found}, which was left untouched. Stop etcd, run `{self._import_command}`, and start this member with "
+            f"that --data-dir{keep}"
+        )
 
     def _try_to_write(self) -> None:
         """Write a file, because permissions do not reveal read-only or full file systems."""
@@ -123,8 +174,10 @@ class DataDir:
             raise
 
     def _empty(self) -> None:
-        for part in (self.wal, self.store, os.path.join(self.path, "fixtures")):
+        for part in (self.wal, self.store):
             shutil.rmtree(part, ignore_errors=True)
+        if _FIXTURES not in self._beside:
+            shutil.rmtree(os.path.join(self.root, _FIXTURES), ignore_errors=True)
         # The file rarely exists, and a read-only file system returns an error even for missing files.
         with contextlib.suppress(OSError):
             os.unlink(os.path.join(self.path, "heard"))

@@ -39,7 +39,7 @@ from raftkv.member.assembly import (
     publish,
     replica_options,
 )
-from raftkv.member.data_dir import DataDir, disk_error
+from raftkv.member.data_dir import DataDir, disk_error, member_directory
 from raftkv.member.first_start import (
     bootstrap,
     check_store_exists,
@@ -154,6 +154,8 @@ class Member:
         data_dir = DataDir(config.data_dir, etcd_import_command(config))
         data_dir.lock()
         self._exit.callback(data_dir.close)
+        for warning in data_dir.warnings():
+            logger.warning(warning)
         make_files(config)
         audit = self._open_audit_log()
         self._known_peers = KnownPeers(self._disk, data_dir.path)
@@ -373,7 +375,7 @@ class Member:
             auth_threads=self._threads("auth", min(PASSWORD_THREADS, os.cpu_count() or 1)),
             rng=self._rng,
             clock=time.monotonic,
-            free_bytes=partial(free_bytes, self.config.data_dir),
+            free_bytes=partial(free_bytes, member_directory(self.config.data_dir)),
             is_connected=lambda peer: transport.connected.get(peer, False),
             on_members_changed=lambda: transport.update(membership.peers),
         )

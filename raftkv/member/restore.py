@@ -5,7 +5,7 @@ entry 1 of term 1, which stands for the store: a member without data, or one tha
 of starting from nothing. For the same reason, all founders are recorded as known: one that starts without a restored
 directory would vote for an empty store, and is refused as a member that lost its data.
 
-Everything is written to `restoring/` within the directory, synced and moved into place. The log comes last: without a
+Everything is written to `member/restoring/`, synced and moved into place. The log comes last: without a
 log there is no member, and a start is refused.
 """
 
@@ -94,6 +94,11 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
         except StartError as error:
             raise OfflineError(str(error)) from error
         stack.callback(data_dir.close)
+        if data_dir.other_files:
+            raise OfflineError(
+                f"data-dir {config.data_dir!r} exists and is not empty: it holds other files "
+                f"({data_dir.other_files[0]}); choose another --data-dir"
+            )
         if not data_dir.was_empty:
             raise OfflineError(f"data-dir {config.data_dir!r} exists and is not empty: choose another --data-dir")
         scratch = os.path.join(data_dir.path, RESTORING)

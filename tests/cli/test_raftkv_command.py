@@ -234,8 +234,8 @@ def test_missing_client_certificates_for_peers_are_reported_before_any_file_is_c
 
 def test_the_process_that_locks_a_data_directory_is_reported(tmp_path: Path) -> None:
     directory = tmp_path / "d"
-    directory.mkdir()
-    fd = os.open(directory, os.O_RDONLY)
+    (directory / "member").mkdir(parents=True)
+    fd = os.open(directory / "member", os.O_RDONLY)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX)
         message = error_of(tmp_path, *ANY_PORTS, "--data-dir", "d")
@@ -335,8 +335,8 @@ def test_joining_a_cluster_needs_data_or_another_member(tmp_path: Path) -> None:
     ("make", "message"),
     [
         (lambda d: d.write_text("x"), "not a directory"),
-        (lambda d: (d / "member").mkdir(parents=True), "holds etcd's data"),
-        (lambda d: (d / "photos").mkdir(parents=True), "holds other files (photos)"),
+        (lambda d: (d / "member/snap").mkdir(parents=True), "holds etcd's data"),
+        (lambda d: (d / "member/photos").mkdir(parents=True), "holds other files (photos)"),
         (lambda d: d.symlink_to("nowhere"), "--data-dir"),
     ],
     ids=["a file", "etcd's data", "other files", "dangling link"],
@@ -347,7 +347,7 @@ def test_a_data_directory_with_other_contents_is_rejected(tmp_path: Path, make, 
 
 
 def test_damaged_records_in_the_log_are_reported(created: Path) -> None:
-    [segment] = (created / "d" / "wal").glob("*.wal")
+    [segment] = (created / "d/member" / "wal").glob("*.wal")
     content = bytearray(segment.read_bytes())
     content[120] ^= 1
     segment.write_bytes(content)
@@ -356,47 +356,47 @@ def test_damaged_records_in_the_log_are_reported(created: Path) -> None:
 
 
 def test_a_log_without_a_store_is_rejected(created: Path) -> None:
-    shutil.rmtree(created / "d" / "store")
+    shutil.rmtree(created / "d/member" / "store")
     assert "store is missing" in error_of(created, *ANY_PORTS, "--data-dir", "d")
 
 
 def test_a_log_with_an_empty_store_is_rejected(created: Path) -> None:
     """LMDB would create a new store from an empty file. The member would not be in its own configuration, and no leader
     could be elected."""
-    os.truncate(created / "d" / "store" / "data.mdb", 0)
+    os.truncate(created / "d/member" / "store" / "data.mdb", 0)
     message = error_of(created, *ANY_PORTS, "--data-dir", "d")
-    assert f"restore {created}/d/store, or remove the member" in message
+    assert f"restore {created}/d/member/store, or remove the member" in message
 
 
 def test_a_truncated_store_is_rejected(created: Path) -> None:
-    store = created / "d" / "store" / "data.mdb"
+    store = created / "d/member" / "store" / "data.mdb"
     os.truncate(store, store.stat().st_size // 2)
     message = error_of(created, *ANY_PORTS, "--data-dir", "d")
     assert f"{store} is truncated: it has {store.stat().st_size} of" in message
-    assert f"`raftctl member remove`), delete {created}/d and add it as a new one" in message
+    assert f"`raftctl member remove`), delete {created}/d/member and add it as a new one" in message
 
 
 @pytest.mark.parametrize("part", ["wal", "store"])
 def test_a_file_in_place_of_a_directory_is_reported(created: Path, part: str) -> None:
-    shutil.rmtree(created / "d" / part)
-    (created / "d" / part).write_text("x")
+    shutil.rmtree(created / "d/member" / part)
+    (created / "d/member" / part).write_text("x")
     message = error_of(created, *ANY_PORTS, "--data-dir", "d")
-    assert f"{created}/d/{part}" in message
+    assert f"{created}/d/member/{part}" in message
     assert "not a directory: move the file out of the way" in message
 
 
 def test_a_store_without_a_log_is_rejected(created: Path) -> None:
-    shutil.rmtree(created / "d" / "wal")
+    shutil.rmtree(created / "d/member" / "wal")
     assert "the log is missing" in error_of(created, *ANY_PORTS, "--data-dir", "d")
 
 
 def test_a_log_older_than_its_store_is_rejected(created: Path) -> None:
-    shutil.copytree(created / "d" / "wal", created / "older")
+    shutil.copytree(created / "d/member" / "wal", created / "older")
     with started(created, "--data-dir", "d") as member:
         member.put(b"k", b"later")
         stop(member)
-    shutil.rmtree(created / "d" / "wal")
-    (created / "older").rename(created / "d" / "wal")
+    shutil.rmtree(created / "d/member" / "wal")
+    (created / "older").rename(created / "d/member" / "wal")
     assert re.search(r"but the log ends at \d+", error_of(created, *ANY_PORTS, "--data-dir", "d"))
 
 
@@ -527,7 +527,7 @@ def test_the_log_of_a_stopped_member_can_be_printed(created: Path) -> None:
     result = run(created, "wal", "dump", "d")
     assert result.returncode == 0
     assert "entry term=1 index=1" in result.stdout
-    assert run(created, "wal", "dump", "d/wal").stdout == result.stdout
+    assert run(created, "wal", "dump", "d/member/wal").stdout == result.stdout
 
 
 def test_an_unusable_certificate_is_reported_with_its_flag_file_and_line(tmp_path: Path) -> None:

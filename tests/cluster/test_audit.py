@@ -291,6 +291,6 @@ def test_a_member_does_not_start_if_it_cannot_write_the_audit_log(tmp_path: Path
     try:
         assert member.wait() == 1
         assert "--audit-log: cannot write" in member.log()
-        assert not (member.data / "wal").exists(), "the failed start must not create a log"
+        assert not (member.data / "member/wal").exists(), "the failed start must not create a log"
     finally:
         running.kill()

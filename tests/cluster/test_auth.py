@@ -435,7 +435,7 @@ def hashes(root: Client, members: Iterable[Process]) -> set[tuple[int, int]]:
 
 def stored(member: Process) -> object:
     """Return the users and roles that a stopped member has on disk."""
-    backend = LmdbBackend(str(member.data / "store"))
+    backend = LmdbBackend(str(member.data / "member/store"))
     try:
         store = AuthStore(Store(backend))
         store.load()

@@ -50,7 +50,7 @@ def test_a_backup_contains_the_history_of_the_member(one: Cluster, tmp_path: Pat
     assert (tmp_path / "s.db").stat().st_mode & 0o777 == 0o600
     assert [entry.name for entry in tmp_path.iterdir()] == ["s.db"]
     # No temporary file is left in the member's directory either.
-    assert list((one.members[0].data / "snapshot.sending").iterdir()) == []
+    assert list((one.members[0].data / "member/snapshot.sending").iterdir()) == []
 
 
 def test_a_backup_during_writes_is_consistent(one: Cluster, tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ def flush(member: Process) -> int:
 
 def change(member: Process) -> None:
     """Change one record in the store of a stopped member, like a disk or memory error."""
-    backend = LmdbBackend(str(member.data / "store"))
+    backend = LmdbBackend(str(member.data / "member/store"))
     key, record = next((key, record) for key, record in backend.scan(REVISIONS) if b"value" in record)
     backend.delete(REVISIONS, key)
     _write(backend)

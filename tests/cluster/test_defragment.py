@@ -70,9 +70,9 @@ def test_defragmentation_frees_space_and_keeps_writes_made_during_it(tmp_path: P
             thread.join()
         assert re.fullmatch(finished, done.stdout), done.stderr
         assert b" before, " in done.stderr
-        size = (one.members[0].data / "store" / "data.mdb").stat().st_size
+        size = (one.members[0].data / "member/store" / "data.mdb").stat().st_size
         assert size < 3_000_000, (size, full)
-        assert list((one.members[0].data / "snapshot.sending").iterdir()) == []
+        assert list((one.members[0].data / "member/snapshot.sending").iterdir()) == []
         before = client.call(HASH_KV, rpc_pb2.HashKVRequest(revision=written[-1]))
         one.members[0].kill()
         one.members[0].start()
@@ -86,14 +86,14 @@ def test_defragmentation_frees_space_and_keeps_writes_made_during_it(tmp_path: P
 
 def unfinished_copies(member: Process) -> set[str]:
     """Return the copies that have not replaced the store yet."""
-    return set(glob.glob(str(member.data / "snapshot.sending" / "defragment-*" / "data.mdb")))
+    return set(glob.glob(str(member.data / "member/snapshot.sending" / "defragment-*" / "data.mdb")))
 
 
 STEPS = ("defragment-copied", "defragment-synced", "defragment-moved", "defragment-durable")
 
 
 def leftovers(member: Process) -> list[str]:
-    scratch = member.data / "snapshot.sending"
+    scratch = member.data / "member/snapshot.sending"
     return [entry.name for entry in scratch.iterdir()] if scratch.exists() else []
 
 

@@ -156,7 +156,7 @@ def test_no_acknowledged_write_is_lost_if_the_disk_becomes_completely_full_durin
         check(client, written)
         with pytest.raises(ClientError, match=r"No space left|database space exceeded"):
             list(client.snapshot())
-        assert not [name for _, _, names in os.walk(member.data / "snapshot.sending") for name in names]
+        assert not [name for _, _, names in os.walk(member.data / "member/snapshot.sending") for name in names]
         (disk / "ballast").unlink()
         assert sum(len(piece.blob) for piece in client.snapshot()) > 50 * len(VALUE)
         disarm(client, member_id)

@@ -49,7 +49,7 @@ def test_a_member_can_start_for_the_first_time_after_the_others_served_writes(un
     late.start()
     # Only one other member responds, and it cannot know whose acknowledgements were counted.
     wait_log(late, "waiting for other members")
-    assert not (late.data / "wal").exists()
+    assert not (late.data / "member/wal").exists()
     early[0].start()
     unstarted.wait_ready(late)
     with late.client() as client:

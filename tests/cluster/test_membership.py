@@ -174,7 +174,7 @@ def test_a_member_removed_while_it_was_down_stops_after_its_restart(three: Clust
 def terms_of_own_votes(member: Process) -> set[int]:
     """Return the terms in which a stopped member voted for itself, according to its log."""
     out = io.StringIO()
-    assert dump(str(member.data / "wal"), out) is None
+    assert dump(str(member.data / "member/wal"), out) is None
     return {int(term) for term in re.findall(rf"term=(\d+) vote={member.member_id:x} ", out.getvalue())}
 
 

@@ -279,7 +279,7 @@ def test_a_directory_that_was_restored_is_not_overwritten(saved: Saved, tmp_path
     assert raftctl(*arguments).returncode == 0
     again = raftctl(*arguments)
     assert b"exists and is not empty" in again.stderr
-    assert sorted(path.name for path in (tmp_path / "d").iterdir()) == ["heard", "store", "wal"]
+    assert sorted(path.name for path in (tmp_path / "d/member").iterdir()) == ["heard", "store", "wal"]
 
 
 def test_a_backup_without_a_hash_is_restored_with_skip_hash_check(files: Path, saved: Saved) -> None:
@@ -309,9 +309,9 @@ def test_the_directory_of_an_interrupted_restore_is_rejected(saved: Saved, tmp_p
     running = Cluster(tmp_path, 1)
     member = running.members[0]
     assert raftctl("snapshot", "restore", str(saved.file), *restore_flags(running, 0)).returncode == 0
-    (member.data / "restoring").mkdir()
+    (member.data / "member/restoring").mkdir()
     for part, message in (("wal", "the log is missing"), ("store", "holds other files")):
-        (member.data / part).rename(member.data / "restoring" / part)
+        (member.data / "member" / part).rename(member.data / "member/restoring" / part)
         member.start()
         try:
             assert member.wait() != 0

@@ -115,7 +115,7 @@ def test_a_follower_killed_at_each_step_of_receiving_a_snapshot_recovers(
         arm(follower)
         follower.start()
         three.wait_ready(follower)
-        left = {name for name in os.listdir(follower.data) if name.startswith("snapshot")}
+        left = {name for name in os.listdir(follower.data / "member") if name.startswith("snapshot")}
         assert not left - {"snapshot.receiving"}, left
     writers.end()
     check_writes(check_agreement(three), writers)
@@ -176,7 +176,7 @@ def test_the_size_of_the_log_is_limited_and_a_member_restarts_from_a_compacted_l
             client.put(f"k{number % 20}", value)
         last = client.put("k0", b"last").header.revision
         wait_compacted(member, 300)
-        size = sum(path.stat().st_size for path in (member.data / "wal").iterdir())
+        size = sum(path.stat().st_size for path in (member.data / "member/wal").iterdir())
         # This includes the entries that are kept, those written before the next compaction, and the segments that
         # contain both ends.
         assert size < 300 << 20

@@ -109,7 +109,7 @@ def test_bumped_revisions_give_the_same_hashes_and_backups_as_in_etcd(backup: Pa
 def test_a_stopped_member_is_defragmented_and_hashed(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as running:
         member = running.members[0]
-        store = member.data / "store" / "data.mdb"
+        store = member.data / "member/store/data.mdb"
         with member.client() as client:
             for number in range(100):
                 revision = client.put(f"key{number % 5}", bytes(50_000)).header.revision

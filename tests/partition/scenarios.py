@@ -221,7 +221,7 @@ def snapshot_installed(cluster: FaultyCluster, recorder: Recorder) -> None:
     for member in cluster.others(first, away):
         until(lambda member=member: first_entry(member) > known, "the log begins after the follower's")
     wait_writes(recorder, "without one member")
-    receiving = away.data / "snapshot.receiving"
+    receiving = away.data / "member/snapshot.receiving"
     cluster.note(f"start {away}")
     away.start()
 

@@ -32,7 +32,7 @@ def restore_flags(running: Cluster, place: int, token: str = "restored") -> list
 
 def save_old_format(data_dir: Path, file: Path) -> None:
     """Write a snapshot of a stopped member in raftkv's own format, which older versions used."""
-    backend = LmdbBackend(str(data_dir / "store"))
+    backend = LmdbBackend(str(data_dir / "member/store"))
     with tempfile.TemporaryDirectory() as directory:
         backend.copy_to(directory)
         content = Path(directory, "data.mdb").read_bytes()
