@@ -254,8 +254,11 @@ class Connection(Http2Connection[Stream]):
         valid = self._header_reader.trailers(block)
         stream = self._streams.get(stream_id)
         if stream is None:
-            return
-        if stream.request_ended:
+            # Trailers may have been on their way when we closed the stream. A new request needs a higher stream ID than
+            # all earlier ones (RFC 9113, section 5.1.1), and would otherwise wait for a response forever.
+            if not valid:
+                raise ProtocolError(ErrorCode.PROTOCOL_ERROR, f"a client cannot open stream {stream_id}: it is closed")
+        elif stream.request_ended:
             self.reset(stream, ErrorCode.STREAM_CLOSED)
         elif valid and flags & frames.END_STREAM:
             self._end_request(stream)

@@ -150,6 +150,23 @@ def test_frames_after_the_end_of_a_request_reset_its_stream(late: bytes) -> None
     run(scenario)
 
 
+@pytest.mark.parametrize("stream", [3, 5], ids=["skipped", "used"])
+@pytest.mark.parametrize("end", [True, False])
+def test_a_request_needs_a_higher_stream_id_than_all_earlier_ones(stream: int, end: bool) -> None:
+    async def scenario() -> None:
+        app = App()
+        client = Client(app)
+        client.send(client.headers(5, GET))
+        await run_iterations()
+        assert client.status(5) == "200"
+        client.send(client.headers(stream, POST, end=end))
+        assert client.goaway() == (5, PROTOCOL)
+        await run_iterations()
+        assert (len(app.requests), client.transport.ended) == (1, True)
+
+    run(scenario)
+
+
 MALFORMED = [
     [*GET, ("connection", "close")],
     [*GET, ("te", "gzip")],
