@@ -1,4 +1,4 @@
-"""A server for HTTP/2 and HTTP/1.1 on one port; the first bytes of a connection tell which one it uses."""
+"""A server for HTTP/2 and HTTP/1.1 on one port; ALPN or the first bytes of a connection tell which one it uses."""
 
 import asyncio
 import contextlib
@@ -190,7 +190,9 @@ class HttpServer:
 
     def detect_protocol(self, data: bytes, transport: asyncio.Transport, user: str) -> Connection | Http1 | None:
         """Return the protocol that a connection's first bytes belong to; None if there are too few to tell."""
-        if data.startswith(PREFACE[:16]):
+        tls = transport.get_extra_info("ssl_object")
+        # After ALPN has selected HTTP/2, anything but its preface is a connection error (RFC 9113, section 3.4).
+        if data.startswith(PREFACE[:16]) or (tls is not None and tls.selected_alpn_protocol() == "h2"):
             return Connection(self._app, transport, self._max_streams, self.remove, user, self.load, self._ping_seconds)
         if PREFACE.startswith(data):
             return None

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.http import HttpServer, Tls, listen
+from raftkv.http import HttpServer, Tls, frames, listen
 from raftkv.http.asgi import CERTIFICATE_USER, Receive, Scope, Send
 from raftkv.http.tls import CertificateRefused, DialTls, ListenerTls, common_name, matches_host
 from tests.support.certificates import Authority, trusting
@@ -263,6 +263,22 @@ def test_versions_ciphers_and_alpn(world: World, run: Run) -> None:
             assert await ask(server, world.client()) == ""
         async with serving(replace(world.tls, maximum=ssl.TLSVersion.TLSv1_2)) as server:
             assert (await spoken(server, new))[1] == "TLSv1.2"
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("first", [b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", b"INVALID\r\n\r\n"])
+def test_an_invalid_preface_is_a_connection_error_after_alpn_selected_h2(world: World, run: Run, first: bytes) -> None:
+    async def scenario() -> None:
+        context = world.client()
+        context.set_alpn_protocols(["h2"])
+        async with serving(world.tls) as server, asyncio.timeout(WAIT_SECONDS):
+            reader, writer = await asyncio.open_connection(*server.address.split(":"), ssl=context)
+            writer.write(first)
+            answer = await reader.read()
+            writer.close()
+        assert answer[3] == frames.SETTINGS
+        assert answer.endswith(frames.goaway(0, frames.ErrorCode.PROTOCOL_ERROR, "invalid HTTP/2 connection preface"))
 
     run(scenario)
 
