@@ -155,7 +155,7 @@ static: $(READY)
 	@$(BIN)/python scripts/proto.py --check
 	@$(BIN)/python scripts/settings.py --check
 	@$(BIN)/python scripts/sync_client.py --check
-	@$(BIN)/python scripts/kubernetes/generate.py --check
+	@$(BIN)/python -m scripts.kubernetes.generate --check
 
 lint: static
 	@$(BIN)/python scripts/audit.py
@@ -181,7 +181,7 @@ sync-client: $(READY)
 	@$(BIN)/python scripts/sync_client.py
 
 kubernetes: $(READY)
-	@$(BIN)/python scripts/kubernetes/generate.py
+	@$(BIN)/python -m scripts.kubernetes.generate
 
 # requirements-run.lock and requirements-build.lock are for the Docker image: the same versions without the development tools.
 lock: $(READY)

@@ -7,6 +7,7 @@ from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import Command, switch
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields
+from raftctl.kubernetes.schema import RELEASE
 from raftctl.kubernetes.yaml import dump, load
 from raftctl.session import session
 from raftkv.console import console_site
@@ -55,7 +56,7 @@ def _identity(found: object) -> list[object] | None:
 def _to_yaml(value: bytes) -> str | None:
     try:
         found = decode(value)
-        note = "# Fields that Kubernetes 1.37 does not know are left out.\n" if has_unknown_fields(value) else ""
+        note = f"# Fields that {RELEASE} does not know are left out.\n" if has_unknown_fields(value) else ""
         return note + dump(found) if _identity(found) else None
     except (NotAnObject, RecursionError):
         return None

@@ -1,43 +1,80 @@
-"""Generate cli/raftctl/kubernetes/types.binpb with Go, or check that it is up to date (--check)."""
+"""Generate cli/raftctl/kubernetes/types.binpb with Go, or check that it is up to date (--check).
 
-import shutil
-import subprocess
+The file has the types of the release that go.mod pins, and keeps the types and fields that this release has dropped:
+stores still hold objects of earlier releases. This is safe because Kubernetes never reuses the number of a field.
+"""
+
+import os
 import sys
 import tempfile
 from pathlib import Path
+
+from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorSet
+from google.protobuf.descriptor_pool import DescriptorPool
+
+from scripts.go import BUILD_FLAGS, GoError, go
 
 HERE = Path(__file__).resolve().parent
 TARGET = HERE.parents[1] / "cli" / "raftctl" / "kubernetes" / "types.binpb"
 
 
-def generate(into: Path) -> None:
-    """Write the types of the API modules that go.mod pins."""
-    subprocess.run(["go", "run", ".", str(into)], cwd=HERE, check=True)
+def generate() -> bytes:
+    """Return the types of the API modules that go.mod pins, with those of the committed file that they lack."""
+    with tempfile.NamedTemporaryFile() as file:
+        go("run", *BUILD_FLAGS, ".", file.name, cwd=HERE)
+        types = FileDescriptorSet.FromString(Path(file.name).read_bytes())
+    keep_dropped(types, FileDescriptorSet.FromString(TARGET.read_bytes()))
+    # A pool refuses a kept field whose name was reused or whose type has moved.
+    pool = DescriptorPool()
+    for one in types.file:
+        pool.AddSerializedFile(one.SerializeToString())
+    return types.SerializeToString(deterministic=True)
 
 
-def unavailable() -> str | None:
-    """Return what is missing to run the generator, or None."""
-    if shutil.which("go") is None:
-        return "Go is not installed"
-    download = subprocess.run(["go", "mod", "download"], cwd=HERE, capture_output=True, text=True, check=False)
-    return f"the API modules cannot be downloaded: {download.stderr.strip()}" if download.returncode else None
+def keep_dropped(types: FileDescriptorSet, earlier: FileDescriptorSet) -> None:
+    """Add to `types` the API versions, messages and fields that only `earlier` has."""
+    files = {file.name: file for file in types.file}
+    for old in earlier.file:
+        file = files.get(old.name)
+        if file is None:
+            types.file.append(old)
+            continue
+        messages = {message.name: message for message in file.message_type}
+        for message in old.message_type:
+            if message.name in messages:
+                _keep_fields(messages[message.name], message)
+            else:
+                file.message_type.append(message)
+        file.message_type.sort(key=lambda message: message.name)
+
+
+def _keep_fields(message: DescriptorProto, old: DescriptorProto) -> None:
+    numbers = {field.number for field in message.field}
+    message.field.extend(field for field in old.field if field.number not in numbers)
+    message.field.sort(key=lambda field: field.number)
+    map_entries = {entry.name for entry in message.nested_type}
+    message.nested_type.extend(entry for entry in old.nested_type if entry.name not in map_entries)
 
 
 def check() -> None:
-    """Exit with 1 if the committed types are not those that the generator writes."""
-    if reason := unavailable():
-        print(f"{TARGET.name} is not checked: {reason}")
+    """Exit with 1 if the committed types are out of date. Only in CI is it an error if Go or a module is missing."""
+    try:
+        go("mod", "download", cwd=HERE)
+    except GoError as error:
+        if os.environ.get("CI"):
+            raise
+        print(f"{TARGET.name} is not checked: {error}")
         return
-    with tempfile.TemporaryDirectory() as scratch:
-        fresh = Path(scratch) / TARGET.name
-        generate(fresh)
-        if fresh.read_bytes() != TARGET.read_bytes():
-            sys.exit(f"{TARGET.name} is out of date: run make kubernetes")
+    if generate() != TARGET.read_bytes():
+        sys.exit(f"{TARGET.name} is out of date: run make kubernetes")
     print(f"{TARGET.name} is up to date")
 
 
 if __name__ == "__main__":
-    if "--check" in sys.argv[1:]:
-        check()
-    else:
-        generate(TARGET)
+    try:
+        if "--check" in sys.argv[1:]:
+            check()
+        else:
+            TARGET.write_bytes(generate())
+    except GoError as error:
+        sys.exit(str(error))

@@ -1,6 +1,6 @@
 """Two API servers of Kubernetes store custom resources in three members, over TLS.
 
-One serves lists and watches from its cache, like every API server by default, the other directly from raftkv.
+One serves reads and watches from its cache, like every API server by default, the other directly from raftkv.
 """
 
 import contextlib
@@ -12,8 +12,11 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
+import yaml
 
+from raftctl.kubernetes.compression import decompress
 from raftkv.client.tls import ClientTls
+from tests.cli.raftctl import LONG_TIMEOUTS
 from tests.support.certificates import Authority
 from tests.support.kubernetes import ApiServer, Object
 from tests.support.processes import START_SECONDS, Cluster
@@ -37,6 +40,11 @@ DEFINITION = {
         "versions": [{"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": SCHEMA}}],
     },
 }
+COMPRESSION = """
+apiVersion: apiserver.config.k8s.io/v1alpha1
+kind: StorageCompressionConfiguration
+compressionResources: [{resources: ["*.*"], algorithm: Deflate, minSize: 64}]
+"""
 END = "end"
 Change = tuple[int, str, int]
 """Resource version, name and size of a widget."""
@@ -72,6 +80,11 @@ class Kubernetes:
         self.cached = ApiServer(directory / "cached", certificates, endpoints)
         self.direct = ApiServer(directory / "direct", certificates, endpoints, "--watch-cache=false")
         self.servers = (self.cached, self.direct)
+        self.certificates, self.endpoints = certificates, endpoints
+        self.client_flags = (
+            *("--endpoints", endpoints, "--cacert", str(certificates.file)),
+            *("--cert", str(certificate), "--key", str(key), *LONG_TIMEOUTS),
+        )
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
@@ -139,6 +152,38 @@ def test_an_update_of_an_older_version_is_a_conflict(kubernetes: Kubernetes) -> 
         status, refused = server.call("PUT", path, {**created, "spec": {"size": 2}})
         assert (status, refused["reason"]) == (409, "Conflict")
         assert server.call("GET", path)[1] == updated
+
+
+@pytest.mark.parametrize(("cbor", "compressed"), [(True, False), (False, True), (True, True)])
+def test_raftctl_repairs_an_object_in_each_encoding(
+    kubernetes: Kubernetes, tmp_path: Path, cbor: bool, compressed: bool
+) -> None:
+    """raftctl shows what one API server has stored, and all API servers read what raftctl writes."""
+    flags = [f"--feature-gates=CBORServingAndStorage={cbor}", "--watch-cache=false"]
+    if compressed:
+        (tmp_path / "compression").write_text(COMPRESSION)
+        flags += ["--storage-compression-config", str(tmp_path / "compression"), "--min-compatibility-version=1.38"]
+    writer = ApiServer(tmp_path / "writer", kubernetes.certificates, kubernetes.endpoints, *flags)
+    namespace = f"encoded-{cbor:d}{compressed:d}"
+    widgets, key, file = WIDGETS.format(namespace), STORED.format(namespace, "w"), tmp_path / "widget.yaml"
+    spec = {"size": 1, "text": "ü<" * 500, "numbers": [-(2**63), 1.5, 0.1, 1e19], "empty": [None, {}, [], "", False]}
+    with writer.running(), kubernetes.cluster.client(**kubernetes.cluster.credentials) as client:
+        writer.wait_for(widgets)
+        status, created = writer.call("POST", widgets, widget("w") | {"spec": spec})
+        assert status == 201, created
+        stored = client.get(key).value
+        assert stored.startswith(b"\0k8s\1" if compressed else b"\xd9\xd9\xf7")
+        shown = raftctl(*kubernetes.client_flags, "get", key, "-w", "yaml").stdout.decode()
+        assert yaml.safe_load(shown) == created
+
+        file.write_text(shown.replace("  size: 1\n", "  size: 2\n"))
+        done = raftctl(*kubernetes.client_flags, "put", key, "-f", str(file))
+        assert done.returncode == 0, done.stderr
+        repaired = client.get(key).value
+        assert repaired[:5] == stored[:5]
+        assert decompress(repaired).startswith(b"\xd9\xd9\xf7" if cbor else b"{")
+        for server in (writer, *kubernetes.servers):
+            assert server.call("GET", f"{widgets}/w")[1]["spec"] == spec | {"size": 2}
 
 
 def test_no_event_is_lost_when_each_member_is_killed(kubernetes: Kubernetes) -> None:

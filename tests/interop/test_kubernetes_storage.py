@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.kubernetes import go, module
+from scripts.go import BUILD_FLAGS, go
+from tests.support.go_programs import module
+from tests.support.kubernetes import VERSION
 
 SERVER = Path(__file__).parent / "data" / "testserver.go"
 DIFFERENCE = "^TestWatch$/^WatchFromZero$"
@@ -18,8 +20,11 @@ DIFFERENCE = "^TestWatch$/^WatchFromZero$"
 def test_the_storage_tests_of_kubernetes_pass(tmp_path: Path) -> None:
     # Go replaces no file of a downloaded module, but a copy can be changed.
     copy = tmp_path / "apiserver"
-    subprocess.run(["cp", "-r", "--no-preserve=mode", module("k8s.io/apiserver"), copy], check=True)
-    (copy / "pkg/storage/etcd3/testserver/test_server.go").write_bytes(SERVER.read_bytes())
+    subprocess.run(["cp", "-r", "--no-preserve=mode", module("k8s.io/apiserver", VERSION), copy], check=True)
+    embedded = copy / "pkg/storage/etcd3/testserver"
+    (embedded / "test_server.go").write_bytes(SERVER.read_bytes())
+    # This tests how the replaced file starts etcd.
+    (embedded / "test_server_test.go").unlink()
     packages = ("./pkg/storage/etcd3/...", "./pkg/storage/cacher/...")
-    flags = ("-p", "1", "-timeout", "50m", "-skip", DIFFERENCE)
+    flags = (*BUILD_FLAGS, "-vet=off", "-p", "1", "-timeout", "50m", "-skip", DIFFERENCE)
     print(go("test", *flags, *packages, cwd=copy, RAFTKV_PYTHON=sys.executable))

@@ -3,23 +3,19 @@
 import contextlib
 import http.client
 import json
-import os
-import shutil
 import subprocess
-import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-import pytest
-
 from tests.support.certificates import Authority, trusting
+from tests.support.go_programs import program
 from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
 
-VERSION = "v0.37.2"
-"""Version of the modules of Kubernetes 1.37.2."""
+VERSION = "v0.38.0"
+"""Version of the modules of Kubernetes 1.38.0."""
 ADMISSION = (
     *("NamespaceLifecycle", "MutatingAdmissionPolicy", "MutatingAdmissionWebhook"),
     *("ValidatingAdmissionPolicy", "ValidatingAdmissionWebhook"),
@@ -37,36 +33,17 @@ ADMINISTRATOR = {"X-Remote-User": "admin", "X-Remote-Group": "system:masters"}
 Object = dict[str, Any]
 
 
-def go(*arguments: str, cwd: Path | None = None, **environment: str) -> str:
-    """Run a command of Go and return its output."""
-    done = subprocess.run(
-        ["go", *arguments], cwd=cwd, env={**os.environ, **environment}, capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-4000:]
-    return done.stdout
-
-
-def module(name: str) -> Path:
-    """Return the directory of a Go module of Kubernetes. Skip the test if it is not available."""
-    if shutil.which("go") is None:
-        pytest.skip("Go is not installed")
-    try:
-        return Path(json.loads(go("mod", "download", "-json", f"{name}@{VERSION}"))["Dir"])
-    except AssertionError as error:
-        pytest.skip(f"{name} cannot be downloaded: {error}")
-
-
 def api_server() -> Path:
     """Return the program of the server. It is built once per machine, which takes minutes."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv"
-    program = cache / f"apiextensions-apiserver-{VERSION}"
-    if not program.exists():
-        module("k8s.io/apiextensions-apiserver")
-        cache.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=cache) as scratch:
-            go("install", "-ldflags=-s -w", f"k8s.io/apiextensions-apiserver@{VERSION}", GOBIN=scratch)
-            Path(scratch, "apiextensions-apiserver").rename(program)
-    return program
+    return program("k8s.io/apiextensions-apiserver", VERSION)
+
+
+def without_claim_kinds(shown: Object) -> Object:
+    """Remove the fields that the API server adds to a StatefulSet's claims. Samples made from Go's types lack them."""
+    if shown["kind"] == "StatefulSet":
+        for claim in shown["spec"].get("volumeClaimTemplates", []):
+            assert (claim.pop("apiVersion"), claim.pop("kind")) == ("v1", "PersistentVolumeClaim")
+    return shown
 
 
 class ApiServer:

@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
+from raftctl.kubernetes import cbor
+from raftctl.kubernetes.compression import compress
 from raftctl.kubernetes.objects import decode
 from raftkv.client import Client
 from raftkv.client.requests import ALARM
@@ -122,6 +124,19 @@ def test_changes_while_a_folder_loads_are_counted_once(page: Page, client: Clien
     page.route("**/api/children", between_changes, times=1)
     page.goto(url + "#keys")
     expect(page.get_by_role("treeitem")).to_have_text(["a/2", "b", "c"])
+
+
+@one_server
+def test_a_compressed_cbor_object_keeps_its_encoding(page: Page, client: Client, url: str) -> None:
+    stored = compress(cbor.dump(decode(OBJECTS["/registry/example.com/gadgets/shop/g"])))
+    client.put("g", stored)
+    page.goto(f"{url}#keys?key=g")
+    edit(page, "f: 1.5", "f: 2.5")
+    save(page)
+    expect(named(page, "group", "Value")).to_contain_text("f: 2.5")
+    expected = decode(stored)
+    expected["spec"]["f"] = 2.5
+    assert client.get("g").value == compress(cbor.dump(expected))
 
 
 @both_servers

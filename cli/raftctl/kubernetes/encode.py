@@ -5,16 +5,31 @@ Only names and types of fields are checked. Validation, defaults and conversions
 
 import base64
 import binascii
+import contextlib
+import copy
 import json
+import re
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 
-from raftctl.kubernetes.objects import EPOCH, PROTOBUF, Json, has_unknown_fields, parse
+from raftctl.kubernetes import cbor
+from raftctl.kubernetes.compression import FRAME, compress, decompress
+from raftctl.kubernetes.objects import (
+    CLAIM_KIND,
+    EPOCH,
+    PROTOBUF,
+    Json,
+    claim_templates,
+    decode,
+    has_unknown_fields,
+    parse,
+)
 from raftctl.kubernetes.quantity import canonical
-from raftctl.kubernetes.schema import Field, fields
+from raftctl.kubernetes.schema import RELEASE, Field, fields, message_class
 from raftctl.printers.json import ESCAPES
 
 
@@ -23,34 +38,103 @@ def encode(shown: Json, stored: bytes) -> bytes:
 
     Args:
         shown: the changed object. Its metadata.resourceVersion is left out.
-        stored: what the store holds now: the result has the same encoding, API version and kind.
+        stored: what the store holds now: the result has the same encoding, compression, API version and kind.
 
     Raises:
         ValueError: a field is unknown or has a wrong type, or `stored` has fields that would be lost.
-        NotAnObject: `stored` is of a kind that is not built into Kubernetes 1.37.
+        NotAnObject: `stored` is protobuf of a kind that is not built in.
     """
     metadata = {name: value for name, value in shown["metadata"].items() if name != "resourceVersion"}
     shown = shown | {"metadata": metadata}
-    if not stored.startswith(PROTOBUF):
-        return _json(shown) + b"\n"
+    plain = decompress(stored)
+    if plain.startswith(PROTOBUF):
+        value = _protobuf(shown, plain)
+    else:
+        _check_fields(shown, decode(plain))
+        value = cbor.dump(shown) if plain.startswith(cbor.CBOR) else _json(shown) + b"\n"
+    return compress(value) if stored.startswith(FRAME) else value
+
+
+@dataclass(frozen=True, slots=True)
+class _Path:
+    """The position of a value in an object, such as spec.ports[0].name."""
+
+    text: str
+    unknown: list[str]
+    """Paths of the unknown fields that were found in the whole object."""
+
+    def __str__(self) -> str:
+        return self.text
+
+    def field(self, name: str) -> "_Path":
+        return _Path(f"{self.text}.{name}" if self.text else name, self.unknown)
+
+    def item(self, number: int) -> "_Path":
+        return _Path(f"{self.text}[{number}]", self.unknown)
+
+
+def _protobuf(shown: Json, stored: bytes) -> bytes:
     if has_unknown_fields(stored):
-        raise ValueError("the stored object has fields that Kubernetes 1.37 does not know, and that would be lost")
+        raise ValueError(f"the stored object has fields that {RELEASE} does not know, and that would be lost")
     wrapper, message = parse(stored)
     message.Clear()
-    left = {name: value for name, value in shown.items() if name not in ("apiVersion", "kind")}
-    _fill(message, left, "")
+    _fill_known(message, shown, set())
     wrapper.raw = message.SerializeToString(deterministic=True)
     written: bytes = wrapper.SerializeToString()
     return PROTOBUF + written
 
 
+def _check_fields(shown: Json, current: Json) -> None:
+    """Check an object that is not stored as protobuf, if its kind is built in, as a CustomResourceDefinition is.
+
+    Unknown fields that the stored object has are accepted, because they can be newer and are not lost.
+    """
+    try:
+        kind = message_class(str(shown["apiVersion"]), str(shown["kind"]))
+    except KeyError:
+        return
+    stored = _Path("", [])
+    # The stored object may be invalid, which can be the reason for the change.
+    with contextlib.suppress(ValueError):
+        _fill_object(kind(), current, stored)
+    _fill_known(kind(), shown, set(map(_without_indices, stored.unknown)))
+
+
+def _fill_known(message: Any, shown: Json, accepted: set[str]) -> None:
+    """Set the message of an object. Raise ValueError for an unknown field whose path is not `accepted`."""
+    root = _Path("", [])
+    _fill_object(message, shown, root)
+    for path in root.unknown:
+        if _without_indices(path) not in accepted:
+            raise ValueError(f"{path}: there is no such field")
+
+
+def _without_indices(path: str) -> str:
+    return re.sub(r"\[[0-9]+\]", "[]", path)
+
+
+def _fill_object(message: Any, shown: Json, root: _Path) -> None:
+    """Set the message of an object, which holds neither its own apiVersion and kind nor those of its claims."""
+    shown = copy.deepcopy(shown)
+    for claim in claim_templates(shown):
+        for name, value in CLAIM_KIND.items():
+            if claim.pop(name, value) != value:
+                raise ValueError(f"spec.volumeClaimTemplates: the {name} of each item must be {value}")
+    del shown["apiVersion"], shown["kind"]
+    _fill(message, shown, root)
+
+
 def _json(value: Any) -> bytes:
     """Return JSON as Go writes it."""
-    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, sort_keys=True, allow_nan=False)
+    try:
+        text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, sort_keys=True, allow_nan=False)
+    except TypeError as error:
+        # YAML has tags for other types, such as !!binary.
+        raise ValueError(str(error)) from None
     return text.translate(ESCAPES).encode()
 
 
-def _fill(message: Any, value: Any, path: str) -> None:
+def _fill(message: Any, value: Any, path: _Path) -> None:
     """Set a message from its JSON value. `path` locates the value in error messages."""
     described = fields(message.DESCRIPTOR)
     if set_special := _SPECIAL.get(message.DESCRIPTOR.name):
@@ -60,11 +144,10 @@ def _fill(message: Any, value: Any, path: str) -> None:
     else:
         left = dict(_expect(dict, {} if value is None else value, path))
         _fill_struct(message, left, path)
-        for name in left:
-            raise ValueError(f"{_join(path, name)}: there is no such field")
+        path.unknown.extend(str(path.field(name)) for name in left)
 
 
-def _fill_struct(message: Any, left: Json, path: str) -> None:
+def _fill_struct(message: Any, left: Json, path: _Path) -> None:
     """Set the fields of a struct, and remove their values from `left`."""
     for field in fields(message.DESCRIPTOR):
         if field.inline:
@@ -72,26 +155,26 @@ def _fill_struct(message: Any, left: Json, path: str) -> None:
             inner.SetInParent()
             _fill_struct(inner, left, path)
         else:
-            _set(message, field, left.pop(field.json_name, None), _join(path, field.json_name))
+            _set(message, field, left.pop(field.json_name, None), path.field(field.json_name))
 
 
-def _set(message: Any, field: Field, value: Any, path: str) -> None:
+def _set(message: Any, field: Field, value: Any, path: _Path) -> None:
     """Set a field. A missing value becomes zero, as in the API server, unless the field is a pointer."""
     if field.is_map:
         assert field.message is not None
         inner, entries = fields(field.message)[1], getattr(message, field.name)
         for key, one in _expect(dict, {} if value is None else value, path).items():
             if inner.message is None:
-                entries[key] = _scalar(inner, one, _join(path, key))
+                entries[key] = _scalar(inner, one, path.field(key))
             else:
-                _fill(entries[key], one, _join(path, key))
+                _fill(entries[key], one, path.field(key))
     elif field.descriptor.is_repeated:
         items = getattr(message, field.name)
         for number, one in enumerate(_expect(list, [] if value is None else value, path)):
             if field.message is None:
-                items.append(_scalar(field, one, f"{path}[{number}]"))
+                items.append(_scalar(field, one, path.item(number)))
             else:
-                _fill(items.add(), one, f"{path}[{number}]")
+                _fill(items.add(), one, path.item(number))
     elif value is None and (field.pointer or field.descriptor.type == FieldDescriptor.TYPE_BYTES):
         return
     elif field.message is not None:
@@ -102,7 +185,7 @@ def _set(message: Any, field: Field, value: Any, path: str) -> None:
         setattr(message, field.name, field.descriptor.default_value if value is None else _scalar(field, value, path))
 
 
-def _scalar(field: Field, value: Any, path: str) -> Any:
+def _scalar(field: Field, value: Any, path: _Path) -> Any:
     kind = field.descriptor.type
     if kind == FieldDescriptor.TYPE_BYTES:
         try:
@@ -119,7 +202,7 @@ def _scalar(field: Field, value: Any, path: str) -> Any:
     return _expect(bool if kind == FieldDescriptor.TYPE_BOOL else str, value, path)
 
 
-def _expect(kind: type | tuple[type, ...], value: Any, path: str) -> Any:
+def _expect(kind: type | tuple[type, ...], value: Any, path: _Path) -> Any:
     """Return the value if it has the expected type.
 
     Raises:
@@ -131,22 +214,18 @@ def _expect(kind: type | tuple[type, ...], value: Any, path: str) -> Any:
     return value
 
 
-def _join(path: str, name: str) -> str:
-    return f"{path}.{name}" if path else name
-
-
-def _set_raw(message: Any, value: Any, path: str) -> None:
+def _set_raw(message: Any, value: Any, path: _Path) -> None:
     if value is not None:
         message.raw = _json(value)
 
 
-def _set_time(message: Any, value: Any, path: str) -> None:
+def _set_time(message: Any, value: Any, path: _Path) -> None:
     _set_micro_time(message, value, path)
     if value is not None:
         message.nanos = 0
 
 
-def _set_micro_time(message: Any, value: Any, path: str) -> None:
+def _set_micro_time(message: Any, value: Any, path: _Path) -> None:
     if value is None:
         return
     try:
@@ -158,21 +237,21 @@ def _set_micro_time(message: Any, value: Any, path: str) -> None:
     message.nanos = since.microseconds * 1000
 
 
-def _set_quantity(message: Any, value: Any, path: str) -> None:
+def _set_quantity(message: Any, value: Any, path: _Path) -> None:
     try:
         message.string = "0" if value is None else canonical(str(_expect((str, int, float), value, path)))
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None
 
 
-def _set_int_or_string(message: Any, value: Any, path: str) -> None:
+def _set_int_or_string(message: Any, value: Any, path: _Path) -> None:
     is_text = isinstance(value, str)
     message.type = int(is_text)
     message.intVal = 0 if is_text or value is None else _expect((int, str), value, path)
     message.strVal = value if is_text else ""
 
 
-def _set_schema(message: Any, value: Any, path: str) -> None:
+def _set_schema(message: Any, value: Any, path: _Path) -> None:
     """Set a JSON schema, or the boolean or list that can replace one."""
     described = {field.name: field for field in fields(message.DESCRIPTOR)}
     if "allows" in described:
@@ -187,7 +266,7 @@ _INTEGER_BITS = {FieldDescriptor.TYPE_INT32: 32, FieldDescriptor.TYPE_INT64: 64}
 _KINDS = {
     bool: "true or false", dict: "a mapping", float: "a number", int: "an integer", list: "a list", str: "a string"
 }  # fmt: skip
-_SPECIAL: dict[str, Callable[[Any, Any, str], None]] = {
+_SPECIAL: dict[str, Callable[[Any, Any, _Path], None]] = {
     "FieldsV1": _set_raw,
     "IntOrString": _set_int_or_string,
     "JSON": _set_raw,

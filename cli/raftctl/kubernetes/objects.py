@@ -1,9 +1,10 @@
 """Stored values as Kubernetes objects.
 
-The API server stores objects of built-in kinds as protobuf, and custom resources as JSON.
+The API server stores objects of built-in kinds as protobuf, and custom resources as JSON or CBOR. It may compress
+each of them.
 
-Both leave out fields that are not set, but not the same ones. protobuf holds every field that is not a pointer in Go,
-even if it is zero. JSON leaves out what its tag in Go says.
+protobuf and JSON both leave out fields that are not set, but not the same ones. protobuf holds every field that is not
+a pointer in Go, even if it is zero. JSON leaves out what its tag in Go says.
 """
 
 import base64
@@ -17,15 +18,17 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
+from raftctl.kubernetes import cbor
+from raftctl.kubernetes.compression import FrameError, decompress
 from raftctl.kubernetes.quantity import canonical
-from raftctl.kubernetes.schema import Field, fields, message_class
+from raftctl.kubernetes.schema import RELEASE, Field, fields, message_class
 
 PROTOBUF = b"k8s\0"
 """First bytes of an object stored as protobuf. A runtime.Unknown message follows, which wraps the object's own."""
 ENCRYPTED = b"k8s:enc:"
 """First bytes of an encrypted value. The provider, its version, the name of the key and the data follow."""
-CBOR = b"\xd9\xd9\xf7"
-"""First bytes of a custom resource stored as CBOR, behind the alpha feature gate CBORServingAndStorage."""
+CLAIM_KIND = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+"""Fields that the API server adds to the volumeClaimTemplates of a StatefulSet. protobuf does not hold them."""
 
 Json = dict[str, Any]
 Convert = Callable[[Any], Any]
@@ -45,7 +48,7 @@ def decode(value: bytes, revision: int = 0) -> Any:
         revision: the key's mod_revision, which Kubernetes shows as metadata.resourceVersion; 0 to leave that out.
 
     Raises:
-        NotAnObject: the value is encrypted, or neither JSON nor an object of a kind built into Kubernetes 1.37.
+        NotAnObject: the value is encrypted or damaged, or neither JSON, CBOR nor an object of a built-in kind.
     """
     if not value:
         raise NotAnObject("no value")
@@ -53,12 +56,16 @@ def decode(value: bytes, revision: int = 0) -> Any:
         # k8s:enc:PROVIDER:VERSION:KEY:DATA
         provider = b" ".join(value.split(b":", 5)[2:5]).decode("ascii", "backslashreplace")
         raise NotAnObject(f"encrypted by the API server ({provider})")
-    if value.startswith(CBOR):
-        raise NotAnObject("CBOR, which is not supported")
     try:
-        found = _from_protobuf(value) if value.startswith(PROTOBUF) else _from_json(value)
+        value = decompress(value)
+        if value.startswith(PROTOBUF):
+            found = _from_protobuf(value)
+        else:
+            found = cbor.load(value) if value.startswith(cbor.CBOR) else _from_json(value)
+    except FrameError as error:
+        raise NotAnObject(str(error)) from error
     except (ValueError, OverflowError, RecursionError, DecodeError) as error:
-        damaged = value.startswith(PROTOBUF)
+        damaged = value.startswith((PROTOBUF, cbor.CBOR))
         raise NotAnObject("a damaged Kubernetes object" if damaged else "not a Kubernetes object") from error
     if revision and isinstance(found, dict) and "apiVersion" in found:
         metadata = found.get("metadata")
@@ -72,18 +79,19 @@ def parse(value: bytes) -> tuple[Any, Any]:
 
     Raises:
         DecodeError, ValueError: the value is damaged.
-        NotAnObject: the kind is not built into Kubernetes 1.37.
+        NotAnObject: the kind is not built in.
     """
     wrapper: Any = message_class("k8s.io/apimachinery/pkg/runtime", "Unknown").FromString(value[len(PROTOBUF) :])
     version, kind = _text(wrapper.typeMeta.apiVersion), _text(wrapper.typeMeta.kind)
     try:
         return wrapper, message_class(version, kind).FromString(wrapper.raw)
     except KeyError:
-        raise NotAnObject(f"{version} {kind}, which is not built into Kubernetes 1.37") from None
+        raise NotAnObject(f"{version} {kind}, which is not built into {RELEASE}") from None
 
 
 def has_unknown_fields(value: bytes) -> bool:
-    """Return whether a stored object, which `decode` can read, has fields that Kubernetes 1.37 does not know."""
+    """Return whether a stored object, which `decode` can read, has fields that `RELEASE` does not know."""
+    value = decompress(value)
     if not value.startswith(PROTOBUF):
         return False
     _, message = parse(value)
@@ -92,11 +100,21 @@ def has_unknown_fields(value: bytes) -> bool:
     return bool(message.ByteSize() < size)
 
 
+def claim_templates(shown: Json) -> list[Json]:
+    """Return the volumeClaimTemplates of a built-in object; none unless it is a StatefulSet."""
+    match shown:
+        case {"kind": "StatefulSet", "spec": {"volumeClaimTemplates": list(claims)}}:
+            return [claim for claim in claims if isinstance(claim, dict)]
+    return []
+
+
 def _from_protobuf(value: bytes) -> Json:
     wrapper, message = parse(value)
     kind = {"apiVersion": wrapper.typeMeta.apiVersion, "kind": wrapper.typeMeta.kind}
-    shown: Json = _converter(message.DESCRIPTOR)(message)
-    return kind | shown
+    shown: Json = kind | _converter(message.DESCRIPTOR)(message)
+    for claim in claim_templates(shown):
+        claim.update(CLAIM_KIND)
+    return shown
 
 
 def _from_json(value: bytes) -> Any:

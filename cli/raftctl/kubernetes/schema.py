@@ -1,4 +1,4 @@
-"""The protobuf messages of Kubernetes 1.37, with the JSON names of their fields.
+"""The protobuf messages of Kubernetes, with the JSON names of their fields.
 
 types.binpb holds them. scripts/kubernetes generates it, and explains its format.
 """
@@ -12,6 +12,9 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
+
+RELEASE = "Kubernetes 1.38"
+"""Newest release whose types are known. Those of Kubernetes 1.37 that it has dropped are known as well."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -8,6 +8,7 @@ from google.protobuf.message import Message
 
 from raftctl import golang
 from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields
+from raftctl.kubernetes.schema import RELEASE
 from raftctl.kubernetes.yaml import dump
 from raftctl.printers import Printer, write, write_line
 from raftkv.pb import kv_pb2, rpc_pb2
@@ -47,7 +48,7 @@ def _document(kv: kv_pb2.KeyValue, *, item: bool = False, revision: bool = True)
     try:
         shown = decode(kv.value, kv.mod_revision if revision else 0)
         text = dump([shown] if item else shown).encode()
-        reason = "fields that Kubernetes 1.37 does not know are left out" if has_unknown_fields(kv.value) else ""
+        reason = f"fields that {RELEASE} does not know are left out" if has_unknown_fields(kv.value) else ""
     except (NotAnObject, RecursionError) as error:
         reason = str(error) if isinstance(error, NotAnObject) else "not a Kubernetes object"
         text = _unchanged(kv.value, item=item)

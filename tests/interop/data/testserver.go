@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
-	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -20,19 +19,23 @@ import (
 // The line that a member logs once it serves clients.
 var serving = regexp.MustCompile(`clients on ([0-9.:]+)`)
 
-// NewTestConfig returns settings that a test may change before it passes them to RunEtcd.
-func NewTestConfig(t testing.TB) *embed.Config {
-	config := embed.NewConfig()
-	config.WatchProgressNotifyInterval = time.Minute
-	return config
+// T is the part of testing.TB that RunEtcd uses.
+type T interface {
+	Cleanup(func())
+	Fatal(args ...any)
+	Helper()
+	Logf(format string, args ...any)
+	TempDir() string
 }
 
 // RunEtcd starts a member with an empty store, stops it at the end of the test, and returns a client.
-// Of the settings, only the interval of progress notifications is used.
-func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
+// Of the settings that the functions change, only the interval of progress notifications is used.
+func RunEtcd(t T, changes ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
-	if config == nil {
-		config = NewTestConfig(t)
+	config := embed.NewConfig()
+	config.WatchProgressNotifyInterval = time.Minute
+	for _, change := range changes {
+		change(config)
 	}
 	member := exec.Command(os.Getenv("RAFTKV_PYTHON"), "-m", "raftkv",
 		"--data-dir", t.TempDir(),
@@ -51,7 +54,7 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	go func() {
 		defer close(ended)
 		for lines := bufio.NewScanner(log); lines.Scan(); {
-			t.Log(lines.Text())
+			t.Logf("%s", lines.Text())
 			if found := serving.FindStringSubmatch(lines.Text()); found != nil {
 				address <- found[1]
 			}
@@ -79,6 +82,7 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { client.Close() })
 	// The tests count requests with these wrappers.
 	lists := storagetesting.NewKubernetesRecorder(client.Kubernetes)
 	client.KV = storagetesting.NewKVRecorder(client.KV, lists)

@@ -16,6 +16,7 @@ import pytest
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import PROTOBUF, NotAnObject, decode, has_unknown_fields, parse
 from raftctl.kubernetes.yaml import dump
+from tests.support.kubernetes import without_claim_kinds
 
 DATA = Path(__file__).parent / "data"
 CLUSTER = [
@@ -38,7 +39,7 @@ def test_objects_of_a_cluster_match_kubectl(value: bytes, shown: Any) -> None:
 def test_every_kind_matches_kubectl() -> None:
     assert len(EVERY_KIND) > 300
     for value, text in EVERY_KIND:
-        assert dump(decode(value)) == text
+        assert dump(without_claim_kinds(decode(value))) == text
 
 
 def test_every_kind_is_encoded_as_by_the_api_server() -> None:
@@ -68,7 +69,7 @@ def test_other_json_is_shown_unchanged() -> None:
     [
         (b"k8s:enc:aescbc:v1:key1:\x00\xff:a", "encrypted by the API server (aescbc v1 key1)"),
         (b"k8s:enc:", "encrypted by the API server ()"),
-        (PROTOBUF + b"\n\x0e\n\x06old/v1\x12\x04Disk", "old/v1 Disk, which is not built into Kubernetes 1.37"),
+        (PROTOBUF + b"\n\x0e\n\x06old/v1\x12\x04Disk", "old/v1 Disk, which is not built into Kubernetes 1.38"),
         (b"", "no value"),
         (b"world", "not a Kubernetes object"),
         (b"123", "not a Kubernetes object"),
@@ -76,10 +77,9 @@ def test_other_json_is_shown_unchanged() -> None:
         (b'{"a": NaN}', "not a Kubernetes object"),
         (b'{"a": "\xff"}', "not a Kubernetes object"),
         (b'{"a":' * 100_000, "not a Kubernetes object"),
-        (PROTOBUF, " , which is not built into Kubernetes 1.37"),
+        (PROTOBUF, " , which is not built into Kubernetes 1.38"),
         (SERVICE[:-40], "a damaged Kubernetes object"),
         (SERVICE.replace(b"shop", b"sh\xffp"), "a damaged Kubernetes object"),
-        (b"\xd9\xd9\xf7\xa0", "CBOR, which is not supported"),
     ],
 )
 def test_errors_say_what_a_value_is_if_not_an_object(value: bytes, reason: str) -> None:
@@ -116,13 +116,45 @@ def test_objects_with_unknown_fields_can_be_shown_but_not_written() -> None:
         ("metadata.creationTimestamp", "2026-01-31", "metadata.creationTimestamp: '2026-01-31' is not a time"),
     ],
 )
-def test_errors_name_the_invalid_field(path: str, value: Any, problem: str) -> None:
-    shown = decode(SERVICE)
+@pytest.mark.parametrize("stored", [SERVICE, json.dumps(decode(SERVICE)).encode()], ids=["protobuf", "json"])
+def test_errors_name_the_invalid_field(stored: bytes, path: str, value: Any, problem: str) -> None:
+    shown = decode(stored)
     *parents, name = path.split(".")
     inner = shown
     for parent in parents:
         inner = inner[int(parent) if parent.isdigit() else parent]
     inner[name] = value
     with pytest.raises(ValueError) as raised:  # noqa: PT011 - the text is compared
-        encode(shown, SERVICE)
+        encode(shown, stored)
     assert str(raised.value).startswith(problem)
+
+
+def test_the_claims_of_a_stateful_set_have_their_kind() -> None:
+    value = next(value for value, text in EVERY_KIND if "\nkind: StatefulSet\n" in text and "ClaimTemplates" in text)
+    shown = decode(value)
+    claim = shown["spec"]["volumeClaimTemplates"][0]
+    assert (claim["apiVersion"], claim["kind"]) == ("v1", "PersistentVolumeClaim")
+    written = encode(shown, value)
+    claim["kind"] = "Pod"
+    with pytest.raises(ValueError, match="the kind of each item must be PersistentVolumeClaim"):
+        encode(shown, value)
+    del claim["apiVersion"], claim["kind"]
+    assert encode(shown, value) == written
+
+
+def test_json_may_keep_the_unknown_fields_that_it_has() -> None:
+    stored = decode(SERVICE)
+    stored["spec"]["ports"][0]["newer"] = 1
+    value = json.dumps(stored).encode()
+    shown = decode(value)
+    shown["spec"]["ports"].append({"port": 1, "newer": 2})
+    assert decode(encode(shown, value))["spec"] == shown["spec"]
+    shown["spec"]["newer"] = 3
+    with pytest.raises(ValueError, match=r"spec\.newer: there is no such field"):
+        encode(shown, value)
+
+
+def test_json_with_a_wrong_type_can_be_repaired() -> None:
+    shown = decode(SERVICE)
+    damaged = json.dumps(shown | {"spec": []}).encode()
+    assert decode(encode(shown, damaged))["spec"] == shown["spec"]

@@ -1,0 +1,26 @@
+"""Runs Go for Kubernetes and h2spec. All commands use the same toolchain and flags, so they share Go's build cache."""
+
+import os
+import subprocess
+from pathlib import Path
+
+TOOLCHAIN = "go1.27.3"
+"""Kubernetes 1.38 needs Go 1.27. Go 1.21 and later download this version if they differ from it."""
+BUILD_FLAGS = ("-gcflags=all=-l -dwarf=false", "-ldflags=-s -w")
+"""No inlining and no debug information, because the programs are built for longer than they run."""
+
+
+class GoError(Exception):
+    """Go is not installed, or a command failed. The message ends with the command's output."""
+
+
+def go(*arguments: str, cwd: Path | None = None, **environment: str) -> str:
+    """Run a command of Go and return its output, or raise GoError."""
+    environment = {**os.environ, "GOTOOLCHAIN": TOOLCHAIN, "CGO_ENABLED": "0", **environment}
+    try:
+        done = subprocess.run(["go", *arguments], cwd=cwd, env=environment, capture_output=True, text=True, check=False)
+    except FileNotFoundError:
+        raise GoError("Go is not installed") from None
+    if done.returncode:
+        raise GoError(f"go {' '.join(arguments)} failed:\n{done.stdout[-4000:]}{done.stderr[-4000:]}")
+    return done.stdout
