@@ -6,6 +6,7 @@ works offline. pip-audit has its own virtual environment, created on first use
 """
 
 import json
+import os
 import subprocess
 import sys
 import urllib.request
@@ -21,9 +22,13 @@ AUDIT_SECONDS = 60.0
 
 def main() -> int:
     """Run the audit and return the exit status."""
-    problem = unanswered() or install()
-    if problem:
+    if problem := unanswered():
         return skip(problem)
+    if problem := install():
+        if not os.environ.get("CI"):
+            return skip(problem)
+        print(problem, file=sys.stderr)
+        return 1
     # The lock file lists every dependency, so pip-audit does not have to resolve any.
     command = ("pip-audit", "--disable-pip", "--require-hashes", "-r", str(LOCK), "-f", "json")
     quiet = ("--progress-spinner", "off", "--timeout", "5")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.observe.build_info import COMPILED
-from tests.support import secrets
+from tests.support import secrets, skips
 
 ENTRY, SHARED = Path(__file__), Path(__file__).with_name("__init__.py")
 """Existing files that the workers lock."""
@@ -70,6 +70,20 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
     with run_lock(ENTRY, SHARED, alone=item.get_closest_marker("alone") is not None):
         return (yield)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    skips.fail_in_ci(report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    skips.fail_in_ci(report)
+    return report
 
 
 listener = secrets.Listener()

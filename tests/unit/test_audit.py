@@ -77,6 +77,14 @@ def test_the_audit_is_skipped_without_an_answer_from_pypi(
     assert capsys.readouterr().out.startswith("audit skipped: ")
 
 
+@pytest.mark.parametrize(("ci", "status"), [("", 0), ("true", 1)])
+def test_a_failed_installation_is_an_error_only_in_ci(ci: str, status: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CI", ci)
+    monkeypatch.setattr(audit, "unanswered", lambda: "")
+    monkeypatch.setattr(audit, "install", lambda: "pip-audit cannot be installed")
+    assert audit.main() == status
+
+
 def test_the_audit_first_checks_that_pypi_lists_vulnerabilities(monkeypatch: pytest.MonkeyPatch) -> None:
     recorded = []
 

@@ -1,0 +1,34 @@
+"""In CI, a skipped test fails unless its reason is listed here. Otherwise a missing program would go unnoticed."""
+
+import os
+import re
+
+import pytest
+
+ACCEPTED = (
+    # The test does not apply to one of its variants.
+    "needs plain Python: ",
+    "hypercorn 0.18 ",
+    "etcd supports RangeStream since 3.7",
+    # The machine does not allow it, although all programs are installed.
+    "a private one fails: ",
+    "not permitted",
+    "is not allowed here",
+    "namespaces need root",
+    "not a git repository",
+)
+"""Parts of the reasons for which CI may skip a test."""
+_MISSING_PROGRAM = re.compile(r"\[Errno 2\]|no strace")
+"""Some faults give the same reason for a missing program as for a missing permission, followed by this."""
+
+
+def fail_in_ci(report: pytest.TestReport | pytest.CollectReport) -> None:
+    """Turn the report of a skipped test or module into a failure, if $CI is set and the reason is not accepted."""
+    if os.environ.get("CI") and report.skipped and isinstance(report.longrepr, tuple):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if _MISSING_PROGRAM.search(reason) or not any(part in reason for part in ACCEPTED):
+            report.outcome = "failed"
+            report.longrepr = (
+                f"{reason}\nCI does not skip this test. Install what it needs in .ci/run, or, if no installation can "
+                "help, add the reason to tests/support/skips.py."
+            )
