@@ -1,5 +1,6 @@
 """The RPCs of etcd's API, and the requests and endpoints that they need. Without I/O."""
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
@@ -121,6 +122,8 @@ HTTPS = "https://"
 def target(endpoint: str, *, tls: bool = False) -> str:
     """Return an endpoint as host:port, https://host:port or unix:path. With `tls`, host:port means https.
 
+    As in etcd's client, an empty host is the local machine, and only the scheme, host and port of a URL count.
+
     Raises:
         ValueError: it has no port, or asks for TLS on a Unix socket.
     """
@@ -129,14 +132,18 @@ def target(endpoint: str, *, tls: bool = False) -> str:
     if endpoint.startswith("unix:"):
         # gRPC does not accept unix://path for a relative path, but etcd does.
         return "unix:" + endpoint.removeprefix("unix:").removeprefix("//")
-    if endpoint.startswith(HTTPS) or (tls and not endpoint.startswith("http://")):
-        return HTTPS + target("http://" + endpoint.removeprefix(HTTPS))
-    address = endpoint.removeprefix("http://").rstrip("/")
-    if "/" in address:
+    scheme, separator, address = endpoint.partition("://")
+    if not separator:
+        scheme, address = "https" if tls else "http", endpoint.rstrip("/")
+    if scheme.lower() not in ("http", "https") or (not separator and "/" in address):
         raise ValueError(f"endpoint {endpoint} is not valid: write host:port, http://host:port or https://host:port")
-    if not address.rpartition(":")[2].isdecimal():
+    if separator:
+        # The zone of an IPv6 address is escaped in a URL (RFC 6874).
+        address = re.split("[/?#]", address)[0].rpartition("@")[2].replace("%25", "%")
+    host, colon, port = address.rpartition(":")
+    if not colon or not port.isdecimal():
         raise ValueError(f"endpoint {endpoint} has no port: write host:port or http://host:port")
-    return address
+    return f"{HTTPS if scheme.lower() == 'https' else ''}{'localhost' if host in ('', '[]') else host}:{port}"
 
 
 def targets(endpoints: str | Iterable[str], *, tls: bool = False) -> list[str]:

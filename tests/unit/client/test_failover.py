@@ -29,6 +29,22 @@ def test_key_range() -> None:
         req.key_range("a", "b", prefix=True)
 
 
+@pytest.mark.parametrize(
+    ("endpoint", "target"),
+    [
+        (":2379", "localhost:2379"),
+        ("[]:2379", "localhost:2379"),
+        ("http://:2379", "localhost:2379"),
+        ("https://:2379", "https://localhost:2379"),
+        ("HTTPS://a:1", "https://a:1"),
+        ("http://user:secret@a:1/v3?x", "a:1"),
+        ("http://[fe80::1%25eth0]:1", "[fe80::1%eth0]:1"),
+    ],
+)
+def test_endpoints_have_the_forms_of_etcds_client(endpoint: str, target: str) -> None:
+    assert req.target(endpoint) == target
+
+
 def test_targets() -> None:
     assert req.targets("a:1, http://b:2/,a:1") == ["a:1", "b:2"]
     assert req.targets(["[::1]:2379", "unix:/run/raftkv"]) == ["[::1]:2379", "unix:/run/raftkv"]
@@ -42,7 +58,8 @@ def test_targets() -> None:
             "ftp://localhost:1",
             "ftp://localhost:1 is not valid: write host:port, http://host:port or https://host:port",
         ),
-        ("http://localhost:1/x", "is not valid"),
+        ("localhost:1/x", "is not valid"),
+        ("2379", "has no port"),
         ("http://localhost", "has no port"),
         (" ,", "no endpoints"),
     ):
