@@ -8,6 +8,7 @@ import contextlib
 import gc
 import logging
 import os
+import resource
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -53,8 +54,18 @@ def main(argv: Sequence[str] | None = None) -> int:
     set_up(config.log_level, config.log_format)
     for warning in (*environment_warnings(os.environ), *config.warnings, *tls_warnings(config)):
         logger.warning(warning)
+    _raise_file_limit()
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_run(config))
+
+
+def _raise_file_limit() -> None:
+    """Raise the soft limit on open files to the hard one, as Go does for etcd. The usual 1,024 only exists for programs
+    that use select(2)."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    # macOS refuses its own hard limit if that is infinite.
+    with contextlib.suppress(ValueError, OSError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

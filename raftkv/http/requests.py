@@ -137,7 +137,11 @@ def connection_scope(transport: asyncio.BaseTransport, user: str) -> Scope:
 def address_of(transport: asyncio.BaseTransport, which: str) -> tuple[str, int] | None:
     """Return the address and port of `peername` or `sockname`; None if there is none, as for Unix sockets."""
     name = transport.get_extra_info(which)
-    return name[:2] if isinstance(name, tuple) else None
+    if not isinstance(name, tuple):
+        return None
+    # A socket for both IP versions reports IPv4 addresses in their mapped form.
+    host: str = name[0]
+    return (host.removeprefix("::ffff:") if "." in host else host), name[1]
 
 
 def request_scope(

@@ -30,7 +30,8 @@ RETRY_SECONDS = 1.0
 """Pause after a failed accept, usually for lack of file descriptors."""
 _WRITE_BUFFER_BYTES = 256 << 10
 _DEAD_PEER_SECONDS = 60
-_BACKLOG = 1024
+_BACKLOG = 65_535
+"""Maximum connections that wait to be accepted. The kernel lowers it to net.core.somaxconn, which Go uses too."""
 
 
 ServerConnection: TypeAlias = "Connection | Http1 | WebSocket | _NewConnection"
@@ -266,10 +267,17 @@ class _NewConnection(asyncio.Protocol):
 
 
 def listen(host: str, port: int) -> socket.socket:
-    """Bind a TCP listener; port 0 selects a free port. Raise OSError if the address is in use or not local."""
-    family, kind, protocol, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+    """Bind a TCP listener; port 0 selects a free port. Raise OSError if the address is in use or not local.
+
+    As in Go, an empty host means all addresses of IPv4 and IPv6, and a name means its IPv4 address if it has one.
+    """
+    both = not host and socket.has_dualstack_ipv6()
+    found = socket.getaddrinfo("::" if both else host or "0.0.0.0", port, type=socket.SOCK_STREAM)
+    family, kind, protocol, _, address = min(found, key=lambda one: one[0] != socket.AF_INET)
     listener = socket.socket(family, kind, protocol)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if both:
+        listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     _detect_dead_peers(listener)
     return _bind(listener, address)
 

@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import socket
+from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from raftkv.config import Config, StartError
@@ -16,6 +17,11 @@ _REMEDIES = {
     errno.EACCES: "allow this user to use it, or choose another",
     errno.EADDRNOTAVAIL: "no interface of this machine has that address: choose another",
 }
+
+
+def _host(name: str | None) -> str:
+    """Return the host to bind. As in etcd, 0.0.0.0 and :: both stand for all addresses of IPv4 and IPv6."""
+    return name if name and (name == "localhost" or not ip_address(name).is_unspecified) else ""
 
 
 class Listeners:
@@ -35,7 +41,7 @@ class Listeners:
     def _bind(self, flag: str, url: str) -> socket.socket:
         parts, path = urlsplit(url), socket_path(url)
         try:
-            listener = listen_unix(path) if path else listen(parts.hostname or "", parts.port or 0)
+            listener = listen_unix(path) if path else listen(_host(parts.hostname), parts.port or 0)
         except OSError as error:
             reason = (error.strerror or str(error)).lower()
             remedy = _REMEDIES.get(error.errno or 0, "choose another")

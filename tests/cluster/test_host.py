@@ -1,0 +1,63 @@
+"""What a member takes from its host without a flag, as etcd does."""
+
+import json
+import resource
+import socket
+import sys
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes import CALL_SECONDS, Cluster, free_ports
+from tests.support.restoring import raftctl
+
+
+@pytest.fixture
+def one(tmp_path: Path) -> Iterator[Cluster]:
+    members = Cluster(tmp_path, 1)
+    try:
+        yield members
+    finally:
+        members.kill()
+
+
+def page(address: str, path: str) -> bytes:
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
+        f"http://{address}{path}", timeout=CALL_SECONDS
+    ) as response:
+        return bytes(response.read())
+
+
+def loopback_hosts() -> list[str]:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return ["127.0.0.1"]
+    return ["127.0.0.1", "[::1]"]
+
+
+@pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]", ""])
+def test_a_wildcard_address_serves_ipv4_and_ipv6_on_every_port(one: Cluster, tmp_path: Path, wildcard: str) -> None:
+    member, audit = one.members[0], tmp_path / "audit"
+    client, peer = (member.flag(f"--listen-{kind}-urls").rpartition(":")[2] for kind in ("client", "peer"))
+    [metrics] = free_ports(1)
+    member.set_flag("--listen-client-urls", f"http://{wildcard}:{client}")
+    member.set_flag("--listen-peer-urls", f"http://{wildcard}:{peer}")
+    member.arguments += ["--listen-metrics-urls", f"http://{wildcard}:{metrics}", "--audit-log", str(audit)]
+    one.start()
+    for host in loopback_hosts():
+        assert page(f"{host}:{client}", "/livez") == page(f"{host}:{metrics}", "/livez") == b"ok\n"
+        socket.create_connection((host.strip("[]"), int(peer)), CALL_SECONDS).close()
+    assert raftctl(f"--endpoints={wildcard}:{client}", "put", "key", "value").returncode == 0
+    member.stop()
+    assert json.loads(audit.read_text().splitlines()[0])["remote"].startswith("127.0.0.1:")
+
+
+def test_the_soft_limit_on_open_files_is_raised_to_the_hard_one(one: Cluster) -> None:
+    member = one.members[0]
+    member.program = ["sh", "-c", 'ulimit -Sn 200 && exec "$@"', "sh", sys.executable, "-m", "raftkv"]
+    one.start()
+    limit = json.loads(page(member.endpoint, "/debug/vars"))["file_descriptor_limit"]
+    assert limit == resource.getrlimit(resource.RLIMIT_NOFILE)[1]
