@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NoReturn
 from raftkv.config import Config, ConfigError, StartError
 from raftkv.config.flags import environment_warnings, parse, with_sources
 from raftkv.config.tls import tls_warnings
-from raftkv.observe import failpoints
+from raftkv.observe import failpoints, systemd
 from raftkv.observe.build_info import VERSION
 
 if TYPE_CHECKING:
@@ -136,7 +136,17 @@ async def _run(config: Config) -> int:
         ", ".join(member.peer_addresses),
         os.path.abspath(config.data_dir),
     )
-    return await _until_stopped(member, asked)
+    announcing = asyncio.ensure_future(_announce_ready(member))
+    try:
+        return await _until_stopped(member, asked)
+    finally:
+        announcing.cancel()
+
+
+async def _announce_ready(member: "Member") -> None:
+    """As in etcd, a member is ready once it has a quorum: a rolling restart may then go on to the next one."""
+    await member.wait_ready()
+    await asyncio.to_thread(systemd.notify_ready)
 
 
 def _tune_interpreter() -> None:

@@ -93,6 +93,7 @@ class Member:
         self._rng = random.Random()
         self._exit = contextlib.AsyncExitStack()
         self._dialer = Dialer(dial_tls(config))
+        self._ready = asyncio.Event()
         self._identity: Identity | None = None
         self._replica: Replica | None = None
         self._transport: PeerTransport | None = None
@@ -185,7 +186,7 @@ class Member:
 
     def _run_tasks(self, replica: Replica) -> None:
         config = self.config
-        self._run(publish(config, replica))
+        self._run(self._publish(replica))
         self._run(
             compact_automatically(replica, config.auto_compaction_mode, config.auto_compaction_retention),
         )
@@ -199,6 +200,10 @@ class Member:
         if config.auto_promote_learners:
             self._run(replica.member_changes.promote_learners())
 
+    async def _publish(self, replica: Replica) -> None:
+        await publish(self.config, replica)
+        self._ready.set()
+
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a task until the member stops."""
         self._exit.callback(asyncio.get_running_loop().create_task(work).cancel)
@@ -208,6 +213,11 @@ class Member:
         if self._replica is not None and not self._replica.failed.done():
             await self._replica.leadership.hand_over()
         await self._exit.aclose()
+
+    async def wait_ready(self) -> None:
+        """Wait until this member has published its name, and has thus applied all that was committed before its
+        start."""
+        await self._ready.wait()
 
     async def wait_removed(self) -> None:
         """Wait until this member has been removed from its cluster; it should be stopped then."""

@@ -1,16 +1,18 @@
 """What a member takes from its host without a flag, as etcd does."""
 
 import json
+import os
 import resource
 import socket
 import sys
+import tempfile
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.processes import CALL_SECONDS, Cluster, free_ports
+from tests.support.processes import CALL_SECONDS, Cluster, free_ports, wait_log
 from tests.support.restoring import raftctl
 
 
@@ -61,3 +63,23 @@ def test_the_soft_limit_on_open_files_is_raised_to_the_hard_one(one: Cluster) ->
     one.start()
     limit = json.loads(page(member.endpoint, "/debug/vars"))["file_descriptor_limit"]
     assert limit == resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+
+
+@pytest.mark.parametrize("abstract", [False, True])
+def test_systemd_is_notified_once_the_member_serves(one: Cluster, abstract: bool) -> None:
+    member, name = one.members[0], f"raftkv-test-{os.getpid()}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, tempfile.TemporaryDirectory() as short:
+        manager.bind(f"\0{name}" if abstract else f"{short}/notify")
+        manager.settimeout(CALL_SECONDS)
+        member.environment["NOTIFY_SOCKET"] = f"@{name}" if abstract else f"{short}/notify"
+        member.start()
+        assert manager.recv(100) == b"READY=1"
+    assert b"\netcd_server_has_leader 1\n" in page(member.endpoint, "/metrics")
+
+
+def test_a_missing_socket_of_systemd_only_causes_a_warning(one: Cluster) -> None:
+    member = one.members[0]
+    member.environment["NOTIFY_SOCKET"] = "/nonexistent"
+    one.start()
+    wait_log(member, "cannot notify systemd at NOTIFY_SOCKET=/nonexistent")
+    member.stop()
