@@ -11,12 +11,13 @@ the log in batches, one at a time, so a hundred thousand that expire together do
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from raftkv import errors
 from raftkv.lease import LeaseStore, Lessor
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
-from raftkv.raft import Role
+from raftkv.raft import NodeId, Role
 from raftkv.status import StatusError
 
 if TYPE_CHECKING:
@@ -64,12 +65,17 @@ class LeaseManager:
         self._settled: asyncio.Future[None] = self._loop.create_future()
         """Completes when the outcome of the current expiry is known."""
         self._expiry: asyncio.Task[None] | None = None
+        self._attempts: dict[asyncio.Timeout, NodeId] = {}
+        """Calls in progress, each as the timeout that ends it, and the leader that was called."""
 
     # Called by the replica
 
     def observe(self, applied_term: int) -> None:
-        """Become primary once an entry of our own term is applied while we lead; stop being primary otherwise."""
+        """Become primary once an entry of our own term is applied while we lead; stop being primary otherwise. Redirect
+        calls that wait for a previous leader."""
         node = self._node
+        if self._attempts and node.leader:
+            self._redirect()
         leading = node.role is Role.LEADER and applied_term == node.term
         if leading and self.lessor.term != node.term:
             self.lessor.promote(node.term)
@@ -212,21 +218,32 @@ class LeaseManager:
         Raises:
             NoLeader, Timeout: no leader has answered in time.
         """
-        call_peer = self._replica.ports.call_peer
         try:
             async with asyncio.timeout(self._replica.options.request_seconds):
                 while True:
-                    leader = self._node.leader
-                    try:
-                        if leader == self._node.id:
-                            return await here()
-                        if leader:
-                            return await call_peer(leader, path, request, 2 * self._election_seconds)
-                    except (errors.NotLeader, errors.Timeout, ConnectionError):
-                        pass
+                    if self._node.leader:
+                        with suppress(errors.NotLeader, errors.Timeout, ConnectionError, TimeoutError):
+                            return await self._attempt(self._node.leader, here, path, request)
                     await asyncio.sleep(RETRY_SECONDS)
         except TimeoutError as error:
             raise (errors.Timeout if self._node.leader else errors.NoLeader) from error
+
+    async def _attempt(self, leader: NodeId, here: Callable[[], Awaitable[bytes]], path: str, request: bytes) -> bytes:
+        """Call one leader. Raise TimeoutError as soon as another member leads."""
+        async with asyncio.timeout(None) as attempt:
+            self._attempts[attempt] = leader
+            try:
+                if leader == self._node.id:
+                    return await here()
+                return await self._replica.ports.call_peer(leader, path, request, 2 * self._election_seconds)
+            finally:
+                self._attempts.pop(attempt, None)
+
+    def _redirect(self) -> None:
+        """End the calls to previous leaders. One that is stalled or dead does not respond, while the lease runs out."""
+        for attempt in [attempt for attempt, leader in self._attempts.items() if leader != self._node.leader]:
+            del self._attempts[attempt]
+            attempt.reschedule(self._loop.time())
 
     # Expiry and checkpoints
 
