@@ -28,7 +28,7 @@ MODULES = (
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "rpc/app rpc/framing rpc/cancellation rpc/counters rpc/method rpc/requests rpc/unary_call",
     "replica/alarms replica/apply replica/background replica/leadership replica/proposals replica/quota",
-    "replica/reads replica/replica replica/timings",
+    "replica/disk_monitor replica/reads replica/replica replica/timings",
     "peer/codec peer/connection peer/transport",
     "wal/disk wal/format wal/log",
     "watch/event watch/history watch/hub watch/index watch/queue",

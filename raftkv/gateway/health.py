@@ -86,7 +86,9 @@ class HealthChecks:
 
     async def linearizable_read(self) -> None:
         """Read from the local store after confirming that it is up to date. Without a leader, this fails after the read
-        timeout."""
+        timeout. It fails immediately while the disk is stalled, because no further write could be applied."""
+        if self._replica.disk.problem:
+            raise StatusError(Code.UNAVAILABLE, f"raftkv: {self._replica.disk.problem}")
         await self._replica.linearizable()
         self._replica.store.range(_FIRST_KEY)
 

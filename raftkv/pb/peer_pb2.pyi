@@ -197,10 +197,14 @@ class Heartbeat(_message.Message):
     def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("context",)
+    __slots__ = ("context", "disk_ticks", "stalled_recently")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    DISK_TICKS_FIELD_NUMBER: _ClassVar[int]
+    STALLED_RECENTLY_FIELD_NUMBER: _ClassVar[int]
     context: bytes
-    def __init__(self, context: _Optional[bytes] = ...) -> None: ...
+    disk_ticks: int
+    stalled_recently: bool
+    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: _Optional[bool] = ...) -> None: ...
 
 class InstallSnapshot(_message.Message):
     __slots__ = ("metadata",)

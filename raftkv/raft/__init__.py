@@ -1,6 +1,6 @@
 """Consensus without I/O: messages and ticks in, a `Ready` out. Start with `raftkv.raft.node`."""
 
-from .config import Config, ReadState, Ready, Role
+from .config import Config, DiskStatus, ReadState, Ready, Role
 from .configuration import NOBODY, ChangeRefused, ConfState, NodeId
 from .messages import (
     AppendEntries,
@@ -23,6 +23,7 @@ from .messages import (
     TimeoutNow,
 )
 from .node import RaftNode
+from .progress import Progress
 
 __all__ = [
     "NOBODY",
@@ -31,6 +32,7 @@ __all__ = [
     "ChangeRefused",
     "ConfState",
     "Config",
+    "DiskStatus",
     "Entry",
     "EntryKind",
     "HardState",
@@ -40,6 +42,7 @@ __all__ = [
     "InvariantViolation",
     "Message",
     "NodeId",
+    "Progress",
     "ProposalDropped",
     "Propose",
     "RaftNode",

@@ -46,6 +46,16 @@ class Config:
 
 
 @dataclass(frozen=True, slots=True)
+class DiskStatus:
+    """How fast the node's disk is. It affects who leads, and never what is safe."""
+
+    ticks: int = 0
+    """Ticks that have passed during the current write or the last one, whichever is more."""
+    stalled: bool = False
+    stalled_recently: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class ReadState:
     """The read with this context is linearizable once `index` has been applied."""
 

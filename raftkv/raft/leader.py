@@ -149,6 +149,10 @@ class Leader:
         """Return the index up to which each member's log is known to match ours."""
         return {peer: progress.match for peer, progress in self._progress.items()}
 
+    def followers(self) -> dict[NodeId, Progress]:
+        """Return the state of every other member."""
+        return {peer: self._progress[peer] for peer in self._peers()}
+
     def unreachable(self, peer: NodeId) -> None:
         """Stop streaming to this peer, and probe for the end of its log."""
         progress = self._progress.get(peer)
@@ -172,6 +176,8 @@ class Leader:
         self._heartbeat_ticks += 1
         self._transfer_ticks += 1
         self._quorum_ticks += 1
+        for progress in self._progress.values():
+            progress.silent_ticks += 1
         if self._transfer_ticks >= config.election_ticks:
             self._transferee = NOBODY
         self.leave_joint()
@@ -295,6 +301,8 @@ class Leader:
         if progress is None:
             return
         progress.active = True
+        progress.silent_ticks = 0
+        progress.disk_ticks, progress.stalled_recently = message.disk_ticks, message.stalled_recently
         # A lost probe may be repeated now.
         progress.probe_sent = False
         if progress.match < self._log.last_index:

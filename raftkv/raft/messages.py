@@ -126,10 +126,14 @@ class Heartbeat:
 
 @dataclass(slots=True)
 class HeartbeatResponse:
+    """Confirm a heartbeat. It also reports the follower's `DiskStatus`, by which a leader chooses its successor."""
+
     sender: NodeId
     to: NodeId
     term: int
     context: bytes
+    disk_ticks: int = 0
+    stalled_recently: bool = False
 
 
 @dataclass(slots=True)

@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import Any, TypeVar, cast
 
-from .config import Config, Outbox, ReadState, Ready, Role
+from .config import Config, DiskStatus, Outbox, ReadState, Ready, Role
 from .configuration import NOBODY, ConfigurationHistory, ConfState, NodeId
 from .leader import Leader
 from .log import RaftLog
@@ -44,6 +44,7 @@ from .messages import (
     SnapshotMetadata,
     TimeoutNow,
 )
+from .progress import Progress
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 
@@ -103,6 +104,8 @@ class RaftNode:
         self.voted_for = hard_state.voted_for
         self.role = Role.FOLLOWER
         self.leader: NodeId = NOBODY
+        self.disk = DiskStatus()
+        """State of this node's disk, which the caller keeps up to date."""
         self._members = ConfigurationHistory(conf_state, snapshot_index)
         self._poison: InvariantViolation | None = None
         self._durable_vote = (self.term, self.voted_for)
@@ -138,7 +141,7 @@ class RaftNode:
         if self._leading is not None:
             if not self._leading.tick():
                 self._become_follower(self.term, NOBODY)
-        elif self._election_elapsed >= self._randomized_timeout:
+        elif self._election_elapsed >= self._randomized_timeout + self._slow_disk_ticks():
             self.campaign()
 
     @_guarded
@@ -369,6 +372,10 @@ class RaftNode:
         """Return the index up to which each member's log is known to match ours; empty unless we lead."""
         return {} if self._leading is None else self._leading.match_indexes()
 
+    def followers(self) -> dict[NodeId, Progress]:
+        """Return the state of every other member, which must not be changed; empty unless we lead."""
+        return {} if self._leading is None else self._leading.followers()
+
     def snapshot_point(self, index: int, *, max_entries: int, max_bytes: int) -> SnapshotMetadata:
         """Return the point to compact to, given a snapshot of `index` or later. `index` has been applied.
 
@@ -429,6 +436,14 @@ class RaftNode:
         self._randomized_timeout = ticks + int(self.config.random.random() * ticks)
 
     # Elections (sections 3.4, 3.6.1, 4.2.3 and 9.6)
+
+    def _slow_disk_ticks(self) -> int:
+        """Return the ticks that a slow disk adds to the election timeout.
+
+        Members with faster disks then campaign first. If all disks are slow, an election has time for its two writes:
+        the candidate's vote, and then those of the voters. One tick does not count, because it may fall into any write.
+        """
+        return min(2 * max(0, self.disk.ticks - 1), 3 * self.config.election_ticks)
 
     def _promotable(self) -> bool:
         """Whether we may start an election: we are a voter, with no snapshot to install and no configuration to
@@ -510,7 +525,8 @@ class RaftNode:
         self._count_vote(message.sender, granted=message.granted)
 
     def _handle_timeout_now(self, message: TimeoutNow) -> None:
-        if self.role is Role.FOLLOWER and self._promotable():
+        # With a stalled disk, the vote requests would leave when the stall ends, and depose whoever leads by then.
+        if self.role is Role.FOLLOWER and self._promotable() and not self.disk.stalled:
             self._become_candidate(transfer=True)
 
     # Followers
@@ -550,7 +566,10 @@ class RaftNode:
     def _handle_heartbeat(self, message: Heartbeat) -> None:
         self._follow(message.sender)
         self.log.commit_to(message.commit)
-        answer = HeartbeatResponse(self.id, message.sender, self.term, message.context)
+        disk = self.disk
+        answer = HeartbeatResponse(
+            self.id, message.sender, self.term, message.context, disk.ticks, disk.stalled_recently
+        )
         # Only a durable term may be revealed. If it is durable, the response need not wait for entries that are being
         # written.
         durable = self._durable_vote == (self.term, self.voted_for)

@@ -10,6 +10,10 @@ halves the maximum number in flight, and each acceptance increases it by one.
 
 from collections import deque
 from enum import Enum
+from typing import Final
+
+NEVER: Final = 1 << 30
+"""More ticks than any timeout."""
 
 
 class ProgressState(Enum):
@@ -33,6 +37,11 @@ class Progress:
         self.next = next_index
         self.active = active
         """Whether the follower has responded recently."""
+        self.silent_ticks = NEVER
+        """Ticks since the follower last responded to a heartbeat."""
+        self.disk_ticks = 0
+        self.stalled_recently = False
+        """The follower's `DiskStatus` according to that response."""
         self.probe_sent = False
         """In PROBE: whether an append is in flight."""
         self._snapshot_index = 0

@@ -59,6 +59,7 @@ class Flusher:
             return
         self._began_at = self._loop.time()
         replica = self._replica
+        size_bytes = replica.store.backend.pending_bytes
         flush = replica.store.begin_flush()
         if flush is None:
             return
@@ -74,6 +75,7 @@ class Flusher:
                 full.append(error)
 
         def written() -> None:
+            replica.disk.store.end()
             if full:
                 logger.error("cannot write the store, retrying in %g s: %s", FULL_SECONDS, full.pop())
                 self._wake(errors.NoSpace)
@@ -89,6 +91,7 @@ class Flusher:
                 attempt()
 
         def attempt() -> None:
+            replica.disk.flush_began(size_bytes)
             replica.jobs.run(replica.ports.flush_thread, write, written)
 
         self.busy = True

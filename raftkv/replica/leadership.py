@@ -117,13 +117,16 @@ class Leadership:
             raise errors.TimeoutLeaderTransfer
 
     async def hand_over(self) -> None:
-        """If this member leads, transfer leadership to the most advanced reachable voter, and wait for it briefly."""
+        """If this member leads, transfer leadership to the most advanced reachable voter, and wait for it briefly.
+
+        A voter whose disk is stalled comes last.
+        """
         node = self._node
-        matched = node.match_indexes()
+        followers, limit = node.followers(), node.config.election_ticks
         # A member that has just become unreachable may have as complete a log as any other, but cannot take over.
         candidates = sorted({*node.conf_state.voters} - {node.id, *self.silent})
         if node.role is Role.LEADER and candidates:
-            target = max(candidates, key=lambda voter: matched.get(voter, 0))
+            target = max(candidates, key=lambda voter: (followers[voter].disk_ticks < limit, followers[voter].match))
             logger.info("transferring leadership to member %x", target)
             await self._transfer(target, lambda leader: leader not in (0, node.id), HAND_OVER_SECONDS)
 

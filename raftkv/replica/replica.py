@@ -31,6 +31,7 @@ from raftkv.replica.apply import Applier, HeaderEncoder
 from raftkv.replica.authentication import Authenticator
 from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.compaction import CompactionTask
+from raftkv.replica.disk_monitor import DiskMonitor
 from raftkv.replica.flush import Flusher, LogRetention
 from raftkv.replica.leadership import Leadership
 from raftkv.replica.leases import LeaseManager
@@ -42,6 +43,7 @@ from raftkv.replica.quota import Quota
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.snapshot_files import LoadedStore
 from raftkv.replica.snapshot_transfer import SnapshotTransfers
+from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.status import StatusError
 from raftkv.wal import Log, RecordGroup
@@ -169,6 +171,8 @@ class Replica:
 
         # The disk
         self.jobs = BackgroundJobs(self.fail)
+        self.disk = DiskMonitor(options)
+        self._stall_handover = StallHandover(node)
         self._wal = wal
         self._unsynced: list[Unsynced] = []
         self._syncing = False
@@ -366,7 +370,9 @@ class Replica:
     @_fail_stop
     def _tick(self) -> None:
         self._tick_timer = self._loop.call_later(self.options.tick_seconds, self._tick)
+        self.node.disk = self.disk.tick()
         self.node.tick()
+        self._stall_handover.tick(self.disk.blocked_ticks)
         now = self._loop.time()
         if now - self._ticked_at > 3 * self.options.tick_seconds and self.node.role is Role.LEADER:
             self.late_heartbeats += 1
@@ -515,6 +521,7 @@ class Replica:
             groups = [group for _, group in batch if group is not None]
             if groups:
                 self._syncing = True
+                self.disk.log.begin()
                 self._sync_started_at = self.ports.clock()
                 installs = any(isinstance(ready, Ready) and ready.snapshot is not None for ready, _ in batch)
                 loaded = self._installation[0] if installs and self._installation is not None else None
@@ -534,6 +541,7 @@ class Replica:
     def _written(self, batch: list[Unsynced]) -> None:
         self.slow_requests.last_fsync_seconds = self.ports.clock() - self._sync_started_at
         self._syncing = False
+        self.disk.log.end()
         if not self.stopped:
             self._persisted(batch)
             self._pump()

@@ -22,6 +22,7 @@ class HealthReplica:
         self.active_alarms: list[str] = []
         self.alarms = SimpleNamespace(names=lambda: self.active_alarms)
         self.stuck: Exception | None = None
+        self.disk = SimpleNamespace(problem="")
 
     async def linearizable(self) -> None:
         if self.stuck is not None:
@@ -138,6 +139,16 @@ def test_a_member_that_cannot_read_is_live_but_not_ready() -> None:
     assert site.get("/readyz?allowlist=linearizable_read&exclude=linearizable_read&verbose") == (200, b"ok\n")
     assert site.checks.last["readyz", "linearizable_read"] is False
     assert site.checks.results["readyz", "linearizable_read", "error"] == 2
+
+
+def test_a_member_with_a_stalled_disk_is_live_but_not_ready() -> None:
+    site = Site()
+    site.server.disk.problem = "the disk is stalled"
+    failed = b"[-]linearizable_read failed: raftkv: the disk is stalled\n"
+    status, body = site.get("/readyz")
+    assert (status, failed in body) == (503, True)
+    assert site.get("/health")[0] == 503
+    assert site.get("/livez") == (200, b"ok\n")
 
 
 def test_corruption_and_learners_are_not_ready() -> None:

@@ -1,0 +1,88 @@
+"""A leader whose disk is stalled transfers its leadership to a member with a much faster one.
+
+Such a leader still sends heartbeats, so no follower starts an election. But it applies nothing, and therefore cannot
+confirm the renewal of a lease or answer its own clients. The transfer needs no write on its disk. It does need the
+votes of a quorum of the others, so the leader stays unless their disks work: an election on slow disks only adds an
+outage. docs/decisions/0016-a-stalled-leader-hands-over.md has the reasons for each rule.
+"""
+
+import logging
+from contextlib import suppress
+
+from raftkv.raft import NodeId, Progress, ProposalDropped, RaftNode, Role
+
+logger = logging.getLogger(__name__)
+
+SPEED_RATIO = 4
+"""Factor by which a follower's writes must be faster than the stalled one."""
+RELAPSE_ELECTIONS = 3
+"""Election timeouts that a stall must last before a member that has recently stalled itself may take over."""
+MAX_RETRY_ELECTIONS = 16
+"""Maximum election timeouts between two attempts. The pause doubles, because an attempt blocks proposals."""
+
+
+class StallHandover:
+    """Transfers leadership away from a stalled disk.
+
+    Invariant: the attributes describe one stall of one term's leader, and are reset between stalls.
+    """
+
+    def __init__(self, node: RaftNode) -> None:
+        self._node = node
+        self._election_ticks = node.config.election_ticks
+        self._probe_index = 0
+        """Index of an empty entry appended during the stall. A follower that holds it has a working disk."""
+        self._attempts: list[NodeId] = []
+        self._pause_ticks = 0
+        self._explained = False
+
+    def tick(self, blocked_ticks: int) -> None:
+        """Take the next step if this member leads and a write has been late for `blocked_ticks`."""
+        node = self._node
+        if node.role is not Role.LEADER or blocked_ticks < self._election_ticks:
+            self._probe_index, self._attempts, self._pause_ticks, self._explained = 0, [], 0, False
+            return
+        if self._pause_ticks:
+            self._pause_ticks -= 1
+            return
+        voters = node.conf_state.all_voters()
+        faster = {
+            peer: progress
+            for peer, progress in node.followers().items()
+            if peer in voters and self._is_faster(progress, blocked_ticks)
+        }
+        if not node.conf_state.has_quorum(faster):
+            self._explain(blocked_ticks)
+        elif not self._probe_index:
+            with suppress(ProposalDropped):
+                node.propose([b""])
+                self._probe_index = node.log.last_index
+        elif successor := self._choose(faster, blocked_ticks):
+            logger.warning("transferring leadership to member %x, because the disk is stalled", successor)
+            node.transfer_leader(successor)
+            self._pause_ticks = self._election_ticks * min(2 ** len(self._attempts), MAX_RETRY_ELECTIONS)
+            self._attempts.append(successor)
+
+    def _is_faster(self, follower: Progress, blocked_ticks: int) -> bool:
+        """Whether a follower responds, and its disk is not stalled and much faster than ours."""
+        # Its write may have continued since its last response, and may have lasted one tick more than it has counted.
+        ticks = follower.disk_ticks + follower.silent_ticks
+        return ticks <= self._election_ticks and SPEED_RATIO * (ticks + 1) <= blocked_ticks
+
+    def _choose(self, faster: dict[NodeId, Progress], blocked_ticks: int) -> NodeId:
+        """Return the best successor, or 0 if none of these followers may take over yet."""
+        long = blocked_ticks >= RELAPSE_ELECTIONS * self._election_ticks
+        ranked = [
+            (self._attempts.count(peer), follower.stalled_recently, -follower.match, follower.disk_ticks, peer)
+            for peer, follower in faster.items()
+            if peer in self._node.conf_state.voters
+            and follower.match >= self._probe_index
+            and (long or not follower.stalled_recently)
+        ]
+        return min(ranked)[-1] if ranked else 0
+
+    def _explain(self, blocked_ticks: int) -> None:
+        # Only in a long stall. Otherwise there would be a line for every write while all disks are slow.
+        if not self._explained and blocked_ticks >= RELAPSE_ELECTIONS * self._election_ticks:
+            self._explained = True
+            logger.warning("keeping leadership despite the stalled disk: no quorum of other voters has faster disks")
