@@ -220,6 +220,11 @@ class Process:
         self._threads = [SimulatedThread(machine, self.loop) for _ in range(4)]
         self._disconnected: set[int] = set()
 
+    @property
+    def idle(self) -> bool:
+        """Whether no thread has a job."""
+        return not any(thread.jobs for thread in self._threads)
+
     def known_members(self) -> peer_pb2.KnownMembers:
         """Return the members as this one describes them to a member that joins."""
         return known_members(self._identity, self.replica)

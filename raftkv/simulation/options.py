@@ -23,6 +23,8 @@ OVERLOAD = "overload"
 """Fault type: many requests at the same time, to members with low limits."""
 CLOCK_SKEW = "clock-skew"
 """Fault type: the clocks of the members differ in rate and offset."""
+LONG_STALL = "long-stall"
+"""Fault type: after all other faults and checks, disks stall, and the cluster must keep serving."""
 SECONDS = 20.0
 """Default duration of the phase with faults."""
 
@@ -105,7 +107,7 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "fault_interval": (0.7, 2.0, 5.0),
 }
 """Options that are drawn, and their equally probable values."""
-PROBABILITIES = {MEMBER_CHANGES: 0.25, PARTITIONED_CHANGE: 0.08, OVERLOAD: 0.15}
+PROBABILITIES = {MEMBER_CHANGES: 0.25, PARTITIONED_CHANGE: 0.08, OVERLOAD: 0.15, LONG_STALL: 0.15}
 """Probability that a seed has a fault type; 1/3 for all others."""
 
 

@@ -17,8 +17,9 @@ from raftkv.simulation.history import History
 from raftkv.simulation.invariants import Violation
 from raftkv.simulation.members import MembershipModel
 from raftkv.simulation.model import Model
-from raftkv.simulation.options import Options
+from raftkv.simulation.options import LONG_STALL, Options, generator
 from raftkv.simulation.scheduler import SECOND
+from raftkv.simulation.stalls import StallTrial
 
 ELECTIONS_TO_COMMIT = 12
 """Election timeouts within which a healthy cluster must commit a write, in addition to `STRAGGLING_SECONDS`."""
@@ -64,6 +65,8 @@ class Simulation:
             self.nemesis.heal()
             self.recover()
             self._check()
+            if LONG_STALL in self.options.faults:
+                StallTrial(cluster).run(generator(self.options.seed, LONG_STALL))
         except Violation as found:
             violation = str(found)
         finally:

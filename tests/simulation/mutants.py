@@ -11,6 +11,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 from raftkv.api.lock_queue import QueuePlace
 from raftkv.lease import Lessor
@@ -18,7 +19,7 @@ from raftkv.mvcc import META, LmdbBackend
 from raftkv.mvcc.store import Store, Txn
 from raftkv.mvcc.table import ConsistentScan
 from raftkv.pb import log_pb2
-from raftkv.raft import Entry, EntryKind, RaftNode, RequestVoteResponse
+from raftkv.raft import ConfState, Entry, EntryKind, RaftNode, RequestVoteResponse
 from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
@@ -32,6 +33,7 @@ from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import SENDING
 from raftkv.replica.snapshot_transfer import SnapshotTransfers
+from raftkv.replica.stalled_leader import StallHandover
 from raftkv.simulation.command import main
 from raftkv.wal import Wal
 from raftkv.wal import format as wal_format
@@ -618,6 +620,38 @@ def locks_for_expired_leases(original: Any) -> Any:
         return True
 
     return wait
+
+
+# Stalled disks
+
+
+@_replaces(StallHandover, "tick")
+def stalled_leaders_keep_leading(original: Any) -> Any:
+    """A leader whose disk is stalled keeps sending heartbeats, and confirms no renewal (etcd #13527)."""
+    return lambda self, blocked_ticks: None
+
+
+@_replaces(StallHandover, "tick")
+def hands_over_to_slow_disks(original: Any) -> Any:
+    """A stalled leader transfers leadership without comparing the disks."""
+
+    def tick(self: Any, blocked_ticks: int) -> None:
+        followers = self._node.followers()
+        if followers and blocked_ticks and blocked_ticks % self._election_ticks == 0:
+            self._node.transfer_leader(max(followers, key=lambda peer: followers[peer].match))
+
+    return tick
+
+
+@_replaces(StallHandover, "tick")
+def hands_over_without_quorum(original: Any) -> Any:
+    """A stalled leader transfers leadership although its successor needs its vote."""
+
+    def tick(self: Any, blocked_ticks: int) -> None:
+        with patch.object(ConfState, "has_quorum", lambda _, voters: bool(voters)):
+            original(self, blocked_ticks)
+
+    return tick
 
 
 if __name__ == "__main__":

@@ -1,0 +1,295 @@
+"""Stalled disks in virtual time, with an election timeout of one second: who leads, and who is still served."""
+
+import logging
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.raft import NOBODY, Message, Role, TimeoutNow
+from raftkv.replica.replica import Replica
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
+from raftkv.simulation.stalls import GRANT, Probe, StallTrial
+
+HANDOVER_SECONDS = 1.8
+"""An election timeout, a few ticks, and the pause between two requests of a probe."""
+
+
+class Stage(StallTrial):
+    """A running cluster with a lease of five seconds."""
+
+    def __init__(self, nodes: int, seed: int) -> None:
+        self.cluster = SimulatedCluster(Options(seed=seed, nodes=nodes))
+        super().__init__(self.cluster)
+        for number in range(nodes):
+            self.cluster.start(number)
+        self.prepare(lease_seconds=5)
+        self.first = self.leader().number
+        self.others = [number for number in range(nodes) if number != self.first]
+        self.run_for = self.cluster.run_for
+        self._term = self.leader().replica.node.term
+
+    def replica(self, number: int) -> Replica:
+        process = self.cluster.process(number)
+        assert process is not None
+        return process.replica
+
+    def in_member(self, number: int, call: Callable[[Replica], object]) -> None:
+        process = self.cluster.process(number)
+        assert process is not None
+        process.loop.run_in(lambda: (call(process.replica), process.replica.wake()))
+
+    def elections(self) -> int:
+        """Return the number of terms that any member has begun since the start of the test."""
+        return max(process.replica.node.term for process in self.cluster.processes()) - self._term
+
+    def serve(self, numbers: list[int], seconds: float) -> float:
+        """Write and renew through these members, and return the longest time without success."""
+        probes = [*self.renewers(numbers), *self.writers(numbers)]
+        self.run_for(seconds)
+        return max([probe.stop() for probe in probes])
+
+
+Start = Callable[..., Stage]
+
+
+@pytest.fixture
+def start() -> Iterator[Start]:
+    stages: list[Stage] = []
+
+    def started(nodes: int = 3, seed: int = 1) -> Stage:
+        stages.append(Stage(nodes, seed))
+        return stages[-1]
+
+    yield started
+    for stage in stages:
+        stage.cluster.close()
+
+
+@pytest.mark.parametrize("nodes", [3, 4, 5])
+def test_a_stalled_leader_hands_over_and_stays_a_follower(
+    start: Start, nodes: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    stage = start(nodes)
+    stage.stall(stage.first, 30.0)
+    with caplog.at_level(logging.INFO, "raftkv.replica"):
+        own = stage.renewers([stage.first])
+        assert stage.serve(stage.others, 29.0) < HANDOVER_SECONDS
+        assert own[0].stop() < HANDOVER_SECONDS
+        assert "a sync of the log has taken 2" in stage.replica(stage.first).disk.problem
+        assert not any(stage.replica(number).disk.problem for number in stage.others)
+        stage.serve(stage.others, 2.0)
+        assert stage.serve([stage.first], 5.0) < 0.6
+    assert stage.elections() == 1
+    assert stage.leader().number != stage.first
+    assert [message.partition(";")[0] for message in caplog.messages if "disk" in message] == [
+        "the disk is stalled: a sync of the log has taken 1.0 s",
+        f"transferring leadership to member {stage.leader().replica.node.id:x}, because the disk is stalled",
+        "the disk is no longer stalled",
+    ]
+
+
+def test_a_single_write_does_not_end_the_renewals_of_an_idle_cluster(start: Start) -> None:
+    """The write is the leader's own: the expiry of another lease."""
+    stage = start()
+    renewers = stage.renewers(stage.others)
+    grant = rpc_pb2.LeaseGrantRequest(ID=2, TTL=5).SerializeToString()
+    Probe(stage.cluster, stage.first, GRANT, grant, 100.0)
+    stage.run_for(3.0)
+    stage.stall(stage.first, 30.0)
+    stage.run_for(20.0)
+    assert max(probe.stop() for probe in renewers) < HANDOVER_SECONDS
+    assert not stage.leader().replica.leases.store.exists(2)
+
+
+def test_a_leader_whose_store_alone_is_stalled_hands_over_later(start: Start) -> None:
+    """Such a member serves its clients, but cannot compact its log or free memory."""
+    stage = start()
+    renewers = stage.renewers(stage.others)
+    stage.serve(stage.others, 0.1)
+    stage.stall(stage.first, 30.0)
+    stage.in_member(stage.first, lambda replica: replica.flusher.begin())
+    stage.run_for(0.01)
+    stage.stall(stage.first, 0.0)
+    assert stage.serve(stage.others, 5.0) < 0.6
+    assert stage.elections() == 0
+    assert stage.serve(stage.others, 5.0) < 0.8
+    assert stage.elections() == 1
+    assert "a flush of the store" in stage.replica(stage.first).disk.problem
+    assert max(probe.stop() for probe in renewers) < 0.8
+
+
+@pytest.mark.parametrize("seconds", [0.7, 1.0, 1.5, 3.0])
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_leadership_stays_where_it_is_when_all_disks_are_slow(start: Start, nodes: int, seconds: float) -> None:
+    stage = start(nodes)
+    for machine in stage.cluster.machines:
+        machine.sync_seconds = seconds
+    stage.serve(stage.others, 40.0)
+    assert stage.elections() == 0
+
+
+def test_leadership_stays_where_it_is_when_all_disks_stall_during_a_write_without_entries(start: Start) -> None:
+    """The followers write nothing, so they report fast disks until the leader makes them write."""
+    stage = start()
+    stage.serve(stage.others, 0.1)
+    for number in range(3):
+        stage.in_member(number, lambda replica: replica.flusher.begin() if replica.node.role is not Role.LEADER else 0)
+    stage.run_for(0.01)
+    for number in range(3):
+        stage.stall(number, 20.0)
+    stage.in_member(stage.first, lambda replica: replica.flusher.begin())
+    stage.run_for(25.0)
+    assert stage.elections() == 0
+
+
+def test_leadership_does_not_follow_short_stalls_from_member_to_member(start: Start) -> None:
+    stage = start()
+    for _ in range(12):
+        stage.stall(stage.leader().number, 2.0)
+        stage.serve([0, 1, 2], 4.0)
+    assert stage.elections() == 2
+
+
+def test_a_member_that_has_recovered_takes_over_from_a_long_stall(start: Start) -> None:
+    stage = start()
+    outages = []
+    for _ in range(4):
+        stalled = stage.leader().number
+        stage.stall(stalled, 10.0)
+        outages.append(stage.serve([number for number in range(3) if number != stalled], 11.0))
+    assert stage.elections() == 4
+    assert max(outages[:2]) < HANDOVER_SECONDS
+    assert max(outages) < HANDOVER_SECONDS + 2.0
+
+
+@pytest.mark.parametrize(("nodes", "dead"), [(1, 0), (2, 0), (3, 1), (5, 2)])
+def test_a_stalled_leader_stays_if_an_election_needs_its_vote(
+    start: Start, nodes: int, dead: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Nothing can be committed, but reads and renewals continue."""
+    stage = start(nodes)
+    for number in stage.others[:dead]:
+        stage.cluster.kill(number, power=True)
+    alive = [stage.first, *stage.others[dead:]]
+    stage.stall(stage.first, 20.0)
+    renewers = stage.renewers(alive)
+    stage.serve(alive, 21.0)
+    assert max(probe.stop() for probe in renewers) < 0.7
+    assert stage.elections() == 0
+    assert caplog.text.count("keeping leadership despite the stalled disk") == 1
+
+
+@pytest.mark.parametrize("which", range(4))
+def test_a_stalled_follower_is_not_chosen(start: Start, which: int) -> None:
+    stage = start(5)
+    stage.stall(stage.first, 20.0)
+    stage.stall(stage.others.pop(which), 20.0)
+    assert stage.serve(stage.others, 19.0) < HANDOVER_SECONDS
+    stage.serve(stage.others, 5.0)
+    assert stage.elections() == 1
+    assert stage.leader().number in stage.others
+
+
+def test_another_successor_is_chosen_if_the_first_one_dies(start: Start) -> None:
+    stage = start(5)
+
+    def kill_successor(message: Message) -> None:
+        if isinstance(message, TimeoutNow):
+            stage.cluster.on_message = None
+            stage.others.remove(stage.cluster.members[message.to])
+            stage.cluster.scheduler.after(0.0, stage.cluster.kill_and_restart, stage.cluster.members[message.to], 60.0)
+
+    stage.cluster.on_message = kill_successor
+    stage.stall(stage.first, 20.0)
+    renewers = stage.renewers(stage.others)
+    stage.serve(stage.others, 10.0)
+    assert max(probe.stop() for probe in renewers if probe.number in stage.others) < HANDOVER_SECONDS + 1.2
+    assert stage.leader().number in stage.others
+
+
+def test_transfers_that_keep_failing_become_rare(start: Start) -> None:
+    """Each attempt blocks proposals for an election timeout."""
+    stage = start()
+    attempts: list[Message] = []
+
+    def lose(message: Message) -> None:
+        if isinstance(message, TimeoutNow):
+            attempts.append(message)
+            message.to = NOBODY
+
+    stage.cluster.on_message = lose
+    stage.stall(stage.first, 60.0)
+    stage.serve(stage.others, 40.0)
+    assert len(attempts) == 6
+    assert stage.elections() == 0
+    writer = stage.writers(stage.others[:1])[0]
+    stage.run_for(3.0)
+    assert writer.stop() < 0.6
+
+
+def test_a_stall_while_a_membership_change_is_being_committed_delays_it_only_until_the_handover(start: Start) -> None:
+    """The leader commits a change only after it has written the commit index."""
+    stage = start()
+    change = log_pb2.ConfChange(add=rpc_pb2.Member(ID=9, peerURLs=["http://m9:2380"], isLearner=True))
+    stage.in_member(stage.first, lambda replica: replica.node.propose_conf_change(change.SerializeToString()))
+    log = stage.replica(stage.first).node.log
+    assert stage.cluster.run_until(lambda: log.writing == log.last_index > log.durable, 1.0, step=0.00001)
+    stage.stall(stage.first, 20.0)
+    stage.run_for(0.1)
+    assert log.durable == log.decided > log.commit
+    assert stage.serve(stage.others, 10.0) < HANDOVER_SECONDS
+    assert stage.leader().replica.node.conf_state.learners == (9,)
+
+
+def test_a_stalled_follower_knows_it_and_does_not_accept_leadership(start: Start) -> None:
+    stage = start()
+    stalled, healthy = stage.others
+    stage.stall(stalled, 20.0)
+    assert stage.serve([stage.first, healthy], 3.0) < 0.6
+    assert stage.replica(stalled).disk.problem
+    leader = stage.replica(stage.first).node
+    order = TimeoutNow(leader.id, stage.replica(stalled).node.id, leader.term)
+    stage.in_member(stalled, lambda replica: replica.receive(order))
+    assert stage.serve([stage.first, healthy], 20.0) < 0.6
+    assert stage.elections() == 0
+    assert not stage.replica(stalled).disk.problem
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_members_with_fast_disks_campaign_first(start: Start, seed: int) -> None:
+    stage = start(5, seed)
+    *slow, healthy = stage.others[:3]
+    for number in slow:
+        stage.cluster.machines[number].sync_seconds = 2.0
+    stage.serve([healthy], 4.0)
+    stage.cluster.kill(stage.first, power=True)
+    candidates: set[int] = set()
+    stage.cluster.on_message = lambda message: candidates.update(
+        number for number in slow if stage.replica(number).node.role is not Role.FOLLOWER
+    )
+    stage.run_for(2.5)
+    assert not candidates
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_leader_is_elected_although_all_disks_are_slower_than_the_election_timeout(start: Start, seed: int) -> None:
+    stage = start(3, seed)
+    for machine in stage.cluster.machines:
+        machine.disk_seconds = lambda: 1.5  # type: ignore[method-assign]
+    stage.serve(stage.others, 4.0)
+    stage.cluster.kill(stage.first, power=True)
+    assert stage.cluster.run_until(lambda: stage.cluster.leader() is not None, 60.0)
+
+
+def test_a_paused_leader_does_not_take_the_pause_for_a_stall(start: Start) -> None:
+    stage = start(1)
+    leader = stage.leader()
+    stage.in_member(0, lambda replica: replica.node.propose([b""]))
+    assert stage.cluster.run_until(lambda: not leader.idle, 1.0, step=0.00001)
+    leader.loop.pause()
+    stage.run_for(10.0)
+    leader.loop.resume()
+    stage.run_for(0.3)
+    assert not leader.replica.node.disk.stalled_recently
