@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NoReturn
 from raftkv.config import Config, ConfigError, StartError
 from raftkv.config.flags import environment_warnings, parse, with_sources
 from raftkv.config.tls import tls_warnings
-from raftkv.observe import failpoints, systemd
+from raftkv.observe import failpoints, logs, systemd
 from raftkv.observe.build_info import VERSION
 
 if TYPE_CHECKING:
@@ -49,9 +49,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         failpoints.armed()
     except (ConfigError, ValueError, OSError) as error:
         return _refuse(error)
-    from raftkv.observe.logs import set_up
-
-    set_up(config.log_level, config.log_format)
+    try:
+        logs.set_up(config.log_level, config.log_format, config.log_outputs)
+    except OSError as error:
+        problem = f"--log-outputs: cannot write {error.filename}: {(error.strerror or str(error)).lower()}"
+        return _refuse(with_sources(f"{problem}: choose a file in a writable directory", config.sources))
     for warning in (*environment_warnings(os.environ), *config.warnings, *tls_warnings(config)):
         logger.warning(warning)
     _raise_file_limit()
@@ -124,7 +126,9 @@ async def _run(config: Config) -> int:
     try:
         starting.result()
     except StartError as error:
-        return _refuse(with_sources(str(error), config.sources))
+        problem = with_sources(str(error), config.sources)
+        logs.log_to_files(logger, problem)
+        return _refuse(problem)
     _tune_interpreter()
     logger.info(
         "raftkv %s: member %s (%x) of cluster %x; clients on %s, peers on %s, data in %s",

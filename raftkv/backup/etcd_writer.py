@@ -63,7 +63,7 @@ def write_etcd_file(tables: Tables, file: BinaryIO) -> None:
     writer.add_bucket(b"cluster", [(b"clusterVersion", STORAGE_VERSION)])
     writer.add_bucket(b"key", etcd_history(tables))
     writer.add_bucket(b"lease", _leases(tables))
-    writer.add_bucket(b"members", sorted((_hexadecimal(one.ID), _json(_member(one))) for one in members))
+    writer.add_bucket(b"members", sorted((_hexadecimal(one.ID), _json(member_json(one))) for one in members))
     writer.add_bucket(b"members_removed", sorted((_hexadecimal(one), b"removed") for one in removed))
     writer.add_bucket(b"meta", sorted(_meta(tables).items()))
     writer.finish()
@@ -94,7 +94,8 @@ def _conf_state(state: ConfState) -> dict[str, Any]:
     return {name: members for name, members in lists.items() if members} | {"auto_leave": state.auto_leave}
 
 
-def _member(member: rpc_pb2.Member) -> dict[str, Any]:
+def member_json(member: rpc_pb2.Member) -> dict[str, Any]:
+    """Return a member as etcd writes it in JSON, in its database and at /members."""
     fields = {
         "peerURLs": list(member.peerURLs),
         "isLearner": member.isLearner,

@@ -49,7 +49,7 @@ IGNORED = _names("""
     experimental-distributed-tracing-address experimental-distributed-tracing-instance-id
     experimental-distributed-tracing-sampling-rate experimental-distributed-tracing-service-name
     experimental-downgrade-check-time experimental-enable-v2v3 experimental-wait-cluster-ready-timeout
-    experimental-warning-unary-request-duration grpc-keepalive-interval grpc-keepalive-timeout log-outputs
+    experimental-warning-unary-request-duration grpc-keepalive-interval grpc-keepalive-timeout
     log-package-levels log-rotation-config-json logger max-snapshots max-wals proxy-dial-timeout proxy-failure-wait
     proxy-read-timeout proxy-refresh-interval proxy-write-timeout raft-read-timeout raft-write-timeout v2-deprecation
     wal-dir warning-unary-request-duration

@@ -42,8 +42,8 @@ Examples:
 
 
 def versions() -> str:
-    """Return the versions of raftkv, of the etcd API and of Python."""
-    return f"raftkv {VERSION}\netcd API {ETCD_API_VERSION}\nPython {platform.python_version()}"
+    """Return the versions of raftkv, of the etcd API and of Python. Installers search for etcd's line."""
+    return f"raftkv {VERSION}\netcd Version: {ETCD_API_VERSION}\nPython {platform.python_version()}"
 
 
 def shown_default(flag: str) -> str:

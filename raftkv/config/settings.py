@@ -213,7 +213,7 @@ class Config:
     )
     log_level: str = _setting(
         "info",
-        "Lowest level that is logged, to stderr.",
+        "Lowest level that is logged.",
         kinds.choice("debug", "info", "warn", "error", dpanic="error", panic="error", fatal="error"),
     )
     log_format: str = _setting(
@@ -221,6 +221,7 @@ class Config:
         "Format of log lines: text for people, or json for programs.",
         kinds.choice("text", "json", console="text"),
     )
+    log_outputs: tuple[str, ...] = _setting(("stderr",), "Where to log: stderr, stdout or files, separated by commas.")
     audit_log: str = _setting("", "File that records every call of the API.", kinds.FILE)
     audit_log_max_bytes: int = _setting(100 << 20, "Size at which the audit log is rotated to FILE.1.", kinds.BYTES)
     audit_log_backups: int = _setting(10, "Number of rotated audit logs to keep.", kinds.COUNT)

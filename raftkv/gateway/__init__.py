@@ -9,7 +9,16 @@
 from raftkv.gateway.health import HealthChecks
 from raftkv.gateway.json_gateway import Gateway
 from raftkv.gateway.json_paths import gateway_paths
-from raftkv.gateway.pages import client_pages, metrics_pages, variables_page
+from raftkv.gateway.pages import client_pages, metrics_pages, peer_pages, variables_page
 from raftkv.gateway.router import Router
 
-__all__ = ["Gateway", "HealthChecks", "Router", "client_pages", "gateway_paths", "metrics_pages", "variables_page"]
+__all__ = [
+    "Gateway",
+    "HealthChecks",
+    "Router",
+    "client_pages",
+    "gateway_paths",
+    "metrics_pages",
+    "peer_pages",
+    "variables_page",
+]

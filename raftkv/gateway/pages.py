@@ -1,4 +1,4 @@
-"""The pages for operators: health checks, metrics, version and stack traces."""
+"""The pages for operators: health checks, metrics, version, members and stack traces."""
 
 import asyncio
 import faulthandler
@@ -7,13 +7,15 @@ import json
 import logging
 import resource
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from raftkv import ETCD_API_VERSION, __version__
+from raftkv.backup.etcd_writer import member_json
 from raftkv.gateway.health import HealthChecks
 from raftkv.gateway.router import Page, PageResponse, Query
 from raftkv.http.asgi import ONLY_TEXT
+from raftkv.pb import rpc_pb2
 from raftkv.replica.replica import Replica
 
 _METRICS = ((b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores"),)
@@ -38,6 +40,20 @@ def client_pages(checks: HealthChecks, metrics: Callable[[], bytes], *, debug: b
     """Return the pages of the client port, by path. With `debug`, they include stack traces."""
     pages = metrics_pages(checks, metrics) | {"/version": _version}
     return pages | {"/debug/stacks": _stacks} if debug else pages
+
+
+def peer_pages(cluster_id: int, members: Callable[[], Sequence[rpc_pb2.Member]]) -> dict[str, Page]:
+    """Return the pages of the peer port, by path. `members` returns those that this member knows, ordered by ID, and
+    none while it is starting."""
+    headers = ((b"content-type", b"application/json"), (b"x-etcd-cluster-id", b"%x" % cluster_id))
+
+    async def members_page(query: Query) -> PageResponse:
+        known = members()
+        if not known:
+            return PageResponse(503, b"this member has not started yet\n", ONLY_TEXT)
+        return PageResponse(200, _json([member_json(member) for member in known]) + b"\n", headers)
+
+    return {"/members": members_page, "/version": _version}
 
 
 async def variables_page(replica: Replica, query: Query) -> PageResponse:

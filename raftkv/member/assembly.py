@@ -108,4 +108,6 @@ async def publish(config: Config, replica: Replica) -> None:
             logger.warning("could not publish this member's name yet: %s", error.message)
             await asyncio.sleep(PUBLISH_RETRY_SECONDS)
         else:
+            # Scripts and test containers wait for this phrase of etcd.
+            logger.info("ready to serve client requests")
             return

@@ -57,8 +57,8 @@ def check_not_removed(config: Config, membership: Membership, member: NodeId) ->
     """Raise StartError if the member was removed from its cluster."""
     if membership.is_removed(member) and not config.force_new_cluster:
         raise StartError(
-            f"member {member:x} has been removed from the cluster, and {config.data_dir} can no longer be used: "
-            "add a new member with an empty --data-dir"
+            f"{member:x}: the member has been permanently removed from the cluster, and {config.data_dir} can no "
+            "longer be used: add a new member with an empty --data-dir"
         )
 
 

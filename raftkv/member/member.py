@@ -27,7 +27,16 @@ from raftkv.api.services import client_methods
 from raftkv.auth.tokens import parse_auth_token
 from raftkv.config import Config, StartError
 from raftkv.config.tls import check_files, dial_tls, make_files
-from raftkv.gateway import Gateway, HealthChecks, Router, client_pages, gateway_paths, metrics_pages, variables_page
+from raftkv.gateway import (
+    Gateway,
+    HealthChecks,
+    Router,
+    client_pages,
+    gateway_paths,
+    metrics_pages,
+    peer_pages,
+    variables_page,
+)
 from raftkv.gateway.metrics import Metrics
 from raftkv.http import ServerLoad
 from raftkv.http.limits import connections_allowed
@@ -321,8 +330,12 @@ class Member:
             **peer_methods(identity.cluster_id, identity.member_id, lambda: self._replica),
         }
         load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
+        app = App(methods, load=load, urgent=methods)
+        app.http = Router(
+            peer_pages(identity.cluster_id, lambda: self._replica.membership.members if self._replica else ())
+        )
         assert self._peers is not None
-        await self._peers.serve(App(methods, load=load, urgent=methods), load)
+        await self._peers.serve(app, load)
 
     async def _receive(self, batches: Requests, context: Context) -> bytes:
         return await self._started_transport().receive(batches, context)

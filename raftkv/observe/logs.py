@@ -1,26 +1,61 @@
-"""Logging to stderr: text for people, or JSON with etcd's field names."""
+"""Logging to standard streams and files: text for people, or JSON with etcd's field names."""
 
 import json
 import logging
+import logging.handlers
 import sys
 import time
+from collections.abc import Sequence
 
 _LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING, "error": logging.ERROR}
 _NAMES = {level: name for name, level in _LEVELS.items()} | {logging.CRITICAL: "fatal"}
+_STDERR = ("default", "stderr", "systemd/journal")
+"""etcd's names of outputs that mean stderr here. systemd connects it to the journal."""
 
 
-def set_up(level: str, log_format: str) -> None:
-    """Log everything from `level` (debug, info, warn, error) up to stderr, as "text" or "json" lines."""
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
+def set_up(level: str, log_format: str, outputs: Sequence[str] = ()) -> None:
+    """Log everything from `level` (debug, info, warn, error) up, as "text" or "json" lines.
+
+    Each of `outputs` is stderr (the default), stdout, or the path of a file. Raises OSError if a file cannot be opened.
+    """
+    distinct = dict.fromkeys("stderr" if output in _STDERR else output for output in outputs or ("stderr",))
+    handlers = [_handler(output) for output in distinct]
+    for handler in handlers:
+        handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
     root = logging.getLogger()
-    root.handlers[:] = [handler]
+    root.handlers[:] = handlers
     root.setLevel(_LEVELS[level])
     # If stderr is broken, logging would otherwise print a traceback to it for every line.
     logging.raiseExceptions = False
     if level != "debug":
         for library in ("asyncio", "grpc"):
             logging.getLogger(library).setLevel(logging.WARNING)
+
+
+def _handler(output: str) -> logging.Handler:
+    streams = {"stderr": sys.stderr, "stdout": sys.stdout}
+    if output in streams:
+        return logging.StreamHandler(streams[output])
+    return _LogFile(output.removeprefix("file://"), encoding="utf-8", errors="backslashreplace")
+
+
+class _LogFile(logging.handlers.WatchedFileHandler):
+    """Appends to a file, and creates it again after it has been moved away, for example by logrotate."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            super().emit(record)
+        except OSError:
+            # The base class lets errors of reopening escape to the caller, where they would stop the member.
+            self.handleError(record)
+
+
+def log_to_files(logger: logging.Logger, line: str) -> None:
+    """Log a fatal error to the files only, because it is printed to stderr in another form."""
+    record = logger.makeRecord(logger.name, logging.CRITICAL, __file__, 0, line, (), None)
+    for handler in logging.getLogger().handlers:
+        if isinstance(handler, _LogFile):
+            handler.handle(record)
 
 
 def timestamp(created: float) -> str:

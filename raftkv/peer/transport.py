@@ -207,6 +207,8 @@ class PeerTransport:
     async def receive(self, batches: Requests, context: Context) -> bytes:
         """Receive the stream of another member: the handler of `MESSAGES`."""
         sender = await self.admit(context)
+        # Bitnami's scripts take etcd's phrase as proof of membership. An outgoing stream may still be refused.
+        logger.info("established TCP streaming connection with remote peer %x", sender)
         reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, sender, context.peer)))
         self._incoming[reader] = sender
         if self._closed:

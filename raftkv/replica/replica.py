@@ -313,7 +313,8 @@ class Replica:
     def set_removed(self) -> None:
         """Record that the log, or another member that has applied it, says that this member was removed."""
         if not self.removed.done():
-            logger.warning("member %x has been removed from the cluster", self.node.id)
+            # Scripts search for this phrase of etcd.
+            logger.warning("%x: the member has been permanently removed from the cluster", self.node.id)
             self.removed.set_result(None)
 
     # Start and stop

@@ -172,7 +172,7 @@ def test_help_and_version(tmp_path: Path) -> None:
     assert (version.returncode, version.stderr) == (0, "")
     form = "compiled" if COMPILED else "plain Python"
     assert re.fullmatch(
-        rf"raftkv \d+\.\d+\.\d+\S* \({form}\)\netcd API 3\.7\.0\nPython 3\.\d+\.\d+\S*\n", version.stdout
+        rf"raftkv \d+\.\d+\.\d+\S* \({form}\)\netcd Version: 3\.7\.0\nPython 3\.\d+\.\d+\S*\n", version.stdout
     )
     text = run(tmp_path, "--help").stdout
     assert text.startswith("Usage: raftkv")

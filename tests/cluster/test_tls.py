@@ -219,6 +219,7 @@ LISTENERS: dict[str, tuple[str, Attempt]] = {
     "metrics page": ("metrics", http(METRICS)),
     "gRPC of peers": ("peer", rpc(PEER_RENEW)),
     "page of peers": ("peer", http(METRICS)),
+    "list of members": ("peer", http(METRICS.replace(b"/metrics", b"/members"))),
 }
 """Every protocol on every port, and a function that tries it."""
 REJECTED: dict[str, Callable[[Secured], Pair | None]] = {

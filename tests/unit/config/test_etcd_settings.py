@@ -93,7 +93,7 @@ def test_a_config_file_of_etcd_may_have_sections_and_nanoseconds(tmp_path: Path)
     assert config.client_cert_auth
     assert config.peer_client_cert_auth
     assert config.watch_progress_notify_interval_seconds == 600.0
-    assert config.ignored_flags == ("--discovery-fallback", "--log-outputs", "--logger", "--max-wals")
+    assert config.ignored_flags == ("--discovery-fallback", "--logger", "--max-wals")
 
 
 def test_one_warning_lists_all_ignored_flags() -> None:
