@@ -182,18 +182,20 @@ async def _until_stopped(member: "Member", asked: "asyncio.Future[None]") -> int
     removed = asyncio.ensure_future(member.wait_removed())
     await _first(died, asked, removed)
     if died.done():
-        _die(died.result())
+        _die(member, died.result())
     # The disk may also fail during the stop.
     stopping = asyncio.ensure_future(member.stop())
     await _first(died, stopping)
     if not stopping.done():
-        _die(died.result())
+        _die(member, died.result())
     died.cancel()
     stopping.result()
     logger.info("stopped")
     if removed.done():
         who = f"member {member.identity.member_id:x}"
-        _say(f"{who} has been permanently removed from the cluster; its data can be deleted")
+        # A forced member also removes a majority that is still running, and may lack writes that only this one has.
+        unless = "unless another member was started with --force-new-cluster by mistake"
+        _say(f"{who} has been permanently removed from the cluster; its data can be deleted, {unless}")
     removed.cancel()
     return 0
 
@@ -218,7 +220,10 @@ async def _first(*futures: "asyncio.Future[None] | asyncio.Future[BaseException]
     await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
 
 
-def _die(reason: BaseException) -> NoReturn:
+def _die(member: "Member", reason: BaseException) -> NoReturn:
     """End the process immediately: memory may be ahead of the disk, so nothing more may be sent or written."""
-    _refuse(f"stopped: {str(reason).strip() or type(reason).__name__}")
+    from raftkv.replica.failures import explain
+
+    bug = f"{str(reason).strip() or type(reason).__name__}. This is a bug: please report it with the log"
+    _refuse(f"stopped: {explain(reason, member.identity.member_id) or bug}")
     os._exit(1)

@@ -52,6 +52,10 @@ Previous = bytes | Callable[[], bytes | None] | None
 """The encoded version that a change replaced, or a function that reads it when it is needed."""
 
 
+class RevisionRegression(Exception):
+    """A store that has applied more of the log has a lower revision, so the two did not start from the same data."""
+
+
 @dataclass(slots=True)
 class StoreCounters:
     """Operations since the store was opened, including those in transactions and deletions by expired leases."""
@@ -174,10 +178,10 @@ class Keyspace:
     def replace(self, other: "Keyspace") -> None:
         """Take over the state of a newer store of the same cluster, which must not be used afterwards.
 
-        The caller closes the previous backend.
+        The caller closes the previous backend. Raises: RevisionRegression.
         """
         if other.revision < self.revision:
-            raise RuntimeError(f"a store at revision {other.revision} cannot replace one at {self.revision}")
+            raise RevisionRegression(f"a store at revision {other.revision} replaces one at {self.revision}")
         self.backend = other.backend
         self.revision, self.compacted_revision = other.revision, other.compacted_revision
         self._newest, self._history, self._subs = other._newest, other._history, other._subs

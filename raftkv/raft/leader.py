@@ -14,12 +14,12 @@ from .log import RaftLog
 from .messages import (
     AppendEntries,
     AppendEntriesResponse,
+    ConflictingHistories,
     Entry,
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
-    InvariantViolation,
     Message,
     ProposalDropped,
     Propose,
@@ -282,7 +282,9 @@ class Leader:
         log = self._log
         if message.index > log.last_index:
             # The follower knows of committed entries that we lack, so we must not lead.
-            raise InvariantViolation(f"{message.sender:x} has {message.index}, our log ends at {log.last_index}")
+            raise ConflictingHistories(
+                f"member {message.sender:x} has entry {message.index}, but this leader's log ends at {log.last_index}"
+            )
         was_paused = progress.paused()
         progress.accepted(message.index)
         has_snapshot = progress.state is ProgressState.SNAPSHOT and progress.match >= log.snapshot_index

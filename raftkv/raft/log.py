@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Sequence
 from operator import attrgetter
 
-from .messages import Entry, InvariantViolation
+from .messages import ConflictingHistories, Entry, InvariantViolation, LostEntries
 
 _TERM = attrgetter("term")
 
@@ -109,7 +109,7 @@ class RaftLog:
 
     def _truncate(self, index: int) -> None:
         if index <= self.decided:
-            raise InvariantViolation(f"entry {index} conflicts but {self.decided} is committed")
+            raise ConflictingHistories(f"the leader replaces entry {index}, but {self.decided} is committed here")
         del self._entries[index - self.snapshot_index - 1 :]
         self.writing = min(self.writing, index - 1)
         self.durable = min(self.durable, index - 1)
@@ -163,7 +163,7 @@ class RaftLog:
         if index <= self.commit:
             return
         if index > self.last_index:
-            raise InvariantViolation(f"commit {index} beyond last index {self.last_index}")
+            raise LostEntries(f"it has acknowledged entry {index}, but its log ends at {self.last_index}")
         self.commit = index
         if index > self.decided:
             self.decided = index

@@ -20,6 +20,15 @@ class InvariantViolation(Exception):
     """A rule of Raft was about to be broken, by a bug or damaged input. The node is unusable and must be stopped."""
 
 
+class LostEntries(InvariantViolation):
+    """The leader knows that this node has acknowledged entries that its log lacks: its state is an older copy."""
+
+
+class ConflictingHistories(InvariantViolation):
+    """Another node contradicts this one about a term or about committed entries. Either one may be wrong: nodes have
+    forgotten votes or entries, or two clusters have the same IDs."""
+
+
 class EntryKind(IntEnum):
     """Purpose of an entry's data."""
 

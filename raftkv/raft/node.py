@@ -27,6 +27,7 @@ from .log import RaftLog
 from .messages import (
     AppendEntries,
     AppendEntriesResponse,
+    ConflictingHistories,
     Entry,
     EntryKind,
     HardState,
@@ -533,7 +534,7 @@ class RaftNode:
 
     def _follow(self, leader: NodeId) -> None:
         if self.role is Role.LEADER:
-            raise InvariantViolation(f"two leaders in term {self.term}: {self.id:x} and {leader:x}")
+            raise ConflictingHistories(f"two leaders in term {self.term}: {self.id:x} and {leader:x}")
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, leader)
         self.leader = leader

@@ -145,7 +145,7 @@ class Applier:
         `LONG_KEYS` or more at once.
 
         Raises:
-            RuntimeError: an entry is out of order or holds an unknown operation; the member must stop.
+            RuntimeError, UnknownEntry: an entry is out of order, or holds an unknown operation; the member must stop.
         """
         applied = operations = 0
         counts = self._store.counts

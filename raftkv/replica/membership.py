@@ -11,6 +11,7 @@ from raftkv import errors
 from raftkv.mvcc import META, Store, Tables
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import ChangeRefused, ConfState, NodeId
+from raftkv.replica.failures import UnknownEntry
 
 _MEMBERS = b"members"
 _CONF_STATE = b"conf_state"
@@ -192,7 +193,7 @@ class Membership:
             return self._update(change.update)
         if kind == "sole":
             return self._stay_alone(change.sole)
-        raise RuntimeError("this version does not know this kind of membership change")
+        raise UnknownEntry("a kind of membership change")
 
     def _add(self, member: rpc_pb2.Member) -> ConfState:
         if member.ID in self._members or member.ID in self.removed:

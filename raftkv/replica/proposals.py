@@ -23,6 +23,7 @@ from raftkv.auth import Caller
 from raftkv.mvcc.encoding import varint
 from raftkv.pb import log_pb2
 from raftkv.raft import ProposalDropped
+from raftkv.replica.failures import UnknownEntry
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.rpc.framing import decode
 from raftkv.status import StatusError
@@ -61,13 +62,13 @@ class Proposal:
 
 
 def decode_proposals(data: bytes) -> list[Proposal]:
-    """Return the proposals of a log entry. Raise RuntimeError if this version does not know one of them."""
+    """Return the proposals of a log entry. Raise UnknownEntry if this version does not know one of them."""
     proposals = []
     # Iterating over a repeated field ends with an IndexError, which costs more than a copy.
     for message in log_pb2.Batch.FromString(data).proposals[:]:
         operation = message.WhichOneof("operation")
         if operation is None:
-            raise RuntimeError("a log entry holds an operation this version does not know")
+            raise UnknownEntry("an operation")
         proposals.append(Proposal(message.id, operation, message))
     return proposals
 

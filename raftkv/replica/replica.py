@@ -32,6 +32,7 @@ from raftkv.replica.authentication import Authenticator
 from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.disk_monitor import DiskMonitor
+from raftkv.replica.failures import explain
 from raftkv.replica.flush import Flusher, LogRetention
 from raftkv.replica.leadership import Leadership
 from raftkv.replica.leases import LeaseManager
@@ -337,7 +338,9 @@ class Replica:
     def fail(self, error: BaseException) -> None:
         """Stop for good. A member does not survive a failed fsync or a broken invariant."""
         if not self.failed.done():
-            logger.critical("member %x stops: %s", self.node.id, error, exc_info=error)
+            explanation = explain(error, self.node.id)
+            traceback = error if explanation is None or logger.isEnabledFor(logging.DEBUG) else None
+            logger.critical("member %x stops: %s", self.node.id, explanation or error, exc_info=traceback)
             self.stopped = True
             self.failed.set_result(error)
             self._end_requests()

@@ -518,6 +518,7 @@ def test_a_member_stops_when_its_disk_fails_and_loses_no_acknowledged_write(tmp_
         assert status == 1
         assert rest.splitlines()[-1].startswith("raftkv: stopped: ")
         assert os.strerror(errno.EFBIG).lower() in rest.splitlines()[-1].lower()
+        assert ("Check the disk" in rest, "Traceback" in rest) == (True, False)
     with started(tmp_path) as member:
         assert member.get(b"k") == [b"acknowledged"]
         stop(member)

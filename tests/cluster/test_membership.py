@@ -118,7 +118,7 @@ def remove_leader_after_transfer(running: Cluster) -> Process:
         assert leader.wait() == 0
         assert leader.log().splitlines()[-1] == (
             f"raftkv: member {leader.member_id:x} has been permanently removed from the cluster; "
-            "its data can be deleted"
+            "its data can be deleted, unless another member was started with --force-new-cluster by mistake"
         )
         running.members.remove(leader)
         if successor := re.search(r"transferring leadership to member (\w+)", leader.log()):

@@ -1,0 +1,61 @@
+"""Explanations of the errors that stop a member although raftkv has no bug.
+
+Raft assumes that a member never forgets what it has written, and that IDs are unique. Copies of data directories,
+snapshots of virtual machines and restores can break both assumptions. The member must stop then, and the operator needs
+the cause and the remedy instead of a traceback. Every other error is a bug, and keeps its traceback.
+"""
+
+import lmdb
+
+from raftkv.mvcc import RevisionRegression
+from raftkv.raft import ConflictingHistories, LostEntries, NodeId
+from raftkv.wal import WalError
+
+
+class UnknownEntry(Exception):
+    """A committed entry holds something that this version does not know. The message names it."""
+
+
+def replacement(member: NodeId) -> str:
+    """Return the remedy for a member whose data cannot be used."""
+    return (
+        f"remove the member (`raftctl member remove {member:x}`), delete its data directory, and add it again "
+        "(`raftctl member add`); if no majority is left, restore a backup (`raftctl snapshot restore`)"
+    )
+
+
+def explain(error: BaseException, member: NodeId) -> str | None:
+    """Return cause and remedy of an error that has stopped `member`, in one line; None if it can only be a bug."""
+    if isinstance(error, LostEntries):
+        return (
+            f"this member has lost data: {error}. Its data directory was replaced by an older copy or by a restored "
+            "one, or its disk lost synced writes. A restart is not safe, because it may have forgotten votes too: "
+            + replacement(member)
+        )
+    if isinstance(error, ConflictingHistories):
+        return (
+            f"the members have conflicting histories: {error}. Members were started from older copies of their data, "
+            "or two clusters have the same IDs, for example after a restore. Delete "
+            "nothing yet, because any member may have writes that the others lack. Save a snapshot of each one "
+            "(`raftctl snapshot save`), stop them all, and restore all from the snapshot that you want to keep, with "
+            "a new --initial-cluster-token"
+        )
+    if isinstance(error, RevisionRegression):
+        return (
+            f"this member and the leader did not start from the same data: {error}. They were restored from different "
+            "files, or with different values of --bump-revision. Stop all members, and restore them from one file "
+            "with the same flags and a new --initial-cluster-token"
+        )
+    if isinstance(error, UnknownEntry):
+        return (
+            f"the log holds {error} that this version of raftkv does not know. A newer version has written it: "
+            "upgrade this member, and start it with the same data directory"
+        )
+    if isinstance(error, lmdb.CorruptedError | lmdb.InvalidError | lmdb.PageNotFoundError):
+        return f"the store is damaged: {error}. Check the disk, then {replacement(member)}"
+    if isinstance(error, WalError | OSError | lmdb.DiskError | lmdb.MapFullError) or type(error) is lmdb.Error:
+        return (
+            f"{error}. Check the disk, its free space and the permissions of the data directory, and start the member "
+            f"again. If files were deleted or lost, {replacement(member)}"
+        )
+    return None
