@@ -70,6 +70,9 @@ REFUSED = {
 
 REFUSED_SWITCHES = ("unsafe-no-fsync",)
 
+FIRST_START_ONLY = _names("discovery discovery-endpoints discovery-srv discovery-token initial-cluster")
+"""Flags that etcd does not even parse if the member has data."""
+
 SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-", "socket-options": "socket-"}
 """Sections of etcd's configuration file, with the prefix of the corresponding flags."""
 SECTION_KEYS = {

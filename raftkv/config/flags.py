@@ -72,17 +72,20 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     settings = {} if path == SYSTEM_FILE and not os.path.exists(path) else _read_file(path)
     given = {**settings, **variables, **arguments}
     values = {}
+    first_start_problems = []
     for flag, (text, source) in given.items():
         if _means_default(flag, text):
             continue
         try:
-            values[flag] = FLAGS[flag].parse(text)
+            values[flag] = _value(flag, text)
         except ValueError as error:
             problem = " ".join(f"--{flag}: {error}".split())
-            raise ConfigError(f"{problem} (from {source})" if source else problem) from error
+            if flag not in etcd_flags.FIRST_START_ONLY:
+                raise ConfigError(f"{problem} (from {source})" if source else problem) from error
+            first_start_problems.append(problem)
     sources = {flag: source for flag, (_, source) in given.items() if source}
     try:
-        config = replace(_build(values), sources=sources)
+        config = replace(_build(values), sources=sources, first_start_problems=tuple(first_start_problems))
         check(config)
         check_tls(config)
     except ConfigError as error:
@@ -95,6 +98,16 @@ def with_sources(problem: str, sources: Mapping[str, str]) -> str:
     flags = dict.fromkeys(re.findall("--([a-z-]+)", problem))
     found = "; ".join(f"--{flag} is from {sources[flag]}" for flag in flags if flag in sources)
     return f"{problem} ({found})" if found else problem
+
+
+def _value(flag: str, text: str) -> Any:
+    """Parse a setting. Raises ValueError if it is malformed, or if raftkv can neither honour nor ignore it."""
+    value = FLAGS[flag].parse(text)
+    if flag in etcd_flags.REFUSED:
+        accepted, reason = etcd_flags.REFUSED[flag]
+        if str(value).lower() not in accepted:
+            raise ValueError(f"{text} cannot be honoured: {reason}")
+    return value
 
 
 def _means_default(flag: str, text: str) -> bool:
@@ -188,11 +201,7 @@ def _file_settings(file: str, node: Any, section: str = "") -> Iterator[tuple[st
 
 
 def _build(given: dict[str, Any]) -> Config:
-    """Fill in the defaults that depend on other settings. Raises ConfigError if a required setting is missing, or if an
-    etcd flag is given that raftkv can neither honour nor ignore."""
-    for flag, (accepted, reason) in etcd_flags.REFUSED.items():
-        if flag in given and str(given[flag]).lower() not in accepted:
-            raise ConfigError(f"--{flag}={given[flag]} cannot be honoured: {reason}")
+    """Fill in the defaults that depend on other settings. Raises ConfigError if a required setting is missing."""
     ignored = tuple(
         f"--{flag}"
         for flag in sorted({*etcd_flags.IGNORED_SWITCHES, *etcd_flags.IGNORED} & given.keys())

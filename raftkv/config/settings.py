@@ -227,6 +227,8 @@ class Config:
     audit_log_backups: int = _setting(10, "Number of rotated audit logs to keep.", kinds.COUNT)
     ignored_flags: tuple[str, ...] = ()
     """Given flags of etcd that have no effect here."""
+    first_start_problems: tuple[str, ...] = ()
+    """Errors in settings that only the first start uses. As in etcd, they do not prevent later starts."""
     sources: dict[str, str] = field(default_factory=dict, compare=False)
     """The variable, or the file and line, of each flag that was not given on the command line."""
 
@@ -258,11 +260,7 @@ class Config:
 
 def check(config: Config) -> None:
     """Raise ConfigError if two settings contradict each other, or a value is invalid."""
-    for flag, value in (
-        ("name", config.name),
-        ("data-dir", config.data_dir),
-        ("initial-cluster-token", config.initial_cluster_token),
-    ):
+    for flag, value in (("name", config.name), ("data-dir", config.data_dir)):
         if not value.strip():
             raise ConfigError(f"--{flag} must not be empty")
     if re.search(r"[,=]", config.name):
@@ -289,8 +287,10 @@ def check(config: Config) -> None:
 
 
 def check_first_start(config: Config) -> None:
-    """Raise ConfigError if the initial cluster does not contain this member, or lists other URLs for it. Later starts
-    read the members from the data directory."""
+    """Raise ConfigError if the initial cluster is malformed, does not contain this member, or lists other URLs for it.
+    Later starts read the members from the data directory."""
+    if config.first_start_problems:
+        raise ConfigError(config.first_start_problems[0])
     members = dict(config.initial_cluster)
     if config.name not in members:
         raise ConfigError(

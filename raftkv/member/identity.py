@@ -5,12 +5,12 @@ etcd with the same URLs and token keeps its IDs. The header of every log segment
 durable as the log.
 
 After the first start, the data directory determines the identity, and the --initial-... settings are ignored: members
-come and go, and nobody should have to update settings for that. Only settings that clearly belong to another member or
-cluster are refused, because then the directory is the wrong one.
+come and go, clusters are restored and machines are replaced. Settings that differ cause a warning. Only the name and
+URL of another member of the same cluster are refused, because two processes would then act as one member.
 """
 
 import hashlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from raftkv.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN, Config, StartError, check_first_start
@@ -50,50 +50,35 @@ def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
     return identity, members
 
 
-def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> str | None:
-    """Raise StartError if the settings of a later start are for a different cluster or member than the data directory.
-    Return a line that names ignored settings, or None. Default values are not compared."""
-    named = dict(config.initial_cluster)
-    own = named.get(config.name, config.initial_advertise_peer_urls)
-    if named == {config.name: DEFAULT_PEER_URLS} and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS:
-        return None
-    owners = {url: member.ID for member in members for url in member.peerURLs}
-    described = [url for urls in named.values() for url in urls]
-    if not any(url in owners for url in described):
-        raise StartError(
-            _foreign(config, identity, f"--initial-cluster contains none of its members' URLs ({_list(owners)})")
+def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> list[str]:
+    """Return a warning for each setting of a later start that differs from the data directory. Default values are not
+    compared. Raise StartError if the settings are those of another one of `members`."""
+    ignored = f"is ignored: it only applies to the first start. According to {config.data_dir},"
+    found = [f"ignored, because this is not the first start: {problem}" for problem in config.first_start_problems]
+    if config.initial_cluster_token not in (DEFAULT_TOKEN, identity.cluster_token):
+        found.append(
+            f"--initial-cluster-token {ignored} cluster {identity.cluster_id:x} has {identity.cluster_token!r}"
         )
-    owner = next((owners[url] for url in own if url in owners), identity.member_id)
-    if owner != identity.member_id:
+    named = dict(config.initial_cluster)
+    if named == {config.name: DEFAULT_PEER_URLS} and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS:
+        return found
+    known = sorted(url for member in members for url in member.peerURLs)
+    if sorted(url for urls in named.values() for url in urls) != known:
+        found.append(f"--initial-cluster {ignored} the members are {', '.join(known)}")
+    given = {*named.get(config.name, ()), *config.initial_advertise_peer_urls}
+    # A member that has just joined does not find itself until it has caught up.
+    own = next((member for member in members if identity.member_id == member.ID), None)
+    if own is None or not given.isdisjoint(own.peerURLs):
+        return found
+    other = next((member for member in members if not given.isdisjoint(member.peerURLs)), None)
+    if other is not None and config.name != own.name and not config.force_new_cluster:
         raise StartError(
-            f"{config.data_dir} belongs to member {identity.member_id:x}, but the flags name member {owner:x}: "
+            f"{config.data_dir} belongs to member {own.ID:x}, but the flags name member {other.ID:x}: "
             "use another --data-dir, or the --name and URLs it was created with"
         )
-    if sorted(described) == sorted(owners):
-        return None
-    return (
-        f"--initial-cluster is ignored: it only applies to the first start. According to {config.data_dir}, "
-        f"the members are {_list(owners)}"
-    )
-
-
-def check_token(config: Config, identity: Identity) -> None:
-    """Raise StartError if the token of a later start belongs to another cluster. The default is not compared."""
-    token = config.initial_cluster_token
-    if token not in (DEFAULT_TOKEN, identity.cluster_token):
-        problem = f"--initial-cluster-token is {token}, not {identity.cluster_token}"
-        raise StartError(_foreign(config, identity, problem))
-
-
-def _foreign(config: Config, identity: Identity, problem: str) -> str:
-    return (
-        f"{config.data_dir} belongs to cluster {identity.cluster_id:x}, but {problem}: use another --data-dir, "
-        "or the --initial-cluster and --initial-cluster-token it was created with"
-    )
-
-
-def _list(owners: Mapping[str, int]) -> str:
-    return ", ".join(sorted(owners))
+    update = f"raftctl member update {own.ID:x} --peer-urls {','.join(config.initial_advertise_peer_urls)}"
+    moved = f"this member is at {', '.join(own.peerURLs)}. If it has moved, run `{update}`"
+    return [*found, f"--initial-advertise-peer-urls {ignored} {moved}"]
 
 
 def member_id(peer_urls: Iterable[str], cluster_token: str) -> int:

@@ -57,7 +57,7 @@ from raftkv.member.first_start import (
     force_new_cluster,
     store_error,
 )
-from raftkv.member.identity import Identity, check_settings, check_token, first_members
+from raftkv.member.identity import Identity, check_settings, first_members
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.listeners import Listeners
 from raftkv.mvcc import LmdbBackend, Store
@@ -298,7 +298,6 @@ class Member:
 
     def _later_start(self, data_dir: DataDir, contents: WalContents) -> Store:
         self._identity = Identity.decode(contents.identity)
-        check_token(self.config, self._identity)
         check_store_exists(data_dir)
         try:
             if settle_at_start(data_dir.path, contents.snapshot[0]):
@@ -311,9 +310,8 @@ class Member:
         check_store_follows(data_dir, store, contents)
         membership = Membership(store)
         join.check_not_removed(self.config, membership, self._identity.member_id)
-        ignored = check_settings(self.config, self._identity, membership.members)
-        if ignored:
-            logger.info(ignored)
+        for warning in check_settings(self.config, self._identity, membership.members):
+            logger.warning(warning)
         return store
 
     # The peer port

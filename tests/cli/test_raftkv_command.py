@@ -263,10 +263,23 @@ def created(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_the_data_of_another_cluster_is_rejected(created: Path) -> None:
-    message = error_of(created, *ANY_PORTS, "--data-dir", "d", "--initial-cluster-token", "another")
-    assert "belongs to cluster cdf818194e3a8c32" in message
-    assert "--initial-cluster-token" in message
+@pytest.mark.parametrize(
+    ("flags", "warning"),
+    [
+        (["--initial-cluster-token=another"], "--initial-cluster-token is ignored"),
+        (
+            ["--initial-advertise-peer-urls=http://127.0.0.1:7"],
+            "update 8e9e05c52164694d --peer-urls http://127.0.0.1:7",
+        ),
+        (["--initial-cluster=a=http://,b", "--discovery-srv=example"], "not the first start: --initial-cluster: "),
+    ],
+    ids=["token", "address", "invalid"],
+)
+def test_a_later_start_ignores_the_flags_of_a_first_start(created: Path, flags: list[str], warning: str) -> None:
+    with started(created, "--data-dir", "d", *flags) as member:
+        assert any(" warn " in line and warning in line for line in member.lines), member.lines
+        assert "of cluster cdf818194e3a8c32" in member.lines[-1]
+        assert member.get(b"k") == [b"v"]
 
 
 @contextlib.contextmanager
@@ -297,14 +310,8 @@ def test_the_data_of_another_member_is_rejected(tmp_path: Path) -> None:
     message = error_of(tmp_path, *b, *ANY_PORTS, "--data-dir", "old-a")
     assert re.search(r"belongs to member [0-9a-f]+, .* --name", message)
     assert "a" in a
-
-
-def test_the_data_of_a_cluster_with_other_urls_is_rejected(created: Path) -> None:
-    url = "http://127.0.0.1:7"
-    flags = ["--initial-cluster", f"default={url}", "--initial-advertise-peer-urls", url]
-    message = error_of(created, *ANY_PORTS, "--data-dir", "d", *flags)
-    assert "belongs to cluster cdf818194e3a8c32" in message
-    assert "http://localhost:2380" in message
+    with started(tmp_path, *b, "--data-dir", "old-a", "--force-new-cluster") as member:
+        member.put(b"k", b"v")
 
 
 def test_a_restart_uses_the_membership_in_the_data_directory_and_not_in_the_flags(tmp_path: Path) -> None:

@@ -140,7 +140,6 @@ def test_an_empty_config_file_changes_nothing(tmp_path: Path) -> None:
         (["--name", ""], ["--name must not be empty"]),
         (["--name", "a=b"], ["--name 'a=b' must not contain"]),
         (["--data-dir", " "], ["--data-dir must not be empty"]),
-        (["--initial-cluster-token", ""], ["--initial-cluster-token must not be empty"]),
         (
             ["--listen-client-urls", "http://127.0.0.1:1"],
             ["--advertise-client-urls is required when --listen-client-urls is set explicitly"],

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.config.flags import parse
-from raftkv.config.settings import Config, ConfigError
+from raftkv.config.settings import Config, ConfigError, check_first_start
 from raftkv.config.tls import listener_tls
 from raftkv.member.first_start import etcd_import_command
 from tests.support.etcd_programs import find, required
@@ -127,7 +127,7 @@ def test_old_names_of_flags_are_accepted() -> None:
 )
 def test_flags_that_would_break_a_guarantee_are_refused(argument: str, words: str) -> None:
     with pytest.raises(ConfigError, match=re.escape(words)):
-        parse([argument], {})
+        check_first_start(parse([argument], {}))
 
 
 def test_harmless_values_of_refused_flags_are_accepted() -> None:
