@@ -28,7 +28,7 @@ def integer(minimum: int = 1, maximum: int | None = None, metavar: str = "N") ->
 
     def parse(text: str) -> int:
         try:
-            number = int(text)
+            number = int(text, 16 if text.lower().startswith("0x") else 10)
         except ValueError:
             raise ValueError(f"{text!r} is not a number; expected a whole number{bounds}") from None
         if number < minimum or (maximum is not None and number > maximum):
@@ -62,7 +62,9 @@ def _texts(text: str) -> tuple[str, ...]:
 
 
 def _urls(text: str, *, listen: bool, unix: bool = False) -> tuple[str, ...]:
-    urls = tuple(dict.fromkeys(url.strip() for url in text.split(",")))
+    urls = tuple(dict.fromkeys(_texts(text)))
+    if not urls:
+        raise ValueError("no valid URLs given")
     for url in urls:
         if not (unix and socket_path(url)):
             _check_url(url, listen=listen)
@@ -74,13 +76,16 @@ def _rates(text: str) -> tuple[Rate, ...]:
 
 
 def _members(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
-    """Return the name and peer URLs of every member. A member with several URLs is listed once for each."""
+    """Return the name and peer URLs of every member. A member with several URLs is listed once for each.
+
+    The name may be empty: generated lists have none for a member that was added but has not started.
+    """
     members: dict[str, tuple[str, ...]] = {}
     owners: dict[str, str] = {}
-    for item in text.split(","):
-        name, separator, url = item.strip().partition("=")
-        if not separator or not name:
-            raise ValueError(f"{item.strip()!r} is not of the form name=http://host:port")
+    for item in _texts(text) or (text,):
+        name, separator, url = map(str.strip, item.partition("="))
+        if not separator:
+            raise ValueError(f"{item!r} is not of the form name=http://host:port")
         _check_url(url, listen=False)
         if url in owners:
             raise ValueError(f"initial cluster {text} has duplicate url {url} (of {owners[url]} and {name})")
@@ -91,7 +96,7 @@ def _members(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
 
 def _feature_gates(text: str) -> tuple[tuple[str, bool], ...]:
     gates = []
-    for item in filter(None, text.split(",")):
+    for item in _texts(text):
         name, _, state = (part.strip() for part in item.partition("="))
         if name not in FEATURE_GATES:
             raise ValueError(f"unknown feature gate {name!r}; choose from {', '.join(FEATURE_GATES)}")

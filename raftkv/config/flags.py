@@ -48,6 +48,7 @@ _VARIABLES = {
 }
 """The flag of each environment variable, in ascending order of precedence."""
 _FILE_VARIABLES = ("RAFTKV_CONFIG_FILE", "ETCD_CONFIG_FILE")
+_MIN_PROGRESS_SECONDS = 0.1
 _YAML = "tag:yaml.org,2002:"
 
 
@@ -228,9 +229,16 @@ def _build(given: dict[str, Any]) -> Config:
     gates = dict(given.get("feature-gates", ()))
     if "InitialCorruptCheck" in gates:
         given.setdefault("initial-corrupt-check", gates["InitialCorruptCheck"])
-    return Config(
-        **{SETTINGS[flag].name: value for flag, value in given.items() if flag in SETTINGS}, ignored_flags=ignored
-    )
+    corrections = []
+    if given.get("watch-progress-notify-interval", _MIN_PROGRESS_SECONDS) < _MIN_PROGRESS_SECONDS:
+        given["watch-progress-notify-interval"] = _MIN_PROGRESS_SECONDS
+        corrections.append("--watch-progress-notify-interval is too short; using 100ms")
+    if not 4 <= given.get("bcrypt-cost", defaults.bcrypt_cost) <= 31:
+        corrections.append(
+            f"--bcrypt-cost {given.pop('bcrypt-cost')} is not from 4 to 31; using {defaults.bcrypt_cost}"
+        )
+    settings = {SETTINGS[flag].name: value for flag, value in given.items() if flag in SETTINGS}
+    return Config(**settings, ignored_flags=ignored, corrections=tuple(corrections))
 
 
 def _resolved(url: str) -> str:

@@ -15,7 +15,6 @@ T = TypeVar("T")
 MAX_ELECTION_TIMEOUT_MS = 50_000
 RECOMMENDED_REQUEST_BYTES = 10 << 20
 RECOMMENDED_QUOTA_BYTES = 8 << 30
-MIN_WATCH_PROGRESS_SECONDS = 0.1
 
 DEFAULT_CLIENT_URLS = ("http://localhost:2379",)
 DEFAULT_PEER_URLS = ("http://localhost:2380",)
@@ -155,7 +154,7 @@ class Config:
     auth_token_ttl_seconds: int = _setting(
         300, "Seconds after which an unused simple token expires.", kinds.integer(metavar="SECONDS")
     )
-    bcrypt_cost: int = _setting(10, "Cost of hashing a password, 4 to 31; each step doubles it.", kinds.integer(4, 31))
+    bcrypt_cost: int = _setting(10, "Cost of hashing a password, 4 to 31; each step doubles it.", kinds.COUNT)
     cert_file: str = _setting("", "Certificate for https client URLs (PEM).", kinds.FILE)
     key_file: str = _setting("", "Key of --cert-file, without a password (PEM).", kinds.FILE)
     trusted_ca_file: str = _setting(
@@ -227,6 +226,8 @@ class Config:
     audit_log_backups: int = _setting(10, "Number of rotated audit logs to keep.", kinds.COUNT)
     ignored_flags: tuple[str, ...] = ()
     """Given flags of etcd that have no effect here."""
+    corrections: tuple[str, ...] = ()
+    """Warnings about values that were out of range, and were replaced as in etcd."""
     first_start_problems: tuple[str, ...] = ()
     """Errors in settings that only the first start uses. As in etcd, they do not prevent later starts."""
     sources: dict[str, str] = field(default_factory=dict, compare=False)
@@ -235,7 +236,7 @@ class Config:
     @property
     def warnings(self) -> tuple[str, ...]:
         """Settings that are allowed but probably not intended, one line each."""
-        found = []
+        found = list(self.corrections)
         if self.ignored_flags:
             found.append(f"these flags of etcd have no effect here: {', '.join(self.ignored_flags)}")
         members = len(self.initial_cluster)
@@ -274,8 +275,6 @@ def check(config: Config) -> None:
         raise ConfigError(
             f"--election-timeout[{election}ms] is too long, and should be set less than {MAX_ELECTION_TIMEOUT_MS}ms"
         )
-    if config.watch_progress_notify_interval_seconds < MIN_WATCH_PROGRESS_SECONDS:
-        raise ConfigError("--watch-progress-notify-interval must be at least 100ms")
     retention = config.auto_compaction_retention
     if not (retention.isascii() and retention.isdigit()):
         if config.auto_compaction_mode == "revision":

@@ -31,7 +31,12 @@ CIPHERS = {
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305": "ECDHE-RSA-CHACHA20-POLY1305",
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305": "ECDHE-ECDSA-CHACHA20-POLY1305",
 }
-"""OpenSSL's names for etcd's TLS 1.2 cipher suites. OpenSSL no longer supports those with RC4 and 3DES."""
+"""OpenSSL's names for etcd's TLS 1.2 cipher suites."""
+OBSOLETE_CIPHERS = (
+    *(f"TLS_{exchange}_WITH_RC4_128_SHA" for exchange in ("RSA", "ECDHE_RSA", "ECDHE_ECDSA")),
+    *(f"TLS_{exchange}_WITH_3DES_EDE_CBC_SHA" for exchange in ("RSA", "ECDHE_RSA")),
+)
+"""Cipher suites that etcd accepts, and that OpenSSL no longer supports."""
 CIPHERS_13 = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
 """Always enabled with TLS 1.3, as in etcd."""
 
@@ -84,10 +89,13 @@ def _check_versions(config: Config) -> None:
     if config.cipher_suites and low == "TLS1.3":
         raise ConfigError("--cipher-suites: cipher suites cannot be configured when only TLS1.3 is enabled")
     for name in config.cipher_suites:
-        if name not in CIPHERS and name not in CIPHERS_13:
+        if name not in (*CIPHERS, *CIPHERS_13, *OBSOLETE_CIPHERS):
             raise ConfigError(f'--cipher-suites: unexpected TLS cipher suite "{name}"')
     if config.cipher_suites and high == "TLS1.2" and not _ciphers(config):
-        raise ConfigError("--cipher-suites: these suites require TLS1.3, but --tls-max-version is TLS1.2")
+        raise ConfigError(
+            "--cipher-suites: these suites require TLS1.3 or are not supported by OpenSSL, but --tls-max-version is "
+            "TLS1.2: add one such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
+        )
 
 
 def tls_warnings(config: Config) -> tuple[str, ...]:
@@ -102,6 +110,9 @@ def tls_warnings(config: Config) -> tuple[str, ...]:
         for port, prefix in PREFIXES.items()
         if all(_certificate(config, port))
     ]
+    if obsolete := [name for name in config.cipher_suites if name in OBSOLETE_CIPHERS]:
+        rest = "" if _ciphers(config) else "; only TLS1.3 remains"
+        ignored.append(f"--cipher-suites: ignoring {', '.join(obsolete)}, which OpenSSL does not support{rest}")
     return (*unused, *ignored)
 
 

@@ -215,3 +215,28 @@ def test_etcds_default_directory_is_noticed_until_it_is_imported(
     )
     Path("default.raftkv").mkdir()
     assert parse([], {}).data_dir == "default.raftkv"
+
+
+@pytest.mark.parametrize(
+    "argument",
+    [
+        "--initial-cluster=default=http://localhost:2380,",
+        "--initial-cluster=,default= http://localhost:2380,,\n",
+        "--listen-peer-urls=http://localhost:2380,",
+        "--max-txn-ops=0x80",
+    ],
+)
+def test_generated_values_are_accepted(argument: str) -> None:
+    assert parse([argument], {}) == Config()
+
+
+def test_a_member_that_has_not_started_has_no_name_and_a_token_may_be_empty() -> None:
+    config = parse(["--initial-cluster==http://a:1,default=http://localhost:2380", "--initial-cluster-token="], {})
+    check_first_start(config)
+    assert (config.initial_cluster[0], config.initial_cluster_token) == (("", ("http://a:1",)), "")
+
+
+def test_values_that_etcd_corrects_cause_a_warning() -> None:
+    config = parse(["--watch-progress-notify-interval=1ms", "--bcrypt-cost=3"], {})
+    assert (config.watch_progress_notify_interval_seconds, config.bcrypt_cost) == (0.1, 10)
+    assert [line.split()[0] for line in config.warnings] == ["--watch-progress-notify-interval", "--bcrypt-cost"]

@@ -200,3 +200,12 @@ def test_a_generated_certificate_is_valid_for_the_configured_years(tmp_path: Pat
 def test_the_lifetime_of_tokens_can_be_configured() -> None:
     assert parse([], {}).auth_token_ttl_seconds == 300
     assert parse(["--auth-token-ttl=7"], {}).auth_token_ttl_seconds == 7
+
+
+def test_a_cipher_that_openssl_lacks_only_causes_a_warning() -> None:
+    obsolete = "TLS_RSA_WITH_3DES_EDE_CBC_SHA,TLS_ECDHE_ECDSA_WITH_RC4_128_SHA"
+    config = parse([f"--cipher-suites={RSA_CIPHER},{obsolete}"], {})
+    assert dial_tls(config) == DialTls(ciphers=(CIPHERS[RSA_CIPHER],))
+    assert "ignoring TLS_RSA_WITH_3DES_EDE_CBC_SHA, TLS_ECDHE_ECDSA_WITH_RC4_128_SHA" in tls_warnings(config)[0]
+    # OpenSSL's default ciphers must not take their place.
+    assert dial_tls(parse([f"--cipher-suites={obsolete}"], {})) == DialTls(minimum=V13)
