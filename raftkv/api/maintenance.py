@@ -27,8 +27,8 @@ logger = logging.getLogger(__name__)
 
 _VERSION = re.compile(r"[0-9]+\.[0-9]+(\.[0-9]+(-[0-9A-Za-z.-]*)?(\+[0-9A-Za-z.-]*)?)?")
 """The versions that etcd accepts: semantic versions, or only major and minor."""
-READ_BYTES = 1 << 20
-"""Size of the reads from a snapshot file."""
+READ_BYTES = 4 << 20
+"""Size of the reads from a snapshot file. Each takes two event loop iterations, which are long on a busy member."""
 BLOB_BYTES = 32 << 10
 """Size of the data in one SnapshotResponse."""
 

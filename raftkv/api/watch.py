@@ -1,8 +1,9 @@
 """etcdserverpb.Watch: streams of changes, queued by the watch hub.
 
-Each stream has a task that reads its requests. Its responses are normally sent together with those of other streams. If
-the client's flow-control window is too small for them, the task of the call sends them later. A client that does not
-read its responses only delays itself: its queue is bounded, and further requests wait until there is space.
+Each stream has a task that reads its requests. Its responses are normally sent in the next event loop iteration,
+together with those of other streams, or immediately if its queue fills up. If the client's flow-control window or the
+socket is full, the task of the call waits for them. A client that does not read its responses only delays itself: its
+queue is bounded, and further requests wait until there is space.
 """
 
 import asyncio
@@ -13,6 +14,8 @@ from functools import partial
 from raftkv import errors
 from raftkv.api.access import authenticate
 from raftkv.api.messages import decode
+from raftkv.http.frames import FRAME_BYTES
+from raftkv.http.limits import IterationBudget
 from raftkv.pb import rpc_pb2
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context, FramedMessages, Incoming
@@ -21,6 +24,8 @@ from raftkv.watch import SEND_BYTES, WatchStream, watched_interval
 
 STREAMS_PER_ITERATION = 500
 """Number of streams whose responses are sent per event loop iteration, which takes a few milliseconds."""
+BYTES_PER_ITERATION = 32 << 20
+"""Bytes sent to all streams per event loop iteration, which takes about 30 ms."""
 _GOLDEN_RATIO = 0.618034
 
 
@@ -33,10 +38,11 @@ class WatchService:
         self._progress_seconds = progress_seconds
         self._jitter = 0.0
         self._ready: deque[_Stream] = deque()
+        self._budget = IterationBudget(BYTES_PER_ITERATION)
 
     async def watch(self, requests: Incoming, context: Context) -> AsyncIterator[FramedMessages]:
         """Create and cancel watchers as requested, and send their events."""
-        stream = _Stream(self._replica, requests, context, self._progress_interval(), self._schedule)
+        stream = _Stream(self._replica, requests, context, self._progress_interval(), self._schedule, self._budget)
         try:
             while (responses := await stream.responses()) is not None:
                 yield responses
@@ -45,13 +51,24 @@ class WatchService:
 
     def _schedule(self, stream: "_Stream") -> None:
         """Send the responses of a stream in the next event loop iteration, together with those of others."""
+        if stream.scheduled:
+            return
+        stream.scheduled = True
         if not self._ready:
             asyncio.get_running_loop().call_soon(self._send)
         self._ready.append(stream)
 
     def _send(self) -> None:
         for _ in range(min(len(self._ready), STREAMS_PER_ITERATION)):
-            self._ready.popleft().send()
+            if self._budget.left <= 0:
+                break
+            stream = self._ready[0]
+            # Meanwhile the stream stays in the queue, so that `_schedule` does not start another round.
+            stream.scheduled = not stream.send()
+            if stream.scheduled:
+                self._ready.rotate(-1)
+            else:
+                self._ready.popleft()
         if self._ready:
             asyncio.get_running_loop().call_soon(self._send)
 
@@ -71,7 +88,12 @@ class _Stream:
         context: Context,
         progress_seconds: float,
         schedule: "Callable[[_Stream], None]",
+        budget: IterationBudget,
     ) -> None:
+        self._schedule = schedule
+        self._budget = budget
+        self.scheduled = False
+        """Whether the service will call `send`."""
         self._loop = asyncio.get_running_loop()
         self._replica = replica
         self._context = context
@@ -84,7 +106,11 @@ class _Stream:
         self._wake = asyncio.Event()
         """Set when the task of the call has something to do."""
         self._has_space = asyncio.Event()
-        self._watches: WatchStream = replica.hub.open(partial(schedule, self) if context.push else self._wake.set)
+        self._watches: WatchStream = (
+            replica.hub.open(partial(schedule, self), self._push)
+            if context.push
+            else replica.hub.open(self._wake.set, deep=True)
+        )
         self._timer = self._loop.call_later(progress_seconds, self._notify_progress)
         self._half_closed = False
         """Whether the client's last request has been handled."""
@@ -98,28 +124,48 @@ class _Stream:
         etcd keeps a call open after its client has half-closed it and its last watcher has ended. Some clients (jetcd)
         leave such calls open until they disconnect, so here they would use up `--max-streams`.
         """
-        while not (data := self._watches.take()):
-            if self._exhausted:
+        push = self._context.push
+        while True:
+            if push is None:
+                if data := self._watches.take():
+                    return self._framed(data)
+            elif self._watches.queue.size:
+                await push.drained()
+                if not self.send():
+                    self._schedule(self)
+            if self._exhausted and not self._watches.queue.size:
                 return None
             await self._wake.wait()
             self._wake.clear()
             if self._reader is not None and self._reader.done():
                 # Raise its exception. After a half-close there is none, and the watchers continue.
                 self._reader.result()
-        return self._framed(data)
 
     @property
     def _exhausted(self) -> bool:
         """Whether there is no watcher, and none can be created any more."""
         return self._half_closed and not self._watches.watchers
 
-    def send(self) -> None:
-        """Send the queued responses if the flow-control window allows it. Otherwise, wake the task of the call."""
-        watches, push = self._watches, self._context.push
-        if push is not None and 0 < watches.queue.size <= min(push.available_window(), SEND_BYTES):
-            push(self._framed(watches.take()))
-        if watches.queue.size or self._exhausted:
+    def send(self) -> bool:
+        """Send queued responses, and leave those that must wait for the client to the task of the call. Return False if
+        others are left for the next event loop iteration."""
+        self._push()
+        push, unsent = self._context.push, self._watches.queue.size
+        if unsent and push is not None and not push.congested:
+            return False
+        if unsent or self._exhausted:
             self._wake.set()
+        return True
+
+    def _push(self) -> None:
+        """Send queued responses as far as the client and the budget allow."""
+        watches, push = self._watches, self._context.push
+        assert push is not None
+        while watches.queue.size and not push.congested and self._budget.left > 0:
+            # What exceeds the window counts as in flight, and too much of that would make the member refuse writes.
+            data = watches.take(min(max(push.available_window(), FRAME_BYTES), SEND_BYTES))
+            self._budget.spend(len(data))
+            push(self._framed(data))
 
     def _framed(self, data: bytes) -> FramedMessages:
         self._has_space.set()

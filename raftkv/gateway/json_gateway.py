@@ -16,7 +16,8 @@ from raftkv.gateway.json_messages import decode, encode
 from raftkv.gateway.json_paths import Route, json_routes
 from raftkv.gateway.json_text import InvalidJson, JsonSplitter, dumps
 from raftkv.http.asgi import BODY_COMPLETE, ASGIApp, Receive, Scope, Send, respond
-from raftkv.http.limits import ServerLoad
+from raftkv.http.limits import IterationBudget, ServerLoad
+from raftkv.pb import rpc_pb2
 from raftkv.rpc.framing import Deframer, frame, parse_timeout
 from raftkv.rpc.inflight import ByteReservation, body_deadline, drain, in_time
 from raftkv.status import Code, StatusError
@@ -44,6 +45,10 @@ _GRPC_RESPONSE = (b"grpc-metadata-content-type", b"application/grpc")
 _GRPC_REQUEST = [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
 _METADATA = b"grpc-metadata-"
 _LARGE_BYTES = 4 << 10
+_INLINE_WATCH_BYTES = 4 << 20
+"""Size of the watch responses that all streams together convert in one event loop iteration; about 25 ms."""
+_EVENT_BYTES = 8 << 10
+"""Number of bytes whose conversion takes as long as that of a small event."""
 _MAX_FRAME_BYTES = (1 << 32) - 1
 
 T = TypeVar("T")
@@ -60,6 +65,7 @@ class Gateway:
         self._load = load or ServerLoad()
         self._grpc = grpc
         self._routes = json_routes()
+        self._budget = IterationBudget(_INLINE_WATCH_BYTES)
         # JSON is longer than the encoded message, because of base64, field names and decimal numbers.
         self._max_body_bytes = 4 * max_receive_bytes
 
@@ -96,7 +102,7 @@ class Gateway:
             return
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}
         call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
-        await self._grpc(call, requests.receive, _Responses(route, send).handle)
+        await self._grpc(call, requests.receive, _Responses(route, send, self._budget).handle)
 
 
 class _Disconnected(Exception):
@@ -180,8 +186,9 @@ class _Requests:
 class _Responses:
     """Translates the ASGI events of a gRPC call into an HTTP response."""
 
-    def __init__(self, route: Route, send: Send) -> None:
+    def __init__(self, route: Route, send: Send, budget: IterationBudget) -> None:
         self._route = route
+        self._budget = budget
         self._send = send
         self._frames = Deframer(b"", _MAX_FRAME_BYTES)
         self._body = b""
@@ -192,7 +199,7 @@ class _Responses:
         """Handle an event sent by the gRPC application."""
         if event["type"] == "http.response.body":
             for message in self._frames.feed(event["body"]):
-                self._body = await _convert(len(message), partial(_to_json, self._route.response, message))
+                self._body = await self._encode(message)
                 if self._route.response_streams:
                     await self._send_line(200, b'{"result":' + self._body + b"}\n", more=True)
         elif event["type"] == "http.response.trailers":
@@ -206,6 +213,21 @@ class _Responses:
                 await respond(self._send, 200, self._body, [_JSON, _GRPC_RESPONSE])
             else:
                 await _send_error(self._send, code, text)
+
+    async def _encode(self, message: bytes) -> bytes:
+        """Convert a response to JSON.
+
+        A thread returns its result two event loop iterations later. On a busy member, watch responses arrive faster
+        than that, so they are converted here while the budget lasts.
+        """
+        kind = self._route.response
+        if kind is rpc_pb2.WatchResponse and len(message) <= self._budget.left:
+            response = rpc_pb2.WatchResponse.FromString(message)
+            work = len(message) + len(response.events) * _EVENT_BYTES
+            if work <= self._budget.left:
+                self._budget.spend(work)
+                return encode(response)
+        return await _convert(len(message), partial(_to_json, kind, message))
 
     async def _send_line(self, status: int, line: bytes, *, more: bool) -> None:
         if not self._started:

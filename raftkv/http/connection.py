@@ -28,6 +28,13 @@ ITERATION_WORK = 128
 unit, and one more per 64 bytes. The remaining data is processed later by the `FairScheduler`."""
 FIRST_READ_WORK = 16
 """The same for the first data of a connection, because a client can open a new connection for every flood."""
+GRPC_GO_BDP_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+"""Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
+BDP_PING_SECONDS = 0.05
+"""Delay of the response to such a ping: the duration of a long event-loop iteration.
+
+A client receives at most one window per iteration. grpc-go enlarges its window only when it measures a higher bandwidth
+than ever before. After one fast response from an idle member, the window would stay too small for a busy one."""
 
 
 class Connection(Http2Connection[Stream]):
@@ -71,6 +78,7 @@ class Connection(Http2Connection[Stream]):
         self._incomplete = (0, 0)
         """`_complete_reads` and `_block_stream` when the timer was started."""
         self._pings = PingLimiter(ping_seconds)
+        self._bdp_timer: asyncio.TimerHandle | None = None
         self._header_reader = HeaderReader(connection_scope(transport, user))
         self._last_started = 0
         """Last stream that the application may have seen, for GOAWAY."""
@@ -99,9 +107,7 @@ class Connection(Http2Connection[Stream]):
         if not self.closed:
             self._received = self._received + data if self._received else data
             if not self._deferred:
-                self.load.scheduler.new_work += self._process(
-                    ITERATION_WORK if self._preface_received else FIRST_READ_WORK
-                )
+                self.load.scheduler.worked(self._process(ITERATION_WORK if self._preface_received else FIRST_READ_WORK))
 
     def eof_received(self) -> None:
         """Let the transport close: a client that closes its half has disconnected."""
@@ -111,7 +117,7 @@ class Connection(Http2Connection[Stream]):
         self._received = b""
         if self._lingering_close is not None:
             self._lingering_close.closed()
-        for timer in (self._frame_timer, self._progress_timer):
+        for timer in (self._frame_timer, self._progress_timer, self._bdp_timer):
             if timer is not None:
                 timer.cancel()
         self._unread_responses.clear()
@@ -278,7 +284,14 @@ class Connection(Http2Connection[Stream]):
         if not flags & frames.ACK:
             if self._pings.too_many(self._loop.time(), (self._last_started, self._total_window - self._window)):
                 raise ProtocolError(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
-            self.write_frames(frames.frame(frames.PING, frames.ACK, 0, payload))
+            if payload == GRPC_GO_BDP_PING and self._bdp_timer is None:
+                self._bdp_timer = self._loop.call_later(BDP_PING_SECONDS, self._answer_bdp_ping)
+            else:
+                self.write_frames(frames.frame(frames.PING, frames.ACK, 0, payload))
+
+    def _answer_bdp_ping(self) -> None:
+        self._bdp_timer = None
+        self.write_frames(frames.frame(frames.PING, frames.ACK, 0, GRPC_GO_BDP_PING))
 
     def _receive_goaway(self, last_stream: int) -> None:
         """Close the connection after the last response, because the client sends no more requests."""

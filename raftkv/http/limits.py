@@ -13,6 +13,9 @@ RESERVED_FILES = 128
 """Open files reserved for the log, the store and connections between members."""
 SLICE_WORK = 32
 """Work units of one slice, as `Connection` counts them; about a millisecond."""
+SEND_WORK = 16
+"""Work units of requests for which large responses may send one more portion in an event-loop iteration."""
+MAX_SEND_CREDIT = 8 * SEND_WORK
 FRAME_SECONDS = 30.0
 """Maximum time from the first to the last byte of a frame, or of the headers of a request."""
 STALLED_RESPONSE_SECONDS = 60.0
@@ -39,8 +42,24 @@ class FairScheduler:
 
     new_work: int = 0
     """Work done since the last slice for connections that were not deferred."""
+    _send_credit: int = 0
     _deferred: deque[Callable[[], int]] = field(default_factory=deque)
     _scheduled: bool = False
+
+    def worked(self, units: int) -> None:
+        """Count work for a connection that is not deferred."""
+        self.new_work += units
+        self._send_credit = min(self._send_credit + units, MAX_SEND_CREDIT)
+
+    def may_send_more(self) -> bool:
+        """Return whether a large response may send another portion in this iteration, and count it if so.
+
+        Requests make iterations longer. With one portion in each, lists and backups would nearly stop on a busy member.
+        """
+        if self._send_credit < SEND_WORK:
+            return False
+        self._send_credit -= SEND_WORK
+        return True
 
     def schedule(self, process: Callable[[], int]) -> None:
         """Call `process` once, in a later iteration. It does up to `SLICE_WORK` and returns how much it did."""
@@ -62,6 +81,24 @@ class FairScheduler:
             self._scheduled = bool(self._deferred)
             if self._scheduled:
                 self._skip_iteration()
+
+
+class IterationBudget:
+    """An amount of work that several streams share, renewed in each iteration of the event loop."""
+
+    def __init__(self, amount: int) -> None:
+        self._amount = amount
+        self.left = amount
+        """Work that may still be done in this iteration; negative after an overrun."""
+
+    def spend(self, work: int) -> None:
+        """Count work that was done."""
+        if self.left == self._amount and work:
+            asyncio.get_running_loop().call_soon(self._renew)
+        self.left -= work
+
+    def _renew(self) -> None:
+        self.left = self._amount
 
 
 @dataclass(slots=True)

@@ -186,7 +186,8 @@ class Stream(SendQueue):
             elif more and self._sent_without_waiting >= ITERATION_BYTES:
                 # A client that reads as fast as we write would otherwise keep the event loop to itself.
                 self._sent_without_waiting = 0
-                await asyncio.sleep(0)
+                if not self._connection.load.scheduler.may_send_more():
+                    await asyncio.sleep(0)
         elif kind == "http.response.start":
             status = event["status"]
             self._headers = ((b":status", b"%d" % status), *event.get("headers", ()))
@@ -232,6 +233,12 @@ class Stream(SendQueue):
     def available_window(self) -> int:
         """Return how many bytes of a started response can be sent now."""
         return 0 if self.closed or self.unsent or not self.started else self._connection.available_window(self)
+
+    async def drained(self) -> None:
+        """Wait until no data waits for the client, or the stream is closed."""
+        while self.unsent:
+            self._send_waiter = asyncio.get_running_loop().create_future()
+            await self._send_waiter
 
     def write(self, body: bytes) -> None:
         """Send a piece of the body of a started response. What exceeds the window is queued."""

@@ -162,6 +162,7 @@ class Replica:
             fragment_bytes=options.watch_fragment_bytes,
             max_bytes=options.max_watch_bytes,
             on_unsynced=self._start_catching_up,
+            clock=ports.clock,
         )
         self._catching_up = False
         self._committed: list[Entry] = []
@@ -500,7 +501,7 @@ class Replica:
 
     @_fail_stop
     def _catch_up(self) -> None:
-        """Serve a slice of history to watchers that lag behind, and continue in the next event loop iteration."""
+        """Serve history to watchers that lag behind, and continue in the next event loop iteration."""
         self._catching_up = False
         if self.hub.sync():
             self._start_catching_up()

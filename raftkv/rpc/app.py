@@ -325,7 +325,7 @@ class StreamResponses:
     """Sends the responses of a streaming call.
 
     A handler yields messages for `send`. If raftkv's server received the request, it may also call this object to send
-    messages immediately, from outside the handler. These do not wait for earlier ones, so check `available_window`.
+    messages immediately, from outside the handler. These do not wait for earlier ones, so check `congested`.
     """
 
     _send: Send
@@ -377,6 +377,18 @@ class StreamResponses:
     def available_window(self) -> int:
         """Return how many bytes can be sent now; 0 while earlier responses wait."""
         return 0 if self._busy or self._direct is None else self._direct.available_window()
+
+    @property
+    def congested(self) -> bool:
+        """Whether earlier responses wait for the client, or the client has disconnected."""
+        return self._busy or self._direct is None or self._direct.closed or bool(self._direct.unsent)
+
+    async def drained(self) -> None:
+        """Wait until earlier responses are sent. Raise Disconnected if the client disconnects."""
+        assert self._direct is not None
+        await self._direct.drained()
+        if self._direct.closed:
+            raise Disconnected
 
     def __call__(self, messages: FramedMessages) -> None:
         """Send messages now."""

@@ -4,7 +4,9 @@ A response is a head followed by encoded events (`mvcc.Event.encoded`), in a len
 """
 
 import struct
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 
 from raftkv.mvcc import Event
 from raftkv.mvcc.encoding import bytes_field, int_field
@@ -24,15 +26,18 @@ CREATED = b"\x18\x01"
 _CANCELED = b"\x20\x01"
 _FRAGMENT = b"\x38\x01"
 _PREFIX = struct.Struct(">BI")
+_REVISION = attrgetter("revision")
 
 
 class EventBatch:
     """The events of one response: whole revisions from `first` to `last`, shared by all watchers that receive them."""
 
-    __slots__ = ("_heads", "data", "events", "first", "header", "last", "size")
+    __slots__ = ("_heads", "data", "events", "first", "following", "header", "last", "size")
 
     def __init__(self, first: int) -> None:
         self.first = self.last = first
+        self.following = 0
+        """First revision of the next response for the same events; 0: this is the last one."""
         self.events: list[bytes] = []
         self.data = b""
         """All events, joined."""
@@ -72,22 +77,42 @@ def batch_events(
     """Group the events that a watcher with these options wants, starting at `min_revision`, into responses. Events are
     in order."""
     batches: list[EventBatch] = []
+    while (batch := first_batch(events, options, min_revision, header)) is not None:
+        batches.append(batch)
+        if not batch.following:
+            break
+        min_revision = batch.following
+    return batches
+
+
+def first_batch(
+    events: Sequence[Event],
+    options: int,
+    min_revision: int,
+    header: Callable[[int], bytes],
+    overdue: Callable[[], bool] | None = None,
+) -> EventBatch | None:
+    """Return the first response of `batch_events`, or None if there is none. It ends early once `overdue` is true."""
     batch: EventBatch | None = None
-    for event in events:
-        if event.revision < min_revision or options & (NO_DELETE if event.deleted else NO_PUT):
+    start = bisect_left(events, min_revision, key=_REVISION) if events and events[0].revision < min_revision else 0
+    for position in range(start, len(events)):
+        event = events[position]
+        if options & (NO_DELETE if event.deleted else NO_PUT):
             continue
-        if batch is None or (batch.size >= MERGE_BYTES and event.revision != batch.last):
+        if batch is None:
             batch = EventBatch(event.revision)
-            batches.append(batch)
+        elif event.revision != batch.last and (batch.size >= MERGE_BYTES or (overdue is not None and overdue())):
+            batch.following = event.revision
+            break
         encoded = event.encoded(bool(options & PREV_KV))
         batch.last = event.revision
         batch.events.append(encoded)
         batch.size += len(encoded)
-    for batch in batches:
+    if batch is not None:
         batch.header = header(batch.last)
         # `join` does not copy a single event.
         batch.data = b"".join(batch.events)
-    return batches
+    return batch
 
 
 def encode_response(header: bytes, watch_id: int, fields: bytes = b"") -> bytes:

@@ -8,11 +8,15 @@ no event is lost or repeated.
 Unsynced watchers share slices. Streams are served in rotation: a slice starts where the first unsynced watcher of the
 next stream continues, and also serves all others that continue within it. A watcher that is far behind therefore does
 not delay one that has nearly caught up.
+
+While writes continue, rotation among many positions would let all of them fall behind. Two slices are then sent, whose
+size grows with the writes. One starts at the watcher that is closest to the store's revision, which soon becomes
+synced. The other starts at the farthest watcher, and takes the others along as it reaches their positions.
 """
 
 import random
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, count, filterfalse, islice
 from typing import NamedTuple
 
@@ -23,7 +27,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.status import GO_NAMES, Code
 from raftkv.watch import event as wire
 from raftkv.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch, batch_events
-from raftkv.watch.history import HistorySlice
+from raftkv.watch.history import CatchUpShare, HistorySlice
 from raftkv.watch.index import WatcherGroup, WatcherIndex
 from raftkv.watch.queue import ResponseQueue, WatchMemory
 
@@ -78,12 +82,17 @@ class WatchStream:
     Invariant: a watcher is either in `unsynced` or in the hub's index.
     """
 
-    __slots__ = ("_hub", "_ids", "queue", "unsynced", "watchers")
+    __slots__ = ("_hub", "_ids", "_send_now", "_sending", "queue", "unsynced", "watchers")
 
-    def __init__(self, hub: "Hub", on_ready: Callable[[], None]) -> None:
+    def __init__(
+        self, hub: "Hub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
+    ) -> None:
         self._hub = hub
         self._ids = count()
-        self.queue = ResponseQueue(hub.memory, on_ready)
+        self._send_now = send_now
+        self._sending = False
+        """Whether the hub is in the middle of queueing events, so that progress must not be reported."""
+        self.queue = ResponseQueue(hub.memory, on_ready, deep=deep)
         self.watchers: dict[int, Watcher] = {}
         self.unsynced: dict[Watcher, None] = {}
 
@@ -149,6 +158,7 @@ class WatchStream:
     def close(self) -> None:
         """Remove all watchers and drop all responses."""
         self.queue.close()
+        self._send_now = None
         for watcher in list(self.watchers.values()):
             self._remove(watcher)
         self._hub.closed(self)
@@ -169,14 +179,19 @@ class WatchStream:
                 self.queue.add(fragment)
         else:
             self.queue.add(batch.data, batch.head(watcher.id))
+        if self._send_now is not None and not self.queue.has_room:
+            self._sending = True
+            self._send_now()
+            self._sending = False
 
-    def take(self) -> bytes:
+    def take(self, max_bytes: int = 0) -> bytes:
         """Remove and return the next messages to send, as `ResponseQueue.take` does. Unsynced watchers may then
         continue."""
-        data = self.queue.take()
+        data = self.queue.take(max_bytes)
         if self.unsynced:
             self._hub.resume(self)
-        self._hub.answer_progress(self)
+        if not self._sending:
+            self._hub.answer_progress(self)
         return data
 
 
@@ -196,6 +211,7 @@ class Hub:
     1. The queue of a synced watcher has received all events up to `revision` that the watcher wants.
     2. The queue of an unsynced watcher has received all events below its `next_revision`.
     3. `_resumable` holds the streams with unsynced watchers whose queue has room.
+    4. `_unsynced` is the number of unsynced watchers.
     """
 
     def __init__(
@@ -207,15 +223,19 @@ class Hub:
         fragment_bytes: int = 2 << 20,
         max_bytes: int = 1 << 62,
         on_unsynced: Callable[[], None] = lambda: None,
+        clock: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """`header` encodes the response header of a revision. `on_unsynced` is called when `sync` has work.
 
         `rng` balances the index; clients must not know its seed. `max_bytes` limits the memory of all watchers, and
-        separately that of all queues.
+        separately that of all queues. `clock` returns seconds, and limits the duration of a slice.
         """
         self._store = store
         self._header = header
         self._on_unsynced = on_unsynced
+        self._clock = clock
+        self._share = CatchUpShare(store)
+        self._unsynced = 0
         self.fragment_bytes = fragment_bytes
         self.memory = WatchMemory(max_bytes)
         self.revision = store.revision
@@ -230,9 +250,15 @@ class Hub:
         self.progress_requests: dict[WatchStream, None] = {}
         store.on_commit = self.committed
 
-    def open(self, on_ready: Callable[[], None]) -> WatchStream:
-        """Open a stream. `on_ready` is called when its queue is no longer empty."""
-        stream = WatchStream(self, on_ready)
+    def open(
+        self, on_ready: Callable[[], None], send_now: Callable[[], None] | None = None, *, deep: bool = False
+    ) -> WatchStream:
+        """Open a stream. `on_ready` is called when its queue is no longer empty.
+
+        One event loop iteration may produce more events than a queue holds. `send_now` is called while the queue fills
+        up, and takes as much as the client accepts. A stream that cannot send at that moment needs a `deep` queue.
+        """
+        stream = WatchStream(self, on_ready, send_now, deep)
         self._streams[stream] = None
         return stream
 
@@ -245,8 +271,7 @@ class Hub:
     def count(self) -> WatchCounters:
         streams = self._streams
         watchers = sum(len(stream.watchers) for stream in streams)
-        unsynced = sum(len(stream.unsynced) for stream in streams)
-        return WatchCounters(len(streams), watchers, unsynced, self.events_sent)
+        return WatchCounters(len(streams), watchers, self._unsynced, self.events_sent)
 
     def header(self, revision: int | None = None) -> bytes:
         """Return an encoded response header, by default with the store's revision."""
@@ -267,6 +292,7 @@ class Hub:
             self._index.remove(watcher.span, watcher.options, watcher)
             return
         del unsynced[watcher]
+        self._unsynced -= 1
         if not unsynced:
             self._resumable.pop(watcher.stream, None)
 
@@ -307,6 +333,7 @@ class Hub:
                     batches = batch_events(events, options, 0, self._header)
                     for watcher in tuple(watchers) if batches else ():
                         self._send(watcher, events, batches)
+        self._share.update(self._store, needed=self._unsynced > 0)
         self._answer_all_progress()
 
     def _send(self, watcher: Watcher, events: Sequence[Event], batches: Sequence[EventBatch]) -> None:
@@ -347,6 +374,7 @@ class Hub:
     def _unsync(self, watcher: Watcher, next_revision: int) -> None:
         watcher.next_revision = next_revision
         watcher.stream.unsynced[watcher] = None
+        self._unsynced += 1
         self.resume(watcher.stream)
 
     def resume(self, stream: WatchStream) -> None:
@@ -356,19 +384,18 @@ class Hub:
             self._on_unsynced()
 
     def sync(self) -> bool:
-        """Send one slice of history to unsynced watchers, and return whether more can be sent now."""
+        """Send history to unsynced watchers, for one event loop iteration. Return whether more can be sent now."""
         leader = next(iter(self._resumable), None)
         if leader is None:
             return False
-        start = next(iter(leader.unsynced)).next_revision
-        if start < self._store.compacted_revision:
-            self._cancel_compacted(leader)
+        share = self._share.take()
+        if not share:
+            self._send_slice(next(iter(leader.unsynced)), 0)
         else:
-            history = HistorySlice(self._store, start, self._header)
-            for watcher in self._watchers_within(history):
-                self._send_history(watcher, history)
-        for stream in [stream for stream in self._resumable if not stream.unsynced or not stream.queue.has_room]:
-            del self._resumable[stream]
+            served = self._send_slice(max(self._waiting(), key=_position), share)
+            farthest = min(self._waiting(), key=_position, default=None)
+            if farthest is not None and farthest not in served:
+                self._send_slice(farthest, share)
         if leader in self._resumable:
             # The next slice starts with another stream.
             del self._resumable[leader]
@@ -376,37 +403,67 @@ class Hub:
         self._answer_all_progress()
         return bool(self._resumable)
 
+    def _send_slice(self, first: Watcher, share: int) -> list[Watcher]:
+        """Send the slice at which a watcher continues to all watchers that continue within it, and return these."""
+        served: list[Watcher] = []
+        if first.next_revision < self._store.compacted_revision:
+            self._cancel_compacted(first.stream)
+        else:
+            history = HistorySlice(self._store, first.next_revision, self._header, share, self._clock)
+            served = self._watchers_within(history, first)
+            for watcher in served:
+                self._send_history(watcher, history)
+        for stream in [stream for stream in self._resumable if not stream.unsynced or not stream.queue.has_room]:
+            del self._resumable[stream]
+        return served
+
     def _cancel_compacted(self, stream: WatchStream) -> None:
         compacted = self._store.compacted_revision
         for watcher in [watcher for watcher in stream.unsynced if watcher.next_revision < compacted]:
             stream.cancel(watcher.id, compact_revision=compacted)
 
-    def _watchers_within(self, history: HistorySlice) -> list[Watcher]:
-        """Return watchers that continue within the slice, or need no history. The first is the one the slice was read
-        for."""
-        unsynced = chain.from_iterable(stream.unsynced for stream in self._resumable)
-        found = [
+    def _waiting(self) -> Iterator[Watcher]:
+        """Iterate over the first unsynced watchers whose queues have room."""
+        return islice(chain.from_iterable(stream.unsynced for stream in self._resumable), 8 * SLICE_WATCHERS)
+
+    def _watchers_within(self, history: HistorySlice, first: Watcher) -> list[Watcher]:
+        """Return the watcher that the slice was read for, and others that continue within it or need no history."""
+        others = [
             watcher
-            for watcher in islice(unsynced, 8 * SLICE_WATCHERS)
-            if history.first <= watcher.next_revision <= history.last or watcher.next_revision > self.revision
+            for watcher in self._waiting()
+            if watcher is not first
+            and (history.first <= watcher.next_revision <= history.last or watcher.next_revision > self.revision)
         ]
-        return found[:SLICE_WATCHERS]
+        return [first, *others[: SLICE_WATCHERS - 1]]
 
     def _send_history(self, watcher: Watcher, history: HistorySlice) -> None:
         stream = watcher.stream
+        # The next slice of this stream starts with another watcher.
         del stream.unsynced[watcher]
-        for batch in history.batches(watcher.span, watcher.options, watcher.next_revision):
-            if stream.queue.full:
-                watcher.next_revision = batch.first
-                stream.unsynced[watcher] = None
+        stream.unsynced[watcher] = None
+        while not stream.queue.full:
+            batch = history.batch(watcher.span, watcher.options, watcher.next_revision)
+            if batch is not None:
+                stream.send(watcher, batch)
+            if batch is None or not batch.following:
+                self._slice_done(watcher, history)
                 return
-            stream.send(watcher, batch)
+            watcher.next_revision = batch.following
+            if history.overdue():
+                return
+
+    def _slice_done(self, watcher: Watcher, history: HistorySlice) -> None:
         if history.last < self.revision:
-            watcher.next_revision = history.last + 1
-            stream.unsynced[watcher] = None
+            watcher.next_revision = max(watcher.next_revision, history.last + 1)
         else:
+            del watcher.stream.unsynced[watcher]
+            self._unsynced -= 1
             watcher.next_revision = max(watcher.next_revision, self.revision)
             self._index.add(watcher.span, watcher.options, watcher)
+
+
+def _position(watcher: Watcher) -> int:
+    return watcher.next_revision
 
 
 def watched_interval(request: rpc_pb2.WatchCreateRequest) -> Interval:

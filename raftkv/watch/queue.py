@@ -6,6 +6,8 @@ from collections.abc import Callable
 QUEUE_BYTES = 256 << 10
 """Size at which a queue is full. One response can exceed it, because a response cannot be split."""
 RESUME_BYTES = QUEUE_BYTES // 2
+DEEP_QUEUE_BYTES = 4 << 20
+"""Size at which a deep queue is full. It holds the events of a busy event loop iteration."""
 SEND_BYTES = 64 << 10
 SHARED_BYTES = 1 << 10
 """Minimum size of buffers that count once even if they are in several queues."""
@@ -32,6 +34,11 @@ class WatchMemory:
         """Whether only empty queues accept responses."""
         return self.queued_bytes >= self._max_bytes
 
+    @property
+    def plentiful(self) -> bool:
+        """Whether deep queues may exceed `QUEUE_BYTES`. They leave half of the memory to the others."""
+        return self.queued_bytes < self._max_bytes // 2
+
     def hold(self, buffer: bytes) -> None:
         """Count a large buffer that was added to a queue."""
         queues = self._queues.get(id(buffer), 0)
@@ -40,8 +47,8 @@ class WatchMemory:
         self._queues[id(buffer)] = queues + 1
 
     def release(self, buffer: bytes) -> None:
-        """Stop counting a large buffer that was removed from a queue."""
-        queues = self._queues.pop(id(buffer)) - 1
+        """Stop counting a buffer that was removed from a queue."""
+        queues = self._queues.pop(id(buffer), 1) - 1
         if queues:
             self._queues[id(buffer)] = queues
         else:
@@ -55,13 +62,17 @@ def _ignore() -> None:
 class ResponseQueue:
     """Encoded responses to be sent to one client, in order."""
 
-    __slots__ = ("_buffers", "_memory", "_on_ready", "_shared", "responses", "size")
+    __slots__ = ("_buffers", "_deep", "_memory", "_offset", "_on_ready", "_shared", "responses", "size")
 
-    def __init__(self, memory: WatchMemory, on_ready: Callable[[], None]) -> None:
-        """`on_ready` is called when the queue is no longer empty."""
+    def __init__(self, memory: WatchMemory, on_ready: Callable[[], None], *, deep: bool = False) -> None:
+        """`on_ready` is called when the queue is no longer empty. A `deep` queue is for a reader that can take
+        responses only once per event loop iteration."""
+        self._deep = deep
         self._memory = memory
         self._on_ready = on_ready
         self._buffers: deque[bytes] = deque()
+        self._offset = 0
+        """Bytes of the first buffer that were already taken."""
         self._shared = 0
         """Number of buffers of at least `SHARED_BYTES`."""
         self.size = 0
@@ -72,11 +83,15 @@ class ResponseQueue:
     @property
     def full(self) -> bool:
         """Whether events, and requests that cause responses, must wait."""
+        if self._deep and self._memory.plentiful:
+            return self.size >= DEEP_QUEUE_BYTES
         return self.size >= QUEUE_BYTES or (self.size > 0 and self._memory.queues_full)
 
     @property
     def has_room(self) -> bool:
         """Whether unsynced watchers may continue to read history."""
+        if self._deep and self._memory.plentiful:
+            return self.size <= DEEP_QUEUE_BYTES // 2
         return self.size <= RESUME_BYTES and (not self.size or not self._memory.queues_full)
 
     def add(self, data: bytes, head: bytes = b"") -> None:
@@ -97,10 +112,12 @@ class ResponseQueue:
             self._shared += 1
             memory.hold(data)
 
-    def take(self) -> bytes:
-        """Remove and return the next length-prefixed messages, about `SEND_BYTES`. Return b"" if the queue is empty."""
+    def take(self, max_bytes: int = 0) -> bytes:
+        """Remove and return the next bytes of length-prefixed messages: about `max_bytes`, by default `SEND_BYTES`, and
+        less than twice as many. They may end within a message. Return b"" if the queue is empty."""
+        max_bytes = max_bytes or SEND_BYTES
         buffers, memory = self._buffers, self._memory
-        if self.size <= SEND_BYTES and not self._shared:
+        if self.size <= max_bytes and not self._shared and not self._offset:
             data = b"".join(buffers)
             buffers.clear()
             memory.queued_bytes -= self.size
@@ -108,20 +125,25 @@ class ResponseQueue:
             return data
         taken = []
         size = 0
-        while size < SEND_BYTES and buffers:
-            buffer = buffers.popleft()
-            taken.append(buffer)
-            size += len(buffer)
-            if len(buffer) < SHARED_BYTES:
-                memory.queued_bytes -= len(buffer)
-            else:
+        while size < max_bytes and buffers:
+            buffer = buffers[0]
+            piece = buffer[self._offset : self._offset + max_bytes]
+            taken.append(piece)
+            size += len(piece)
+            self._offset += len(piece)
+            if self._offset < len(buffer):
+                break
+            buffers.popleft()
+            self._offset = 0
+            if len(buffer) >= SHARED_BYTES:
                 self._shared -= 1
-                memory.release(buffer)
+            memory.release(buffer)
         self.size -= size
         return b"".join(taken)
 
     def close(self) -> None:
         """Drop all responses, and the callback, which refers to the owner of the queue."""
         self._on_ready = _ignore
-        while self.size:
-            self.take()
+        self._offset = self._shared = self.size = 0
+        while self._buffers:
+            self._memory.release(self._buffers.pop())

@@ -99,10 +99,14 @@ class Watching(RuleBasedStateMachine):
     def end_flush(self) -> None:
         self.world.end_flush()
 
-    @rule()
-    def connect(self) -> None:
+    @rule(prompt=st.booleans())
+    def connect(self, prompt: bool) -> None:
         if len(self.world.clients) < 4:
-            self.world.client()
+            self.world.client(prompt=prompt)
+
+    @rule(seconds=st.sampled_from([0.0, 0.01, 1.0]))
+    def change_speed(self, seconds: float) -> None:
+        self.world.seconds_per_reading = seconds
 
     @rule(number=st.integers(0, 3))
     def disconnect(self, number: int) -> None:
@@ -165,6 +169,7 @@ class Watching(RuleBasedStateMachine):
         if hasattr(self, "world"):
             streams = [client.stream for client in self.world.clients]
             watchers = [watcher for stream in streams for watcher in stream.watchers.values()]
+            assert self.world.hub.count().unsynced == sum(len(stream.unsynced) for stream in streams)
             assert self.world.hub.memory.watcher_bytes == sum(watcher.held_bytes for watcher in watchers)
             pieces = [piece for stream in streams for piece in held(stream)]
             small = sum(len(piece) for piece in pieces if len(piece) < watch_queue.SHARED_BYTES)
@@ -181,6 +186,8 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_event, "MERGE_BYTES", 150)
     monkeypatch.setattr(watch_history, "SLICE_BYTES", 200)
     monkeypatch.setattr(watch_history, "SLICE_REVISIONS", 6)
+    monkeypatch.setattr(watch_history, "EVENT_BYTES", 10)
+    monkeypatch.setattr(watch_history, "SAVED_BYTES", 400)
     monkeypatch.setattr(watch_hub, "SLICE_WATCHERS", 2)
     monkeypatch.setattr(watch_hub, "FAN_OUT", 3)
 

@@ -470,3 +470,35 @@ def test_many_watchers_of_one_key_are_notified_in_slices(world: World, monkeypat
         assert world.hub.count().events == 30 + 100 * (value == b"2")
         world.settle()
     assert world.hub.count() == (10, 100, 0, 200)
+
+
+def test_progress_does_not_overtake_events_that_are_sent_while_the_queue_fills(world: World) -> None:
+    client = world.client(prompt=True)
+    for _ in range(2):
+        client.create(watching(b"k", start=2))
+    client.stream.request_progress()
+    world.put(b"k", bytes(watch_queue.QUEUE_BYTES))
+    world.settle()
+    assert client.progress == [2]
+
+
+def test_a_slice_ends_when_its_time_is_up(world: World) -> None:
+    for _ in range(100):
+        world.put(b"k")
+    client = world.client()
+    client.create(watching(b"k", start=1))
+    world.seconds_per_reading = watch_history.SLICE_SECONDS / 40
+    world.catch_up()
+    assert 0 < world.hub.count().events <= 20
+    world.settle()
+
+
+def test_deep_queues_leave_half_of_the_memory_to_others(tmp_path: Path) -> None:
+    world = World(tmp_path / "deep", max_bytes=16 << 20)
+    streams = [world.hub.open(lambda: None, deep=True) for _ in range(5)]
+    for number, stream in enumerate(streams):
+        stream.create(watching(b"%d" % number))
+        for _ in range(50):
+            world.put(b"%d" % number, bytes(100_000))
+    assert [stream.queue.size >> 20 for stream in streams] == [4, 4, 0, 0, 0]
+    world.close()

@@ -83,9 +83,10 @@ class ClientWatcher:
 class Client:
     """One stream. Every response is checked against etcd's guarantees."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: "World", *, prompt: bool = False) -> None:
+        """A `prompt` client reads while the hub fills its queue."""
         self.world = world
-        self.stream = world.hub.open(lambda: None)
+        self.stream = world.hub.open(lambda: None, self.drain if prompt else None)
         self.watchers: dict[int, ClientWatcher] = {}
         self.progress: list[int] = []
         self.responses: list[pb.WatchResponse] = []
@@ -189,6 +190,9 @@ class World:
         self.store = Store(self.backend)
         headers = HeaderEncoder(1, 2)
         self.catching_up = False
+        self.seconds_per_reading = 0.0
+        """Time that passes whenever the hub reads its clock."""
+        self._seconds = 0.0
         self.hub = Hub(
             self.store,
             lambda revision: headers.encode(revision, TERM),
@@ -196,14 +200,19 @@ class World:
             fragment_bytes=fragment_bytes,
             max_bytes=max_bytes,
             on_unsynced=self._unsynced,
+            clock=self._clock,
         )
         self._flush: Flush | None = None
+
+    def _clock(self) -> float:
+        self._seconds += self.seconds_per_reading
+        return self._seconds
 
     def _unsynced(self) -> None:
         self.catching_up = True
 
-    def client(self) -> Client:
-        self.clients.append(Client(self))
+    def client(self, *, prompt: bool = False) -> Client:
+        self.clients.append(Client(self, prompt=prompt))
         return self.clients[-1]
 
     def put(self, key: bytes, value: bytes = b"") -> None:
