@@ -23,6 +23,8 @@ from raftkv.status import Code, StatusError
 SNAPSHOT = "/raftkvpb.Peer/Snapshot"
 
 CHUNK_BYTES = 256 << 10
+MAX_READ_BYTES = 4 << 20
+"""Maximum size of one read from the file. Hashing and sending it takes about 10 ms."""
 CONNECT_SECONDS = 5.0
 INSTALL_SECONDS = 600.0
 """Time for the receiver to load a complete store. Pings detect a dead receiver earlier."""
@@ -74,14 +76,19 @@ async def _send_data(
     started = loop.time()
     offset = 0
     while offset < size_bytes and not call.ended.done():
-        data = await read(offset, CHUNK_BYTES)
+        # A read takes two event loop iterations, which are long on a busy leader. With reads of a fixed size, its log
+        # could grow faster than the store is sent.
+        due = int((loop.time() - started) * rate) - offset
+        data = await read(offset, min(max(due, CHUNK_BYTES), MAX_READ_BYTES))
         offset += len(data)
         digest.update(data)
-        call.write(peer_pb2.SnapshotPart(data=data).SerializeToString())
+        for start in range(0, len(data), CHUNK_BYTES):
+            call.write(peer_pb2.SnapshotPart(data=data[start : start + CHUNK_BYTES]).SerializeToString())
         while call.congested and not call.ended.done():
             writable.clear()
             await writable.wait()
-        await asyncio.sleep(max(0.0, started + offset / rate - loop.time()))
+        if (early := started + offset / rate - loop.time()) > 0:
+            await asyncio.sleep(early)
     call.write(peer_pb2.SnapshotPart(hash=digest.digest()).SerializeToString())
 
 

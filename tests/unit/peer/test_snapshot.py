@@ -146,3 +146,25 @@ def test_the_rate_of_a_transfer_is_limited() -> None:
         assert loop.time() - started >= 0.5
 
     transfer(test)
+
+
+def test_a_leader_with_long_iterations_reads_more_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise its log grows faster than the store is sent, and the follower needs one snapshot after another."""
+    rate, size, lengths = 64 << 20, 12 << 20, list[int]()
+
+    async def test(url: str, sinks: list[Sink]) -> None:
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        monkeypatch.setattr(loop, "time", lambda: now + len(lengths) / 16)
+
+        async def slow_read(offset: int, length: int) -> bytes:
+            lengths.append(length)
+            return bytes(min(length, size - offset))
+
+        await send_snapshot(url, (), MESSAGE, size, slow_read, bytes_per_second=rate)
+        monkeypatch.undo()
+        assert sinks[0].finished
+        assert len(lengths) == 4
+        assert max(lengths) <= snapshot.MAX_READ_BYTES
+
+    transfer(test)
