@@ -14,7 +14,7 @@ Here the primary logs the remaining time of leases that have not been renewed fo
 resets it before it is confirmed.
 
 Both heaps are lazy: a renewal does not change them, and an entry that is due too early is put back. Each call handles
-up to `LOOK_LEASES` entries, because a hundred thousand renewed leases may become due together. Entries of revoked
+a limited number of entries, because a hundred thousand renewed leases may become due together. Entries of revoked
 leases stay until they are due, or until they outnumber the others. A new primary starts the timers of its leases in
 slices, or when a lease is used; its time counts from then.
 """
@@ -28,7 +28,7 @@ from raftkv.lease.store import Lease, LeaseStore
 LONGEST_CHECKPOINT_SECONDS = 60.0
 SHORTEST_CHECKPOINT_SECONDS = 5.0
 LOOK_LEASES = 500
-"""Maximum number of heap entries handled per call, which takes a few milliseconds."""
+"""Default number of heap entries handled per call, which takes a few milliseconds."""
 OUTDATED = 1000
 """Outdated entries that a heap may hold in addition to one per lease."""
 
@@ -176,12 +176,15 @@ class Lessor:
 
     # Expiry
 
-    def take_expired(self, max_keys: int) -> list[int]:
-        """Return expired leases to be revoked, with up to `max_keys` keys in total, or a single larger lease."""
+    def take_expired(self, max_keys: int, looks: int = LOOK_LEASES) -> list[int]:
+        """Return expired leases to be revoked, with up to `max_keys` keys in total, or a single larger lease.
+
+        Examine at most `looks` heap entries.
+        """
         if not self.term:
             return []
         now, size, taken = self._now(), 0, list[int]()
-        for _ in range(LOOK_LEASES):
+        for _ in range(looks):
             if not self._expiries or self._expiries[0][0] > now:
                 break
             lease_id = self._expiries[0][1]
@@ -210,12 +213,15 @@ class Lessor:
 
     # Checkpoints
 
-    def take_checkpoints(self, limit: int) -> list[tuple[int, int]]:
-        """Return leases that have not been renewed for a while, with their remaining seconds, rounded up."""
+    def take_checkpoints(self, limit: int, looks: int = LOOK_LEASES) -> list[tuple[int, int]]:
+        """Return leases that have not been renewed for a while, with their remaining seconds, rounded up.
+
+        Examine at most `looks` heap entries.
+        """
         if not self.term:
             return []
         now, taken = self._now(), list[tuple[int, int]]()
-        for _ in range(LOOK_LEASES):
+        for _ in range(looks):
             if not self._checkpoints or self._checkpoints[0][0] > now or len(taken) >= limit:
                 break
             lease_id = heapq.heappop(self._checkpoints)[1]

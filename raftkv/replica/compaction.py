@@ -1,7 +1,8 @@
 """Compaction: removing compacted history, and the schedules of automatic compaction.
 
-History is removed in small steps, with pauses for other work. Automatic compaction follows etcd's schedules: every
-member samples revisions, so that a new leader knows the past ones, but only the leader compacts.
+History is removed in small steps, which grow with the writes, and with pauses for other work. Automatic compaction
+follows etcd's schedules: every member samples revisions, so that a new leader knows the past ones, but only the leader
+compacts.
 """
 
 import asyncio
@@ -26,6 +27,11 @@ PAUSE = 3
 same time."""
 PAUSE_SECONDS_MAX = 0.02
 """Longest pause, so that a compaction also finishes on a slow machine."""
+STEP_KEYS = 100
+"""Keys per step on a member without writes: about a millisecond."""
+KEYS_PER_PUT = 3
+"""Additional keys in a step for each put since the previous one. A compaction visits the keys that changed in the last
+two periods between compactions, and must end before the next one begins."""
 
 
 class CompactionTask:
@@ -53,11 +59,12 @@ class CompactionTask:
 
     async def _remove(self) -> None:
         store, times, clock = self._replica.store, self._replica.timings, self._replica.ports.clock
-        started = clock()
+        started, puts = clock(), store.counts.puts
         # Another compaction may start during a pause, and belongs to this task as well.
         while store.compacting:
             began = clock()
-            store.compaction_step()
+            store.compaction_step(STEP_KEYS + KEYS_PER_PUT * (store.counts.puts - puts))
+            puts = store.counts.puts
             took = clock() - began
             times.compaction_pause_ms.observe(took * 1000)
             # On a busy machine steps take longer, and so do the pauses.

@@ -29,11 +29,13 @@ PEER_RENEW = "/raftkvpb.Peer/LeaseRenew"
 PEER_TIME_TO_LIVE = "/raftkvpb.Peer/LeaseTimeToLive"
 
 SLICE_KEYS = 500
-"""Maximum number of keys and leases that one entry may expire: a few milliseconds to apply."""
+"""Number of keys and leases that one entry may expire on a member without writes: a few milliseconds to apply."""
+MAX_SLICE_KEYS = 10_000
+"""The same while clients write. Each put or grant since the previous entry adds two, so that leases expire faster than
+clients create them."""
 SLICE_PAUSE_SECONDS = 0.005
 LEASES_TAKEN_UP = 500
 """Number of leases that a new leader schedules at a time, also a few milliseconds."""
-CHECKPOINTS_PER_ENTRY = 1000
 RENEWALS_PER_BATCH = 1000
 MAX_BATCHES = 8
 RETRY_SECONDS = 0.05
@@ -249,14 +251,21 @@ class LeaseManager:
 
     async def _process_due(self) -> None:
         """Propose expiries and checkpoints, one entry at a time, until nothing is due."""
+        created = self._created()
         while self._is_primary() and self.lessor.has_due():
-            lease_ids = self.lessor.take_expired(SLICE_KEYS)
+            before, created = created, self._created()
+            size = min(SLICE_KEYS + 2 * (created - before), MAX_SLICE_KEYS)
+            lease_ids = self.lessor.take_expired(size, looks=size)
             if lease_ids and not await self._expire(lease_ids):
                 return
-            marks = self.lessor.take_checkpoints(CHECKPOINTS_PER_ENTRY)
+            marks = self.lessor.take_checkpoints(size, looks=size)
             if marks and not await self._checkpoint(marks):
                 return
             await asyncio.sleep(SLICE_PAUSE_SECONDS)
+
+    def _created(self) -> int:
+        """Return the number of puts and grants that were applied here."""
+        return self._replica.store.counts.puts + self.store.granted_here
 
     async def _expire(self, lease_ids: list[int]) -> bool:
         """Expire leases, and return whether that succeeded."""

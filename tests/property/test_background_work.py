@@ -1,0 +1,311 @@
+"""Background work keeps up with generated writes that never pause, and no event loop iteration does too much of it.
+
+Every iteration applies writes, so background work gets no idle ones. Progress is counted in iterations, not in time.
+"""
+
+import asyncio
+import base64
+import json
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from itertools import count, pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.api.watch import WatchService
+from raftkv.gateway import Gateway
+from raftkv.http import ServerLoad, frames
+from raftkv.mvcc import LmdbBackend, Store
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.raft import Config, HardState, RaftNode
+from raftkv.replica.apply import HeaderEncoder
+from raftkv.replica.leases import MAX_SLICE_KEYS
+from raftkv.replica.membership import Membership
+from raftkv.replica.ports import ReplicaOptions
+from raftkv.replica.replica import Replica
+from raftkv.rpc import App, Method
+from raftkv.rpc.framing import Deframer, frame
+from raftkv.wal import Wal
+from raftkv.wal.disk import OsDisk
+from raftkv.watch.queue import QUEUE_BYTES
+from tests.unit.http.memory import POST, Client, run_iterations
+from tests.unit.replica.ports import make_ports
+
+WATCH = "/etcdserverpb.Watch/Watch"
+HEADERS = [*POST[:2], (":path", WATCH), (":authority", "x"), ("content-type", "application/grpc")]
+WINDOW_BYTES = 8 << 20
+"""Flow-control window of a client, which it renews once per iteration."""
+ITERATION_SECONDS = 0.01
+KEYS = 2000
+
+
+@dataclass(frozen=True)
+class Load:
+    """The writes of one iteration."""
+
+    requests: int
+    puts: int
+    """Puts per request."""
+    value_bytes: int
+
+    @property
+    def events(self) -> int:
+        return self.requests * self.puts
+
+
+LOADS = {
+    "kubernetes": Load(64, 1, 8000),
+    "small values": Load(150, 1, 300),
+    "large values": Load(2, 1, 400_000),
+    "large transactions": Load(3, 128, 500),
+}
+
+
+class Member:
+    """The only member of a cluster, with a disk that takes no time. Its clock advances only with its writes."""
+
+    def __init__(self, directory: Path, load: Load, rng: random.Random) -> None:
+        self.load, self.rng = load, rng
+        self.iterations = 0
+        loop: Any = asyncio.get_running_loop()
+        loop.time = lambda: self.iterations * ITERATION_SECONDS
+        self.store = Store(LmdbBackend(str(directory / "store"), map_bytes=1 << 30))
+        membership = Membership(self.store)
+        membership.bootstrap([pb.Member(ID=1)])
+        self.replica = Replica(
+            node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
+            store=self.store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            ports=make_ports(rng, wal_thread=lambda work, done: asyncio.get_running_loop().call_soon(done, None)),
+            options=ReplicaOptions(tick_seconds=0.1, election_ticks=10, quota_bytes=-1),
+        )
+        self.server_load = ServerLoad()
+        service = WatchService(self.replica, progress_seconds=1e6)
+        self.app = App({WATCH: Method.bidi(service.watch)}, load=self.server_load)
+        self.readers: list[Reader] = []
+        self.new_keys = count()
+
+    async def iterate(self, iterations: int = 1, lease: int = 0) -> None:
+        """Write in each iteration, directly to the store. Keys with a lease are new ones."""
+        for _ in range(iterations):
+            value = bytes(self.load.value_bytes)
+            for _ in range(self.load.requests):
+                first = self.rng.randrange(KEYS if len(value) < 100_000 else 4)
+                numbers = [next(self.new_keys) if lease else (first + n) % KEYS for n in range(self.load.puts)]
+                puts = [pb.PutRequest(key=b"k%04d" % number, value=value, lease=lease) for number in numbers]
+                self.store.txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts]))
+            self.replica.hub.notify()
+            self.iterations += 1
+            await asyncio.sleep(0)
+            for reader in self.readers:
+                reader.read()
+
+
+@asynccontextmanager
+async def running(directory: Path, load: Load, seed: int = 0) -> AsyncIterator[Member]:
+    member = Member(directory, load, random.Random(seed))
+    member.replica.start()
+    await run_iterations(10)
+    try:
+        yield member
+    finally:
+        for reader in member.readers:
+            reader.client.connection.abort()
+        await run_iterations()
+        member.store.backend.close()
+
+
+class Reader:
+    """A watch stream on a connection of its own."""
+
+    def __init__(self, member: Member, *, paused: bool = False) -> None:
+        self._member = member
+        self.paused = paused
+        self.client = Client(
+            member.app, settings=[(frames.INITIAL_WINDOW_SIZE, 0 if paused else WINDOW_BYTES)], load=member.server_load
+        )
+        self.client.send(
+            frames.number_frame(frames.WINDOW_UPDATE, 0, 1 << 30), self.client.headers(1, HEADERS, end=False)
+        )
+        self._unacknowledged = WINDOW_BYTES if paused else 0
+        self._deframer = Deframer(b"", 1 << 30)
+        self._ids = count(1)
+        self.revisions: dict[int, int] = {}
+        """Last revision received by each watcher of all keys."""
+        member.readers.append(self)
+
+    def watch(self, start: int, *, narrow: bool = False, prev_kv: bool = True) -> None:
+        create = pb.WatchCreateRequest(key=b"k", range_end=b"k0001" if narrow else b"l", prev_kv=prev_kv)
+        create.start_revision, create.watch_id = start, next(self._ids)
+        if not narrow:
+            self.revisions[create.watch_id] = start - 1
+        request = frame(pb.WatchRequest(create_request=create).SerializeToString(), 1000)
+        self.client.send(frames.frame(frames.DATA, 0, 1, request))
+
+    def read(self) -> None:
+        if self.paused:
+            return
+        data = b"".join(one.payload for one in self.client.received() if one.kind == frames.DATA)
+        for response in map(pb.WatchResponse.FromString, self._deframer.feed(data)):
+            assert not response.canceled
+            if response.events and response.watch_id in self.revisions:
+                assert response.events[0].kv.mod_revision == self.revisions[response.watch_id] + 1
+                self.revisions[response.watch_id] = response.events[-1].kv.mod_revision
+        if size := self._unacknowledged + len(data):
+            self._unacknowledged = 0
+            self.client.send(frames.number_frame(frames.WINDOW_UPDATE, 1, size))
+
+    @property
+    def lag(self) -> float:
+        """Number of iterations by which the slowest watcher of all keys is behind."""
+        revision = self._member.store.revision
+        return (revision - min(self.revisions.values(), default=revision)) / self._member.load.requests
+
+
+def for_each_load(scenario: Callable[[Member], Awaitable[None]]) -> Callable[..., None]:
+    @pytest.mark.parametrize("load", LOADS.values(), ids=LOADS)
+    def test(load: Load, tmp_path: Path) -> None:
+        async def main() -> None:
+            async with running(tmp_path, load) as member:
+                await scenario(member)
+
+        asyncio.run(main())
+
+    return test
+
+
+@for_each_load
+async def test_a_prompt_watcher_stays_synced_beside_clients_that_do_not_read(member: Member) -> None:
+    """The others use little memory, and hardly any of the bytes in flight, which writes need."""
+    prompt, *stuck = (Reader(member, paused=number > 0) for number in range(6))
+    for reader in (prompt, *stuck):
+        reader.watch(2)
+    await run_iterations()
+    for _ in range(15):
+        await member.iterate()
+        assert prompt.lag <= 2
+    assert member.replica.hub.count().unsynced == len(stuck)
+    assert member.replica.hub.memory.queued_bytes <= 6 * (2 * QUEUE_BYTES + 2 * member.load.value_bytes)
+    assert member.server_load.bytes <= len(stuck) * 2 * frames.FRAME_BYTES
+
+
+@for_each_load
+async def test_a_watcher_catches_up_after_a_pause(member: Member) -> None:
+    reader = Reader(member, paused=True)
+    reader.watch(2)
+    await member.iterate(12)
+    reader.paused = False
+    await member.iterate(16)
+    assert reader.lag <= 2
+    assert not member.replica.hub.count().unsynced
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_watchers_at_any_positions_catch_up_in_bounded_steps(seed: int, tmp_path: Path) -> None:
+    rng = random.Random(seed)
+    puts, value_bytes = rng.choice([1, 1, 8, 100]), rng.choice([100, 2000, 8000, 100_000])
+    puts = min(puts, 200_000 // value_bytes)
+    load = Load(max(1, min(200, 200_000 // value_bytes) // puts), puts, value_bytes)
+
+    async def scenario() -> None:
+        async with running(tmp_path, load, seed) as member:
+            await member.iterate(20)
+            flush = member.store.begin_flush()
+            assert flush is not None
+            flush.write()
+            member.store.backend.end_flush(flush)
+            readers = [Reader(member) for _ in range(rng.choice([1, 4]))]
+            watchers = rng.choice([1, 3, 8])
+            for _ in range(watchers):
+                start = rng.randrange(2, member.store.revision)
+                rng.choice(readers).watch(start, narrow=rng.random() < 0.4, prev_kv=rng.random() < 0.7)
+            hub, sent = member.replica.hub, [0]
+            await member.iterate(4)
+            while hub.count().unsynced or max(reader.lag for reader in readers) > 2:
+                assert member.iterations < 70, f"{load} starves {hub.count()}"
+                await member.iterate()
+                sent.append(hub.count().events)
+            assert all(after - before <= watchers * (10 * load.events + 300) for before, after in pairwise(sent[1:]))
+
+    asyncio.run(scenario())
+
+
+def test_watchers_far_apart_do_not_starve_each_other(tmp_path: Path) -> None:
+    """In rotation, each of them would advance more slowly than the store."""
+
+    async def scenario() -> None:
+        async with running(tmp_path, Load(8, 1, 8000)) as member:
+            await member.iterate(160)
+            for number in range(8):
+                Reader(member).watch(2 + number * 160, narrow=True)
+            await member.iterate(30)
+            assert member.replica.hub.count().unsynced < 8
+            await member.iterate(70)
+            assert not member.replica.hub.count().unsynced
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("load", [LOADS["kubernetes"], LOADS["small values"]], ids=str)
+def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(load: Load, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with running(tmp_path, load) as member:
+            await member.iterate(3)
+            keys = {"key": base64.b64encode(b"k").decode(), "range_end": base64.b64encode(b"l").decode()}
+            body = json.dumps({"create_request": {**keys, "prev_kv": True, "start_revision": 2}}).encode()
+            requests: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+            requests.put_nowait({"type": "http.request", "body": body})
+            revisions = [0]
+
+            async def send(event: Any) -> None:
+                if events := json.loads(event.get("body") or "{}").get("result", {}).get("events"):
+                    revisions.append(int(events[-1]["kv"]["mod_revision"]))
+
+            scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
+            gateway = Gateway(member.app, max_receive_bytes=1 << 20)
+            call = asyncio.create_task(gateway(scope, requests.get, send))
+            await member.iterate(30)
+            assert member.store.revision - revisions[-1] <= 2 * load.requests
+            call.cancel()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("load", [Load(100, 1, 10), Load(4, 128, 10)], ids=str)
+def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with running(tmp_path, load) as member:
+            store = member.store
+            await member.iterate(20)
+            for _ in range(3):
+                store.compact(store.revision - 10 * load.requests)
+                member.replica.compaction.start()
+                for _ in range(12):
+                    before = store.counts.compacted
+                    await member.iterate()
+                    assert store.counts.compacted - before <= 50 * load.events
+                assert not store.compacting
+
+    asyncio.run(scenario())
+
+
+def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
+    load = Load(2, 128, 10)
+
+    async def scenario() -> None:
+        async with running(tmp_path, load) as member:
+            leases, counts = member.replica.leases.store, member.store.counts
+            for lease in range(1, 200):
+                leases.grant(lease, 0)
+                before = counts.deletes
+                await member.iterate(lease=lease)
+                assert counts.deletes - before <= MAX_SLICE_KEYS
+                assert len(leases) <= 50
+
+    asyncio.run(scenario())
