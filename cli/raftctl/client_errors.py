@@ -119,7 +119,9 @@ def ssl_context(tls: "ClientTls | None") -> ssl.SSLContext:
 
 def _text(error: OSError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"the server's certificate is not trusted: {error.verify_message}"
+        from raftkv.http.tls import untrusted
+
+        return f"the server's certificate is not trusted: {untrusted(error)}"
     if isinstance(error, ssl.SSLError):
         words = (error.reason or str(error)).replace("_", " ").lower()
         plain = words in ("wrong version number", "record layer failure")

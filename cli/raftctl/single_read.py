@@ -65,6 +65,7 @@ def _connect(target: str, tls: ClientTls | None, seconds: float) -> socket.socke
 
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.hostname_checks_common_name = False
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.set_alpn_protocols(["h2"])
     host, _, port = target.removeprefix(HTTPS).rpartition(":")
     ready: list[socket.socket] = []

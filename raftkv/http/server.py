@@ -7,6 +7,7 @@ import fcntl
 import logging
 import os
 import socket
+import ssl
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias, cast
@@ -17,7 +18,7 @@ from raftkv.http.frames import PREFACE
 from raftkv.http.http1 import Http1
 from raftkv.http.limits import ServerLoad
 from raftkv.http.requests import address_of
-from raftkv.http.tls import CertificateRefused, ListenerTls, Tls
+from raftkv.http.tls import CertificateRefused, ListenerTls, Tls, untrusted
 from raftkv.http.websocket import WebSocket
 
 logger = logging.getLogger(__name__)
@@ -78,7 +79,7 @@ class HttpServer:
         self._retry: asyncio.TimerHandle | None = None
         self._handshakes: dict[_NewConnection, asyncio.Task[None]] = {}
         """Tasks of the connections that are being established, oldest first."""
-        self._dropped = 0
+        self._dropped = self._untrusted = 0
         self._connections: set[ServerConnection] = set()
         self._no_connections = asyncio.Event()
 
@@ -164,6 +165,10 @@ class HttpServer:
                 ssl=self._tls.context if self._tls else None,
                 ssl_handshake_timeout=FIRST_BYTES_SECONDS if self._tls else None,
             )
+        except ssl.SSLCertVerificationError as error:
+            if _is_logged(self._untrusted):
+                logger.warning("rejected the certificate of a connection at %s: %s", self.address, untrusted(error))
+            self._untrusted += 1
         except OSError as error:
             logger.debug("a new connection or its TLS handshake failed: %s", error)
         finally:

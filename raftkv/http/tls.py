@@ -3,6 +3,9 @@
 Listeners check their files in each handshake, so replaced files take effect with the next connection. While new files
 are invalid (for example because the key is written after its certificate), the previous ones stay in use. A revocation
 list is different: while it cannot be read, all client certificates are refused.
+
+Where OpenSSL's rules differ from those of Go, and so of etcd, Go's apply: every certificate in a CA file is trusted,
+whether or not it is a root, and a wildcard may precede a single label (`*.etcd`). `untrusted` explains the rest.
 """
 
 import asyncio
@@ -16,6 +19,20 @@ from pathlib import Path
 from typing import Any
 
 logger = logging.getLogger(__name__)
+
+_HOST_MISMATCH = 62
+_REMEDIES = {
+    7: "if two trusted CAs have the same name, issue certificates with key identifiers (authorityKeyIdentifier and "
+    "subjectKeyIdentifier), or rename one CA; otherwise the CA file has another key than the CA that signed",
+    **dict.fromkeys((9, 10), "check the clocks, or renew it"),
+    18: "add it to the CA file. If a CA signed it, its subject equals the CA's: issue it with another subject, or with "
+    "key identifiers (authorityKeyIdentifier and subjectKeyIdentifier)",
+    **dict.fromkeys((2, 19, 20, 21), "add the CA that signed it to the CA file"),
+    26: "issue it with the extended key usages serverAuth and clientAuth",
+    _HOST_MISMATCH: "add the host to its subject alternative names",
+}
+"""Remedies by OpenSSL's verification error (X509_V_ERR_…). Without key identifiers, OpenSSL finds an issuer by its name
+alone, where Go tries the signature of each candidate. Python has no way to change that."""
 
 
 class CertificateRefused(Exception):
@@ -35,6 +52,7 @@ class _Versions:
         self, context: ssl.SSLContext, certificate: Path | None, key: Path | None, ca: Path | None
     ) -> ssl.SSLContext:
         """Apply these settings to a context, and load files into it."""
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         context.minimum_version = self.minimum
         if self.maximum is not None:
             context.maximum_version = self.maximum
@@ -109,12 +127,48 @@ class DialTls(_Versions):
         """Return the context of an outgoing connection. Errors are those of `Tls.context`."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.set_alpn_protocols(["h2"])
-        if not self.verify:
-            context.check_hostname = False
+        context.check_hostname = False
+        if self.verify:
+            context.sslobject_class, context.sslsocket_class = _HostCheckingObject, _HostCheckingSocket
+            if self.ca is None:
+                context.load_default_certs(ssl.Purpose.SERVER_AUTH)
+        else:
             context.verify_mode = ssl.CERT_NONE
-        elif self.ca is None:
-            context.load_default_certs(ssl.Purpose.SERVER_AUTH)
         return self._configure(context, self.certificate, self.key, self.ca)
+
+
+# The host is checked as a part of the handshake, so that no caller can forget it or send data before it.
+
+
+class _HostCheckingObject(ssl.SSLObject):
+    def do_handshake(self) -> None:
+        super().do_handshake()
+        _check_host(self.getpeercert() or {}, self.server_hostname)
+
+
+class _HostCheckingSocket(ssl.SSLSocket):
+    def do_handshake(self, block: bool = False) -> None:
+        super().do_handshake(block)
+        _check_host(self.getpeercert() or {}, self.server_hostname)
+
+
+def _check_host(certificate: Mapping[str, Any], host: str | None) -> None:
+    """Raise SSLCertVerificationError unless a verified certificate is valid for the host."""
+    names = certificate.get("subjectAltName", ())
+    if not any(kind == "DNS" for kind, _ in names):
+        # As in OpenSSL, the common name counts if there is no other name.
+        names = (*names, ("DNS", common_name(certificate)))
+    if not host or not matches_host({"subjectAltName": names}, host):
+        mismatch = f"Hostname mismatch, certificate is not valid for {host!r}"
+        error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, mismatch)
+        error.verify_code, error.verify_message = _HOST_MISMATCH, mismatch
+        raise error
+
+
+def untrusted(error: ssl.SSLCertVerificationError) -> str:
+    """Return why a certificate was refused, with the remedy if there is a usual one."""
+    remedy = _REMEDIES.get(error.verify_code)
+    return f"{error.verify_message}: {remedy}" if remedy else error.verify_message
 
 
 def _problem(error: Exception, certificate: Path | None, key: Path | None, ca: Path | None) -> str:
@@ -249,7 +303,7 @@ def matches_host(certificate: Mapping[str, Any], host: str) -> bool:
         known = {str(name).lower().rstrip(".") for kind, name in names if kind == "DNS"}
         host = host.lower().rstrip(".")
         return host in known or f"*.{host.partition('.')[2]}" in known
-    return any(kind == "IP Address" and ip_address(str(name)) == address for kind, name in names)
+    return any(kind == "IP Address" and name != "<invalid>" and ip_address(name) == address for kind, name in names)
 
 
 async def fetch_certificate(host: str, port: int, context: ssl.SSLContext) -> tuple[bytes, str]:

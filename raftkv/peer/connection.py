@@ -5,6 +5,7 @@ the number of concurrent streams, which members do not set for each other.
 """
 
 import asyncio
+import ssl
 import time
 from collections.abc import Callable, Sequence
 from typing import cast
@@ -15,7 +16,7 @@ from raftkv.http.frames import ErrorCode, ProtocolError
 from raftkv.http.hpack import Decoder
 from raftkv.http.http2 import Http2Connection, SendQueue, unpadded
 from raftkv.http.requests import MAX_HEADER_BYTES
-from raftkv.http.tls import DialTls
+from raftkv.http.tls import DialTls, untrusted
 from raftkv.rpc import framing
 from raftkv.status import Code, StatusError
 
@@ -323,6 +324,8 @@ class Dialer:
         try:
             context = self._tls.context() if secure else None
             await asyncio.get_running_loop().create_connection(lambda: connection, host, port, ssl=context)
+        except ssl.SSLCertVerificationError as error:
+            raise ConnectionError(f"CERTIFICATE_VERIFY_FAILED: {untrusted(error)}") from error
         except UnicodeError as error:
             # Name resolution rejects names with empty or overlong labels before any request.
             raise ConnectionError(f"{host} is not a valid host name: {error}") from error

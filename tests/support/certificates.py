@@ -19,15 +19,17 @@ HOSTS = ("localhost", "127.0.0.1")
 class Authority:
     """Issues certificates as pairs of files, NAME.pem and NAME.key."""
 
-    def __init__(self, directory: Path, name: str = "ca") -> None:
+    def __init__(self, directory: Path, name: str = "ca", parent: "Authority | None" = None) -> None:
+        """Create a root, or an intermediate authority of `parent`."""
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _name(name)
         self.file = directory / f"{name}.pem"
-        builder = _builder(self._name, self._name, self._key, DAY)
+        signer = parent or self
+        builder = _builder(self._name, signer._name, self._key, DAY)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        self.file.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+        self.file.write_bytes(builder.sign(signer._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
     def issue(
         self, name: str, hosts: Sequence[str] = HOSTS, *, expired: bool = False, file: str = ""
