@@ -7,11 +7,9 @@ file. Every error is one line that names the setting, where it comes from, and t
 import difflib
 import os
 import re
-import socket
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
 
 from raftkv.config import etcd_flags
 from raftkv.config import flag_types as kinds
@@ -221,11 +219,7 @@ def _build(given: dict[str, Any]) -> Config:
     only_etcd = os.path.isdir(f"{name}.etcd/member") and not os.path.exists(f"{name}.raftkv")
     given.setdefault("data-dir", f"{name}.etcd" if only_etcd else f"{name}.raftkv")
     advertised = given.setdefault("initial-advertise-peer-urls", defaults.initial_advertise_peer_urls)
-    listed = dict(given.setdefault("initial-cluster", ((name, advertised),))).get(name, advertised)
-    # As in etcd, one flag may have a host name and the other its address, such as that of a pod.
-    differ = len(listed) == len(advertised) and set(listed) != set(advertised)
-    if differ and set(map(_resolved, listed)) == set(map(_resolved, advertised)):
-        given["initial-advertise-peer-urls"] = listed
+    given.setdefault("initial-cluster", ((name, advertised),))
     gates = dict(given.get("feature-gates", ()))
     if "InitialCorruptCheck" in gates:
         given.setdefault("initial-corrupt-check", gates["InitialCorruptCheck"])
@@ -239,14 +233,6 @@ def _build(given: dict[str, Any]) -> Config:
         )
     settings = {SETTINGS[flag].name: value for flag, value in given.items() if flag in SETTINGS}
     return Config(**settings, ignored_flags=ignored, corrections=tuple(corrections))
-
-
-def _resolved(url: str) -> str:
-    parts = urlsplit(url)
-    try:
-        return f"{parts.scheme}://{socket.gethostbyname(parts.hostname or '')}:{parts.port}"
-    except (OSError, UnicodeError):
-        return url
 
 
 def _unknown(what: str, name: str, known: Sequence[str]) -> str:

@@ -9,6 +9,8 @@ import logging
 from google.protobuf.message import DecodeError
 
 from raftkv.config.settings import Config, StartError, check_first_start
+from raftkv.member.assembly import replica_options
+from raftkv.member.host_names import RESOLVE_SECONDS, with_known_urls
 from raftkv.member.identity import Identity
 from raftkv.pb import peer_pb2
 from raftkv.peer.connection import Dialer
@@ -20,9 +22,8 @@ from raftkv.status import StatusError
 logger = logging.getLogger(__name__)
 
 ASK_SECONDS = 10.0
-"""How long a new member looks for others that know it, as in etcd."""
+"""How long a new member looks for others that know it, in addition to two election timeouts."""
 MEMBERS = "/raftkvpb.Peer/Members"
-ANSWER_SECONDS = 1.0
 PAUSE_SECONDS = 0.2
 
 
@@ -62,11 +63,12 @@ def check_not_removed(config: Config, membership: Membership, member: NodeId) ->
         )
 
 
-async def ask_members(config: Config, dial: Dialer) -> peer_pb2.KnownMembers:
+async def ask_members(config: Config, dial: Dialer) -> tuple[Config, peer_pb2.KnownMembers]:
     """Ask the members of --initial-cluster for the member list, until a response matches the settings or time is up.
 
-    A member that lags may not know of this one yet; the last response is returned then. Raises StartError if nobody
-    responded, or if the settings do not name this member and another one.
+    Return the settings with their URLs spelled as in the response, and the response. A member that lags may not know of
+    this one yet; the last response is returned then. Raises StartError if nobody responded, or if the settings do not
+    name this member and another one.
     """
     check_first_start(config)
     urls = sorted(url for name, urls in config.initial_cluster if name != config.name for url in urls)
@@ -75,28 +77,49 @@ async def ask_members(config: Config, dial: Dialer) -> peer_pb2.KnownMembers:
             "--initial-cluster-state is existing, but --initial-cluster names no other member: name all of them, "
             "as `raftctl member add` prints them"
         )
-    clock = asyncio.get_running_loop().time
-    deadline = clock() + ASK_SECONDS
-    last: peer_pb2.KnownMembers | None = None
+    options = replica_options(config)
     request = peer_pb2.MembersRequest().SerializeToString()
     connections = ConnectionPool(dial)
-    try:
-        while clock() < deadline:
-            for url in urls:
-                try:
-                    answer = await connections.call(url, MEMBERS, request, timeout=ANSWER_SECONDS)
-                    last = peer_pb2.KnownMembers.FromString(answer)
-                except (StatusError, OSError, DecodeError) as error:
-                    logger.info("cannot get the members from %s: %s", url, error)
-                else:
-                    if fits(config, last):
-                        return last
+    last: peer_pb2.KnownMembers | None = None
+    problems = dict.fromkeys(urls, "no response")
+
+    async def ask(url: str) -> tuple[Config, peer_pb2.KnownMembers]:
+        nonlocal last
+        while True:
+            try:
+                answer = await connections.call(url, MEMBERS, request, timeout=options.request_seconds)
+                known = last = peer_pb2.KnownMembers.FromString(answer)
+            except (StatusError, OSError, DecodeError) as error:
+                problem = str(error) or type(error).__name__
+            else:
+                spelled = await with_known_urls(config, _urls(known), 0)
+                if fits(spelled, known):
+                    return spelled, known
+                problem = "its members differ from --initial-cluster"
+            if problems[url] != problem:
+                problems[url] = problem
+                logger.warning("cannot join the cluster through %s yet: %s", url, problem)
             await asyncio.sleep(PAUSE_SECONDS)
+
+    # All at once, so that a member that does not respond cannot use up the time.
+    asking = [asyncio.ensure_future(ask(url)) for url in urls]
+    try:
+        seconds = ASK_SECONDS + 2 * options.election_seconds
+        done, _ = await asyncio.wait(asking, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
     finally:
+        for task in asking:
+            task.cancel()
         connections.close()
+    if done:
+        return done.pop().result()
     if last is None:
+        reasons = "; ".join(f"{url}: {problem}" for url, problem in problems.items())
         raise StartError(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs "
-            f"({', '.join(urls)}): start a member there, or correct --initial-cluster"
+            f"({reasons}): start a member there, or correct --initial-cluster"
         )
-    return last
+    return await with_known_urls(config, _urls(last), RESOLVE_SECONDS), last
+
+
+def _urls(known: peer_pb2.KnownMembers) -> list[str]:
+    return [url for member in known.members for url in member.peerURLs]

@@ -57,6 +57,7 @@ from raftkv.member.first_start import (
     force_new_cluster,
     store_error,
 )
+from raftkv.member.host_names import with_listed_urls
 from raftkv.member.identity import Identity, check_settings, first_members
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.listeners import Listeners
@@ -281,16 +282,17 @@ class Member:
         founders: Sequence[rpc_pb2.Member]
         voters: Sequence[rpc_pb2.Member]
         members: Sequence[rpc_pb2.Member] = ()
-        if self.config.initial_cluster_state == "existing":
-            known = await join.ask_members(self.config, self._dialer)
-            self._identity = join.joined_identity(self.config, known)
+        config = await with_listed_urls(self.config)
+        if config.initial_cluster_state == "existing":
+            config, known = await join.ask_members(config, self._dialer)
+            self._identity = join.joined_identity(config, known)
             founders, members = known.founders, known.members
             voters = [one for one in members if not one.isLearner]
         else:
-            self._identity, founders = first_members(self.config)
+            self._identity, founders = first_members(config)
             voters = founders
         await self._serve_peers()
-        await rejoin_check.check_rejoin(self.config, self._identity, voters, self._dialer)
+        await rejoin_check.check_rejoin(config, self._identity, voters, self._dialer)
         store = self._open_store(data_dir)
         wal = bootstrap(self._disk, data_dir, store, self._identity, founders, introduced=members)
         self._exit.callback(wal.close)

@@ -18,6 +18,7 @@ from collections.abc import Collection, Sequence
 from google.protobuf.message import DecodeError
 
 from raftkv.config import Config, StartError
+from raftkv.member.assembly import replica_options
 from raftkv.member.identity import Identity
 from raftkv.pb.peer_pb2 import Acquaintance, Introduction
 from raftkv.pb.rpc_pb2 import Member
@@ -25,16 +26,16 @@ from raftkv.peer.authentication import call_metadata
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
 from raftkv.raft import NodeId
-from raftkv.status import Code, StatusError
+from raftkv.status import StatusError
 
 logger = logging.getLogger(__name__)
 
 INTRODUCE = "/raftkvpb.Peer/Introduce"
-ANSWER_SECONDS = 1.0
-"""Time that one round waits for each member."""
+ROUND_SECONDS = 1.0
+"""Time that a round waits for answers, in addition to an election timeout. Slower ones count in a later round."""
 PAUSE_SECONDS = (0.05, 1.0)
 """Shortest and longest pause between two rounds."""
-LOG_SECONDS = (3.0, 30.0)
+LOG_SECONDS = (3.0, 10.0)
 """Time before the first log line about missing answers, and between later ones."""
 
 
@@ -56,44 +57,53 @@ async def check_rejoin(config: Config, identity: Identity, voters: Sequence[Memb
     StartError if it has taken part before."""
     cluster_id, member_id = identity.cluster_id, identity.member_id
     peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
+    options = replica_options(config)
     connections = ConnectionPool(dial)
+    answers: dict[NodeId, Acquaintance] = {}
+    problems = {peer: f"{peer:x} at {','.join(urls)}: no response" for peer, urls in peers.items()}
 
-    async def ask(peer: NodeId) -> Acquaintance | None:
+    async def ask(peer: NodeId) -> None:
         metadata = call_metadata(cluster_id, member_id, peer)
         request = Introduction().SerializeToString()
         for url in peers[peer]:
             try:
-                answer = await connections.call(url, INTRODUCE, request, metadata, timeout=ANSWER_SECONDS)
-                return Acquaintance.FromString(answer)
-            except StatusError as error:
-                level = logging.WARNING if error.code is Code.FAILED_PRECONDITION else logging.DEBUG
-                logger.log(level, "member %x refuses this member: %s", peer, error.message)
-            except (OSError, DecodeError) as error:
-                logger.debug("member %x does not answer: %s", peer, error)
-        return None
+                encoded = await connections.call(url, INTRODUCE, request, metadata, timeout=options.request_seconds)
+                answer = Acquaintance.FromString(encoded)
+            except (StatusError, OSError, DecodeError) as error:
+                problems[peer] = f"{peer:x} at {url}: {str(error) or type(error).__name__}"
+                continue
+            if answer.took_part:
+                raise StartError(
+                    f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
+                    "knows that it took part in this cluster: it has forgotten its votes and must not vote again. "
+                    "Restore its --data-dir, or remove the member and add it as a new one"
+                )
+            answers[peer] = answer
+            return
+        answers.pop(peer, None)
 
     clock = asyncio.get_running_loop().time
     pause, longest = PAUSE_SECONDS
     log_at = clock() + LOG_SECONDS[0]
+    asking: dict[NodeId, asyncio.Future[None]] = {}
     try:
-        while True:
+        while peers:
+            asking |= {peer: asyncio.ensure_future(ask(peer)) for peer in sorted(peers) if peer not in asking}
             # All members get the chance to answer before a decision is made.
-            answers = dict(zip(sorted(peers), await asyncio.gather(*map(ask, sorted(peers))), strict=True))
-            known = [answer for answer in answers.values() if answer is not None]
-            for peer, answer in answers.items():
-                if answer is not None and answer.took_part:
-                    raise StartError(
-                        f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
-                        "knows that it took part in this cluster: it has forgotten its votes and must not vote again. "
-                        "Restore its --data-dir, or remove the member and add it as a new one"
-                    )
-            if may_start(len(peers) + 1, known):
+            await asyncio.wait(asking.values(), timeout=ROUND_SECONDS + options.election_seconds)
+            for peer in [peer for peer, task in asking.items() if task.done()]:
+                asking.pop(peer).result()
+            if may_start(len(peers) + 1, answers.values()):
                 return
             if clock() >= log_at:
                 log_at = clock() + LOG_SECONDS[1]
-                missing = ", ".join(f"{peer:x}" for peer, answer in answers.items() if answer is None)
-                logger.info("waiting for other members before the first start: no answer yet from %s", missing)
+                missing = "; ".join(problem for peer, problem in problems.items() if peer not in answers)
+                logger.warning("waiting for other members before the first start: no answer yet from %s", missing)
             await asyncio.sleep(pause)
             pause = min(2 * pause, longest)
     finally:
+        for task in asking.values():
+            task.cancel()
         connections.close()
+        # Several members may have refused the start; only the first refusal is reported.
+        await asyncio.gather(*asking.values(), return_exceptions=True)

@@ -9,6 +9,7 @@ Everything is written to `member/restoring/`, synced and moved into place. The l
 log there is no member, and a start is refused.
 """
 
+import asyncio
 import contextlib
 import os
 import shutil
@@ -33,6 +34,7 @@ from raftkv.config import Config, StartError
 from raftkv.config.flags import parse
 from raftkv.lease import LeaseStore
 from raftkv.member.data_dir import DataDir
+from raftkv.member.host_names import with_listed_urls
 from raftkv.member.identity import Identity, first_members
 from raftkv.member.known_peers import FILE as KNOWN_PEERS
 from raftkv.member.known_peers import note_heard
@@ -80,7 +82,7 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
     """Create a data directory, or raise OfflineError and change nothing."""
     with contextlib.ExitStack() as stack:
         try:
-            config = parse(plan.flags, {})
+            config = asyncio.run(with_listed_urls(parse(plan.flags, {})))
             identity, members = first_members(config)
             source: EtcdFile | int
             if plan.from_etcd or has_etcd_format(plan.path):

@@ -1,8 +1,12 @@
 """A member without data may start for the first time, however late, but not after it has lost its data."""
 
 import asyncio
+import contextlib
 import shutil
+import socket
+import socketserver
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,6 +24,7 @@ from raftkv.pb.peer_pb2 import Acquaintance
 from raftkv.wal.disk import OsDisk
 from tests.support.disk import WrappedDisk
 from tests.support.processes import Cluster, Process, cluster, wait_log
+from tests.support.restoring import raftctl
 
 
 @pytest.fixture
@@ -203,3 +208,46 @@ def test_a_peer_is_reported_as_known_even_if_it_could_not_be_written(tmp_path: P
         assert 3 in peers
 
     asyncio.run(scenario())
+
+
+@contextlib.contextmanager
+def slow_connections(target: str, seconds: float) -> Iterator[int]:
+    """Yield a port that forwards to host:port. Each connection begins late, as with a slow name server."""
+    host, _, port = target.rpartition(":")
+
+    def copy(source: socket.socket, sink: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(65536):
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_WR)
+
+    class Forwarder(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            time.sleep(seconds)
+            with contextlib.suppress(OSError), socket.create_connection((host, int(port))) as other:
+                threading.Thread(target=copy, args=(other, self.request), daemon=True).start()
+                copy(self.request, other)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forwarder) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield server.server_address[1]
+        finally:
+            server.shutdown()
+
+
+def test_a_member_joins_over_slow_connections_and_may_list_addresses_instead_of_names(tmp_path: Path) -> None:
+    members = Cluster(tmp_path, 1)
+    first = members.members[0]
+    with slow_connections(first.peer_url.removeprefix("http://"), 2.2) as port, contextlib.ExitStack() as stack:
+        stack.callback(members.kill)
+        first.set_flag("--initial-cluster", f"{first.name}=http://localhost:{port}")
+        first.set_flag("--initial-advertise-peer-urls", f"http://127.0.0.1:{port}")
+        members.start()
+        second = members.new_member("second", tmp_path)
+        added = raftctl("--endpoints", first.endpoint, "member", "add", "second", "--peer-urls", second.peer_url)
+        assert added.returncode == 0, added.stderr
+        second.set_flag("--initial-cluster", f"{first.name}=http://127.0.0.1:{port},second={second.peer_url},")
+        second.start()
+        members.wait_ready(second)

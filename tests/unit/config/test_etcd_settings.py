@@ -197,14 +197,6 @@ def test_contradictory_settings_are_reported_with_their_sources(tmp_path: Path) 
         parse(["--config-file", str(file)], {"ETCD_HEARTBEAT_INTERVAL": "200"})
 
 
-@pytest.mark.parametrize(("given", "used"), [("127.0.0.1:1", "localhost:1"), ("127.0.0.1:2", "127.0.0.1:2")])
-def test_the_advertised_url_may_have_the_address_of_the_listed_host(given: str, used: str) -> None:
-    config = parse(
-        ["--initial-cluster=default=http://localhost:1", f"--initial-advertise-peer-urls=http://{given}"], {}
-    )
-    assert config.initial_advertise_peer_urls == (f"http://{used}",)
-
-
 def test_etcds_default_directory_is_noticed_until_it_is_imported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
