@@ -23,8 +23,9 @@ _FIRST_KEY = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", limit=1, keys_only
 class HealthChecks:
     """Runs the checks of one member and counts the results."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
+    def __init__(self, replica: Replica | None = None) -> None:
+        self.replica = replica
+        """None while the member starts. It is then alive, because a restart would not help, but not ready."""
         ready = (self.data_corruption, self.serializable_read, self.linearizable_read, self.non_learner)
         self.by_kind: dict[str, dict[str, Check]] = {
             "livez": {"serializable_read": self.serializable_read},
@@ -37,6 +38,12 @@ class HealthChecks:
         self.last: dict[tuple[str, str], bool] = {}
         """Whether the last run of a check succeeded, by (livez or readyz, name of the check)."""
 
+    @property
+    def _replica(self) -> Replica:
+        if self.replica is None:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not started yet")
+        return self.replica
+
     async def health(self, excluded_alarms: Collection[str], *, serializable: bool) -> str:
         """Run the checks of /health, in etcd's order. Return why the member is unhealthy, or an empty string."""
         reason = await self._health(excluded_alarms, serializable=serializable)
@@ -48,6 +55,8 @@ class HealthChecks:
         return reason
 
     async def _health(self, excluded_alarms: Collection[str], *, serializable: bool) -> str:
+        if self.replica is None:
+            return "" if serializable else "RAFT NO LEADER"
         for alarm in self._replica.alarms.names():
             if alarm not in excluded_alarms:
                 # The name of an alarm type is a number if this version does not know it.
@@ -81,8 +90,9 @@ class HealthChecks:
             raise StatusError(Code.DATA_LOSS, "alarm activated: CORRUPT")
 
     async def serializable_read(self) -> None:
-        """Read from the local store."""
-        self._replica.store.range(_FIRST_KEY)
+        """Read from the local store, if there is one."""
+        if self.replica is not None:
+            self.replica.store.range(_FIRST_KEY)
 
     async def linearizable_read(self) -> None:
         """Read from the local store after confirming that it is up to date. Without a leader, this fails after the read

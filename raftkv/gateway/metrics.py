@@ -65,6 +65,16 @@ def _runtime_metrics() -> CollectorRegistry:
     return registry
 
 
+def starting_metrics() -> bytes:
+    """Return the metrics of a member that has no replica yet. Alerts on a missing leader apply to it as well."""
+    own = (
+        gauge("etcd_server_has_leader", "1 if a leader is known.", 0),
+        gauge("etcd_server_is_leader", "1 if this member leads.", 0),
+        gauge("etcd_server_version", "Always 1.", [({"server_version": ETCD_API_VERSION}, 1)]),
+    )
+    return "".join(chain(map(_library_metric, _runtime_metrics().collect()), own)).encode()
+
+
 @dataclass(slots=True)
 class Metrics:
     """The metrics of one member."""

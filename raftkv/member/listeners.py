@@ -35,6 +35,7 @@ class Listeners:
         self._closing = closing
         self._urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
         self._sockets = [self._bind(flag, url) for url in self._urls]
+        self._servers: list[HttpServer] = []
         self.addresses: tuple[str, ...] = ()
         """`host:port` or `unix://PATH` of each URL, once served."""
 
@@ -51,7 +52,7 @@ class Listeners:
 
     async def serve(self, app: ASGIApp, load: ServerLoad | None = None, *, ping_seconds: float = 0.0) -> None:
         """Serve an application on every socket. `ping_seconds` is the minimum time between a client's pings."""
-        addresses = []
+        self._closing.push_async_callback(self.stop)
         for listener, url in zip(self._sockets, self._urls, strict=True):
             server = HttpServer(
                 app,
@@ -61,7 +62,11 @@ class Listeners:
                 load=load,
                 ping_seconds=ping_seconds,
             )
-            self._closing.push_async_callback(server.stop)
+            self._servers.append(server)
             await server.start()
-            addresses.append(server.address)
-        self.addresses = tuple(addresses)
+        self.addresses = tuple(server.address for server in self._servers)
+
+    async def stop(self) -> None:
+        """Stop serving. Safe to call twice."""
+        while self._servers:
+            await self._servers.pop().stop()

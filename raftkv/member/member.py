@@ -2,7 +2,8 @@
 
 Order of a start: bind every port, lock the data directory, open the log and the store, then serve. A port in use or a
 data directory of another cluster is found before anything is written. A member without data first asks the others
-whether it may take part (`raftkv.member.rejoin_check`), and only then creates its data.
+whether it may take part (`raftkv.member.rejoin_check`), and only then creates its data. That can take long, so
+--listen-metrics-urls are served before it.
 """
 
 import asyncio
@@ -37,7 +38,7 @@ from raftkv.gateway import (
     peer_pages,
     variables_page,
 )
-from raftkv.gateway.metrics import Metrics
+from raftkv.gateway.metrics import Metrics, starting_metrics
 from raftkv.http import ServerLoad
 from raftkv.http.limits import connections_allowed
 from raftkv.member import join, rejoin_check
@@ -104,6 +105,8 @@ class Member:
         self._exit = contextlib.AsyncExitStack()
         self._dialer = Dialer(dial_tls(config))
         self._ready = asyncio.Event()
+        self._checks = HealthChecks()
+        self._render_metrics: Callable[[], bytes] = starting_metrics
         self._identity: Identity | None = None
         self._replica: Replica | None = None
         self._transport: PeerTransport | None = None
@@ -170,6 +173,7 @@ class Member:
         make_files(config)
         audit = self._open_audit_log()
         self._known_peers = KnownPeers(self._disk, data_dir.path)
+        await monitors.serve(Router(metrics_pages(self._checks, lambda: self._render_metrics())))
         wal, contents, store = await self._open(data_dir)
         # Not earlier, because a refused start must not change anything.
         wal.repair()
@@ -191,7 +195,9 @@ class Member:
         self._exit.push_async_callback(transport.close)
         transport.start()
         replica.start()
-        await self._serve_clients(replica, transport, monitors, audit)
+        # From now on these pages read the store, so they must end before it closes.
+        self._exit.push_async_callback(monitors.stop)
+        await self._serve_clients(replica, transport, audit)
         self._run_tasks(replica)
 
     def _run_tasks(self, replica: Replica) -> None:
@@ -425,12 +431,11 @@ class Member:
 
     # The client port
 
-    async def _serve_clients(
-        self, replica: Replica, transport: PeerTransport, monitors: Listeners, audit: AuditLog | None
-    ) -> None:
+    async def _serve_clients(self, replica: Replica, transport: PeerTransport, audit: AuditLog | None) -> None:
         config = self.config
         methods = client_methods(config, replica, audit=audit)
-        checks = HealthChecks(replica)
+        checks = self._checks
+        checks.replica = replica
         versions = ClientVersionCounter(b"client-api-version")
         load = ServerLoad(
             config.max_inflight_bytes, config.max_connections or connections_allowed(), config.max_streams
@@ -438,7 +443,7 @@ class Member:
         metrics = Metrics(
             config, replica, transport, checks, methods, versions, self._disk.times, self._flush_seconds, load
         )
-        await monitors.serve(Router(metrics_pages(checks, metrics.render)))
+        self._render_metrics = metrics.render
         max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
         urgent = {*URGENT, *gateway_paths(URGENT)}
         app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)

@@ -2,12 +2,14 @@
 
 import asyncio
 import contextlib
+import errno
 import shutil
 import socket
 import socketserver
 import threading
 import time
 from collections.abc import Iterator
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -23,7 +25,7 @@ from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb.peer_pb2 import Acquaintance
 from raftkv.wal.disk import OsDisk
 from tests.support.disk import WrappedDisk
-from tests.support.processes import Cluster, Process, cluster, wait_log
+from tests.support.processes import CALL_SECONDS, Cluster, Process, cluster, free_ports, wait_log
 from tests.support.restoring import raftctl
 
 
@@ -251,3 +253,30 @@ def test_a_member_joins_over_slow_connections_and_may_list_addresses_instead_of_
         second.set_flag("--initial-cluster", f"{first.name}=http://127.0.0.1:{port},second={second.peer_url},")
         second.start()
         members.wait_ready(second)
+
+
+def test_a_member_that_waits_for_the_others_answers_probes_and_logs_why(unstarted: Cluster) -> None:
+    member, other, _ = unstarted.members
+    [port] = free_ports(1)
+    member.arguments += ["--listen-metrics-urls", f"http://127.0.0.1:{port}"]
+
+    def get(path: str) -> tuple[int, bytes]:
+        with contextlib.closing(HTTPConnection("127.0.0.1", port, timeout=CALL_SECONDS)) as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return response.status, response.read()
+
+    member.start()
+    wait_log(member, "waiting for other members")
+    assert [get(path)[0] for path in ("/livez", "/health?serializable=true", "/readyz", "/health")] == [
+        200,
+        200,
+        503,
+        503,
+    ]
+    assert b"\netcd_server_has_leader 0\n" in get("/metrics")[1]
+    assert f"at {other.peer_url}: [Errno {errno.ECONNREFUSED}]" in member.log()
+    other.start()
+    unstarted.wait_ready(member)
+    assert get("/readyz")[0] == 200
+    assert b"\netcd_server_has_leader 1\n" in get("/metrics")[1]
