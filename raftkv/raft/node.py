@@ -188,6 +188,9 @@ class RaftNode:
     @_guarded
     def apply_conf_state(self, conf_state: ConfState, index: int) -> None:
         """Use a new configuration. Called when the entry at `index`, which contains it, is applied."""
+        if index <= self.log.snapshot_index:
+            # A snapshot has replaced the entries that were being applied, and its configuration is newer.
+            return
         self._members.apply(conf_state, index)
         if self.role is Role.FOLLOWER:
             return

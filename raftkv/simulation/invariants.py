@@ -221,7 +221,8 @@ class Invariants:
                 f"I9: {node.id:x} has applied entry {index} of term {applier.term}, which is not on its disk"
             )
         conf_state = replica.membership.conf_state
-        if node.conf_state != conf_state:
+        # Raft uses the configuration of a snapshot before the store is installed.
+        if node.conf_state != conf_state and not node.installing:
             raise Violation(f"I10: {node.id:x} uses {node.conf_state}, but has applied {conf_state}")
         self.removed.update(replica.membership.removed)
         auth_revision = applier.auth.revision

@@ -97,11 +97,11 @@ class Operator:
             return True
         if promoted:
             self._cluster.fail(f"I10: learner {added.ID:x} was promoted, but never started")
-        informed = [
-            process for process in self._cluster.processes() if added.ID in process.replica.node.conf_state.members()
-        ]
+        # Like a joining member, ignore the lists of members that lag.
+        lists = (process.known_members() for process in self._cluster.processes())
+        informed = [known for known in lists if any(member.ID == added.ID for member in known.members)]
         if informed:
-            self._cluster.join(added.ID, self._rng.choice(informed).known_members())
+            self._cluster.join(added.ID, self._rng.choice(informed))
         return True
 
     def start_added_members(self) -> None:

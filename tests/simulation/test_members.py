@@ -10,6 +10,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import NodeId
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import Options
+from raftkv.simulation.scheduler import SECOND
 from raftkv.status import StatusError
 from tests.simulation.searching import sim
 from tests.simulation.test_cluster import RANGE, call, get, put
@@ -117,6 +118,35 @@ def test_a_snapshot_contains_the_current_members_and_roles(cluster: SimulatedClu
     assert process is not None
     assert member in process.replica.membership.conf_state.learners
     assert process.replica.applier.auth.revision == 2
+
+
+def test_a_change_from_the_backlog_does_not_replace_the_configuration_of_a_snapshot(cluster: SimulatedCluster) -> None:
+    """A member keeps applying its backlog while its disk records a snapshot. Raft has the newer members by then."""
+    leader = cluster.members[leader_of(cluster)]
+    number = (leader + 1) % 3
+    follower = cluster.process(number)
+    assert follower is not None
+    replica = follower.replica
+    budget, replica.apply_budget = replica.apply_budget, 0
+    request = rpc_pb2.MemberAddRequest(peerURLs=["http://m3:2380"], isLearner=True).SerializeToString()
+    added = rpc_pb2.MemberAddResponse.FromString(call(cluster, leader, CLUSTER + "MemberAdd", request)).member
+    cluster.run_for(0.5)
+    cluster.network.cuts[leader, number] = 1
+    call(cluster, leader, CLUSTER + "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=added.ID).SerializeToString())
+    for key in range(30):
+        put(cluster, leader, b"later%d" % key, b"v")
+    cluster.run_for(5.0)
+
+    def received(_: object) -> None:
+        follower.machine.stall_until = cluster.scheduler.now + SECOND // 2
+        replica.apply_budget = budget
+
+    follower.machine.on_snapshot_received = received
+    cluster.network.cuts.clear()
+    assert cluster.run_until(lambda: replica.applier.index == len(cluster.invariants.committed), 10.0)
+    assert follower.machine.snapshots == 1
+    assert replica.node.conf_state == replica.membership.conf_state
+    assert not replica.node.conf_state.learners
 
 
 def grow(cluster: SimulatedCluster) -> None:
