@@ -1,7 +1,7 @@
 """`raftkv sim`: simulate clusters for one seed or many.
 
 Progress and violations go to stderr, the results to stdout as one JSON object. The exit status is 0 if every check
-passed, 1 after a violation, and 2 for invalid arguments.
+passed, 1 after a violation, and 2 for invalid arguments. An exception is a violation of its seed only.
 """
 
 import argparse
@@ -197,5 +197,5 @@ def _run_one(options: Options, *, trace: bool, html: str | None, shrinking: bool
         shown = {"seed": result.seed, "violation": result.violation, "digest": _hexadecimal(result.digest)}
         print(json.dumps({**shown, **result.statistics, "plan": list(map(asdict, result.plan))}, indent=2))
     if result.violation:
-        _tell(f"seed {options.seed}: {result.violation}")
+        _tell(f"{result.traceback}seed {options.seed}: {result.violation}")
     return 1 if result.violation else 0

@@ -1,9 +1,12 @@
 """One run: a phase with faults, a phase in which the cluster must recover, and the checks of everything observed."""
 
+import asyncio
 import gc
 import logging
+import traceback
 import warnings
 from dataclasses import dataclass
+from pathlib import Path
 
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.hashing import hash_history
@@ -38,6 +41,8 @@ class Result:
     digest: int
     statistics: dict[str, float]
     plan: list[Fault]
+    traceback: str = ""
+    """Set if the run ended with an exception that no check expected."""
 
 
 class Simulation:
@@ -54,8 +59,8 @@ class Simulation:
         self._undecided = 0
 
     def run(self) -> Result:
-        """Run to the end or to the first violation."""
-        cluster, violation = self.cluster, ""
+        """Run to the end or to the first violation. Any exception counts as one."""
+        cluster, violation, details = self.cluster, "", ""
         try:
             for number in range(self.options.nodes):
                 cluster.start(number)
@@ -69,9 +74,11 @@ class Simulation:
                 StallTrial(cluster).run(generator(self.options.seed, LONG_STALL))
         except Violation as found:
             violation = str(found)
+        except (Exception, asyncio.CancelledError) as error:
+            violation, details = _describe(error)
         finally:
             cluster.close()
-        return Result(self.options.seed, violation, cluster.scheduler.digest, self._statistics(), self.plan)
+        return Result(self.options.seed, violation, cluster.scheduler.digest, self._statistics(), self.plan, details)
 
     def _statistics(self) -> dict[str, float]:
         cluster, operations = self.cluster, self.history.operations
@@ -230,6 +237,13 @@ class Simulation:
                 raise Violation(f"I11: the accesses to {key!r} are not linearizable; see --trace")
 
 
+def _describe(error: BaseException) -> tuple[str, str]:
+    """Return one line about an unexpected exception, and its traceback."""
+    frame = traceback.extract_tb(error.__traceback__)[-1]
+    line = f"{type(error).__name__} at {Path(frame.filename).name}:{frame.lineno}: {error}"
+    return line, "".join(traceback.format_exception(error))
+
+
 def run(options: Options, plan: list[Fault] | None = None) -> Result:
     """Run once, without logs and without garbage collection: the garbage is freed with the process."""
     logging.disable(logging.CRITICAL)
@@ -240,6 +254,10 @@ def run(options: Options, plan: list[Fault] | None = None) -> Result:
             # Killed processes leave coroutines that were never awaited.
             warnings.simplefilter("ignore", RuntimeWarning)
             return Simulation(options, plan).run()
+    except Exception as error:
+        # While the cluster was created or removed.
+        violation, details = _describe(error)
+        return Result(options.seed, violation, 0, {}, plan or [], details)
     finally:
         if enabled:
             gc.enable()

@@ -1,15 +1,18 @@
 """`raftkv sim`: results, trace, worker processes and errors."""
 
+import asyncio
 import json
 import multiprocessing
 import re
 import signal
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
 from raftkv.simulation import command
 from raftkv.simulation.faults import Fault
+from raftkv.simulation.run import Simulation
 from raftkv.simulation.shrink import fewest
 from tests.simulation.searching import sim
 
@@ -45,6 +48,32 @@ def test_a_worker_can_be_terminated_while_it_starts(capsys: pytest.CaptureFixtur
     with multiprocessing.get_context("fork").Pool(1) as pool:
         assert pool.apply(signal.getsignal, (signal.SIGTERM,)) is signal.SIG_DFL
     assert json.loads(capsys.readouterr().out)["violations"] == []
+
+
+@pytest.mark.plain_python("replaces a method")
+@pytest.mark.parametrize(
+    ("method", "error"), [("__init__", OSError), ("recover", KeyError), ("recover", asyncio.CancelledError)]
+)
+def test_an_exception_fails_only_its_seed(
+    method: str, error: type[BaseException], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    original = getattr(Simulation, method)
+
+    def faulty(self: Simulation, *args: Any) -> None:
+        if (args[0] if args else self.options).seed == 2:
+            raise error(17)
+        original(self, *args)
+
+    monkeypatch.setattr(Simulation, method, faulty)
+    assert command.main(["--seeds", "3", "--seconds", "1", "--jobs", "1"]) == 1
+    summary = json.loads(capsys.readouterr().out)
+    assert summary["seeds"] == 3
+    (found,) = summary["violations"]
+    assert found["seed"] == 2
+    assert re.fullmatch(rf"{error.__name__} at test_command.py:\d+: 17", found["violation"])
+
+    assert command.main(["--seed", "2", "--seconds", "1"]) == 1
+    assert "Traceback (most recent call last)" in capsys.readouterr().err
 
 
 def test_a_trace_shows_roles_messages_faults_and_requests() -> None:
