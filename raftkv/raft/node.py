@@ -368,6 +368,11 @@ class RaftNode:
         return self._snapshot is not None or any(ready.snapshot is not None for ready in self._outstanding)
 
     @property
+    def times_out_next(self) -> bool:
+        """Whether the election timeout ends with the next tick, unless a message resets it."""
+        return self._leading is None and self._election_elapsed + 1 == self._randomized_timeout
+
+    @property
     def may_change_conf(self) -> bool:
         """Whether `propose_conf_change` is not blocked by an earlier change."""
         return self._leading is not None and self._leading.may_change_conf

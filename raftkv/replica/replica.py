@@ -189,6 +189,8 @@ class Replica:
         self._pump_due = False
         self._closed = False
         self._tick_timer: asyncio.TimerHandle | None = None
+        self._tick_delay = 0.0
+        """Fraction of a tick by which the scheduled one is late. The next one makes up for it."""
         self._ticked_at = self._loop.time()
         self.late_heartbeats = 0
         """Ticks of a leader that came more than two ticks late: followers may have missed a heartbeat."""
@@ -325,9 +327,7 @@ class Replica:
         """Start ticking. The only voter of a cluster campaigns immediately."""
         if self.node.conf_state.voters == (self.node.id,):
             self.node.campaign()
-        # The first tick is random: members that tick in step would campaign together and split the vote ten times as
-        # often.
-        self._tick_timer = self._loop.call_later(self.options.tick_seconds * self.ports.rng.random(), self._tick)
+        self._schedule_tick()
         self.compaction.start()
         self.wake()
 
@@ -372,11 +372,18 @@ class Replica:
 
     # The pump
 
+    def _schedule_tick(self) -> None:
+        # Raft's election timeouts are whole ticks, so members whose ticks are in phase would often campaign together
+        # and split the vote. Delaying the last tick by a random fraction makes the timeout continuous.
+        delay = self.ports.rng.random() if self.node.times_out_next else 0.0
+        ticks, self._tick_delay = 1 + delay - self._tick_delay, delay
+        self._tick_timer = self._loop.call_later(ticks * self.options.tick_seconds, self._tick)
+
     @_fail_stop
     def _tick(self) -> None:
-        self._tick_timer = self._loop.call_later(self.options.tick_seconds, self._tick)
         self.node.disk = self.disk.tick()
         self.node.tick()
+        self._schedule_tick()
         self._stall_handover.tick(self.disk.blocked_ticks)
         now = self._loop.time()
         if now - self._ticked_at > 3 * self.options.tick_seconds and self.node.role is Role.LEADER:

@@ -78,7 +78,6 @@ def test_acknowledged_writes_survive_a_power_failure_of_all_members(cluster: Sim
 
 @pytest.mark.parametrize("seed", range(30))
 def test_writes_continue_within_two_election_timeouts_of_the_leaders_death(seed: int) -> None:
-    """Even if all members start at the same time: their ticks must not coincide, or votes split."""
     options = Options(seed=seed)
     cluster = SimulatedCluster(options)
     try:
@@ -96,6 +95,22 @@ def test_writes_continue_within_two_election_timeouts_of_the_leaders_death(seed:
         assert waited_ms <= 2 * options.heartbeat_ms * options.election_ticks
     finally:
         cluster.close()
+
+
+def test_split_votes_are_rare_although_ticks_are_in_phase() -> None:
+    """Two of three members start at the same instant and need each other's votes. With timeouts of whole ticks, they
+    would tie in one election of ten."""
+    elections, ties = 400, 0
+    for seed in range(elections):
+        cluster = SimulatedCluster(Options(seed=seed))
+        try:
+            cluster.start(0)
+            cluster.start(1)
+            assert cluster.run_until(lambda: cluster.invariants.elections > 0, 20.0)  # noqa: B023
+            ties += cluster.processes()[0].replica.node.term > 1
+        finally:
+            cluster.close()
+    assert ties <= elections / 50
 
 
 def test_a_read_waits_until_its_member_has_applied_its_read_index(cluster: SimulatedCluster) -> None:
