@@ -382,7 +382,6 @@ class Member:
         return PeerTransport(
             self.identity.cluster_id,
             self.identity.member_id,
-            membership.peers,
             on_messages=lambda *messages: self.replica.receive(*messages),
             on_unreachable=lambda peer: self.replica.unreachable(peer),
             admit=self._remember_peer,
@@ -405,8 +404,8 @@ class Member:
             rng=self._rng,
             clock=time.monotonic,
             free_bytes=partial(free_bytes, member_directory(self.config.data_dir)),
-            is_connected=lambda peer: transport.connected.get(peer, False),
-            on_members_changed=lambda: transport.update(membership.peers),
+            is_connected=transport.is_connected,
+            set_addresses=transport.update,
         )
 
     async def _send_snapshot(

@@ -2,8 +2,11 @@
 
 import asyncio
 import logging
+from urllib.parse import quote, unquote
 
 from raftkv import errors
+from raftkv.config.flag_types import url_problem
+from raftkv.peer.addresses import Announcement
 from raftkv.raft import NodeId
 from raftkv.rpc import Context
 
@@ -12,6 +15,8 @@ logger = logging.getLogger(__name__)
 CLUSTER_ID = "x-raftkv-cluster-id"
 FROM = "x-raftkv-member-id"
 TO = "x-raftkv-to"
+URLS = "x-raftkv-peer-urls"
+URLS_AS_OF = "x-raftkv-peer-urls-index"
 REFUSAL_LOG_SECONDS = 60.0
 REMOVED = "raftkv: the member has been permanently removed from the cluster"
 """Response to a member that has been removed, from which it learns of its removal."""
@@ -20,6 +25,19 @@ REMOVED = "raftkv: the member has been permanently removed from the cluster"
 def call_metadata(cluster_id: int, sender: NodeId, to: NodeId) -> tuple[tuple[str, str], ...]:
     """Return the metadata that identifies the caller and the intended recipient."""
     return ((CLUSTER_ID, f"{cluster_id:x}"), (FROM, f"{sender:x}"), (TO, f"{to:x}"))
+
+
+def announcement_metadata(own: Announcement) -> tuple[tuple[str, str], ...]:
+    """Return the metadata that tells the recipient where to respond."""
+    return ((URLS, ",".join(quote(url, safe=":/") for url in own.urls)), (URLS_AS_OF, f"{own.as_of:x}"))
+
+
+def announcement(context: Context) -> Announcement:
+    """Return what an admitted caller announces, without invalid URLs."""
+    listed = context.metadata.get(URLS)
+    urls = map(unquote, listed.split(",") if isinstance(listed, str) else ())
+    valid = tuple(url for url in urls if url.isprintable() and not url_problem(url, listen=False))
+    return Announcement(valid, _hexadecimal(context.metadata.get(URLS_AS_OF)))
 
 
 class PeerAuthenticator:
@@ -64,7 +82,7 @@ class LogThrottle:
 
 
 def _hexadecimal(value: str | bytes | None) -> int:
-    """Parse an ID in metadata. Return 0, which no member has, if it is malformed."""
+    """Parse an ID or an index in metadata. Return 0, which no member or entry has, if it is malformed."""
     try:
         return int(value, 16) if isinstance(value, str) and len(value) <= 16 else 0
     except ValueError:

@@ -14,7 +14,8 @@ one with the new commit index. The next entry carries that index as well, so dur
 waits up to `COMMIT_DELAY_SECONDS` for it. It does not wait if the follower forwards writes, and any other message
 to the follower ends the wait.
 
-Both sides name the cluster, the sender and the recipient; other callers are refused.
+Both sides name the cluster, the sender and the recipient; other callers are refused. Responses to a caller that is not
+at its listed address travel on a second stream (`raftkv.peer.addresses`).
 """
 
 import asyncio
@@ -30,7 +31,16 @@ from google.protobuf.message import DecodeError
 
 from raftkv.observe.histogram import Histogram, doubling
 from raftkv.peer import codec
-from raftkv.peer.authentication import REFUSAL_LOG_SECONDS, REMOVED, LogThrottle, PeerAuthenticator, call_metadata
+from raftkv.peer.addresses import RESPONSES, AddressBook, Announcement
+from raftkv.peer.authentication import (
+    REFUSAL_LOG_SECONDS,
+    REMOVED,
+    LogThrottle,
+    PeerAuthenticator,
+    announcement,
+    announcement_metadata,
+    call_metadata,
+)
 from raftkv.peer.connection import ClientStream, Dialer, Metadata
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.rpc import Context, Requests
@@ -66,7 +76,6 @@ class PeerTransport:
         self,
         cluster_id: int,
         member_id: NodeId,
-        peers: Mapping[NodeId, Sequence[str]],
         *,
         on_messages: Callable[[*tuple[Message, ...]], None],
         on_unreachable: Callable[[NodeId], None],
@@ -77,8 +86,8 @@ class PeerTransport:
         on_removed: Callable[[], None] = lambda: None,
         dial: Dialer | None = None,
     ) -> None:
-        """`peers` maps IDs to URLs. Callbacks run in the event loop, never within `send`, except for `on_snapshot`,
-        which gets messages that do not travel on these streams.
+        """There are no peers until `update`. Callbacks run in the event loop, never within `send`, except for
+        `on_snapshot`, which gets messages that do not travel on these streams.
 
         `on_messages` gets all messages that arrived together. `admit` is awaited before the first message of a stream
         is accepted, and its error ends the stream. A removed member is refused with an explanation; `on_removed` is
@@ -95,9 +104,12 @@ class PeerTransport:
         self.on_removed = on_removed
         self.dial = dial or Dialer()
         self._leaving: dict[_Stream, asyncio.TimerHandle] = {}
-        self._incoming: dict[asyncio.Task[None], NodeId] = {}
+        self._incoming: dict[asyncio.Task[None], tuple[NodeId, Announcement]] = {}
         """Open streams from other members. Cancelling the task ends the stream."""
+        self._addresses = AddressBook({})
         self._streams: dict[NodeId, _Stream] = {}
+        self._responses: dict[NodeId, _Stream] = {}
+        """Streams to announced addresses. Each starts with its first response."""
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
         self._closed = False
@@ -112,7 +124,6 @@ class PeerTransport:
         """Number of streams from each peer that ended with malformed data."""
         self.round_trips: defaultdict[NodeId, Histogram] = defaultdict(lambda: Histogram(doubling(0.0001, 16)))
         """Duration of pings to each peer (seconds), in etcd's buckets."""
-        self.update(peers)
 
     def start(self) -> None:
         """Start connecting."""
@@ -120,29 +131,44 @@ class PeerTransport:
         for stream in self._streams.values():
             stream.start()
 
-    def update(self, peers: Mapping[NodeId, Sequence[str]]) -> None:
+    def update(self, addresses: AddressBook) -> None:
         """Replace the list of peers. If the URLs of a peer have changed, its stream is opened again and its queue is
-        lost.
+        lost. If this member's URLs have changed, all streams are opened again to announce them.
 
         Messages queued for a removed member are still sent for a short time.
         """
+        peers, moved = addresses.urls, addresses.own.urls != self._addresses.own.urls
+        self._addresses = addresses
         for peer in sorted(self._streams):
             if peer not in peers:
                 stream = self._streams.pop(peer)
                 timer = asyncio.get_running_loop().call_later(LEAVE_SECONDS, self._leave, stream)
                 self._leaving[stream] = timer
-            elif self._streams[peer].urls != tuple(peers[peer]):
+            elif moved or self._streams[peer].urls != tuple(peers[peer]):
                 self._retire(self._streams.pop(peer))
         for peer, urls in peers.items():
             if peer != self._member_id and peer not in self._streams:
                 stream = self._streams[peer] = _Stream(self, peer, tuple(urls))
                 if self._started:
                     stream.start()
+        self._route_responses()
+
+    def _route_responses(self) -> None:
+        """Keep a stream to the announced address of each caller that knows better than this member where it is."""
+        newest = dict(sorted(self._incoming.values(), key=lambda caller: caller[1].as_of))
+        wanted = {peer: self._addresses.response_urls(peer, announced) for peer, announced in newest.items()}
+        for peer in sorted(self._responses):
+            if self._responses[peer].urls != wanted.get(peer):
+                self._retire(self._responses.pop(peer))
+        for peer, urls in wanted.items():
+            if urls and peer not in self._responses and not self._closed:
+                logger.info("responding to member %x at %s until this member has caught up", peer, ",".join(urls))
+                self._responses[peer] = _Stream(self, peer, urls)
 
     def _leave(self, stream: "_Stream") -> None:
         del self._leaving[stream]
         self._retire(stream)
-        for reader, peer in self._incoming.items():
+        for reader, (peer, _) in self._incoming.items():
             if peer == stream.peer and self._is_removed(peer):
                 reader.cancel()
 
@@ -153,19 +179,27 @@ class PeerTransport:
             stream.task.add_done_callback(self._closing.discard)
 
     def metadata(self, peer: NodeId) -> Metadata:
-        """Return the metadata of a call to a peer."""
-        return call_metadata(self._cluster_id, self._member_id, peer)
+        """Return the metadata of a stream to a peer."""
+        return call_metadata(self._cluster_id, self._member_id, peer) + announcement_metadata(self._addresses.own)
 
     @property
     def connected(self) -> Mapping[NodeId, bool]:
         """Whether there is a stream to each peer."""
         return {peer: stream.connected for peer, stream in self._streams.items()}
 
+    def is_connected(self, peer: NodeId) -> bool:
+        """Whether there is a stream to the listed address of a peer."""
+        stream = self._streams.get(peer)
+        return stream is not None and stream.connected
+
     def send(self, messages: Sequence[Message]) -> None:
-        """Send messages; those to unknown members are dropped."""
+        """Send messages; those without a known address are dropped."""
         streams: dict[_Stream, None] = {}
         for message in messages:
             stream = self._streams.get(message.to)
+            if message.to in self._responses and isinstance(message, RESPONSES):
+                stream = self._responses[message.to]
+                stream.start()
             if type(message) is InstallSnapshot:
                 self._on_snapshot(message)
             elif stream is not None and not stream.delay(message):
@@ -182,7 +216,7 @@ class PeerTransport:
         self._closed = True
         for reader in self._incoming:
             reader.cancel()
-        for stream in (*self._leaving, *self._streams.values()):
+        for stream in (*self._leaving, *self._streams.values(), *self._responses.values()):
             # A leader that has removed itself has no later chance to announce that commit.
             stream.send_delayed()
             self._retire(stream)
@@ -190,6 +224,7 @@ class PeerTransport:
             timer.cancel()
         self._leaving.clear()
         self._streams.clear()
+        self._responses.clear()
         while self._closing:
             await asyncio.gather(*self._closing, return_exceptions=True)
 
@@ -210,7 +245,8 @@ class PeerTransport:
         # Bitnami's scripts take etcd's phrase as proof of membership. An outgoing stream may still be refused.
         logger.info("established TCP streaming connection with remote peer %x", sender)
         reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, sender, context.peer)))
-        self._incoming[reader] = sender
+        self._incoming[reader] = sender, announcement(context)
+        self._route_responses()
         if self._closed:
             reader.cancel()
         try:
@@ -221,6 +257,7 @@ class PeerTransport:
                 reader.result()
         finally:
             del self._incoming[reader]
+            self._route_responses()
             reader.cancel()
         return b""
 

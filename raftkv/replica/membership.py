@@ -10,7 +10,8 @@ from dataclasses import asdict
 from raftkv import errors
 from raftkv.mvcc import META, Store, Tables
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import ChangeRefused, ConfState, NodeId
+from raftkv.peer.addresses import AddressBook, Announcement
+from raftkv.raft import ChangeRefused, ConfState, Entry, EntryKind, NodeId
 from raftkv.replica.failures import UnknownEntry
 
 _MEMBERS = b"members"
@@ -63,6 +64,8 @@ class Membership:
         """IDs of all members that have been removed; they are never used again."""
         self.points: list[tuple[int, ConfState]] = []
         """The configurations since the start of the log, each with the index from which it is in force."""
+        self.changed_at = 0
+        """Log index of the last membership change."""
         self.load()
 
     def load(self) -> None:
@@ -75,13 +78,14 @@ class Membership:
         if kept is None:
             # This store was written before members could change, so the current members are the founders.
             self.founders = _unnamed(self._members.values())
-            self.removed, self._introduced = set(), ()
+            self.removed, self._introduced, self.changed_at = set(), (), 0
             self.points = [(0, stored_conf_state(self._store.backend))]
             return
         history = log_pb2.MemberHistory.FromString(kept)
         self.founders = tuple(history.founders)
         self._introduced = tuple(history.introduced)
         self.removed = set(history.removed)
+        self.changed_at = history.changed_at
         self.points = [(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
 
     def bootstrap(self, founders: Iterable[rpc_pb2.Member], introduced: Iterable[rpc_pb2.Member] = ()) -> None:
@@ -93,6 +97,7 @@ class Membership:
         self._introduced = _unnamed(introduced)
         self._members = {member.ID: _copy(member) for member in self.founders}
         self.removed = set()
+        self.changed_at = 0
         self.points = [(0, ConfState(voters=tuple(sorted(self._members))))]
         self._save()
 
@@ -103,6 +108,7 @@ class Membership:
             founders=self.founders,
             introduced=self._introduced,
             removed=sorted(self.removed),
+            changed_at=self.changed_at,
             points=[log_pb2.ConfPoint(index=index, conf_state=asdict(conf)) for index, conf in self.points],
         )
         self._store.set_meta(_MEMBERS, rpc_pb2.MemberListResponse(members=self.members).SerializeToString())
@@ -119,8 +125,27 @@ class Membership:
     @property
     def peers(self) -> dict[NodeId, Sequence[str]]:
         """Peer URLs of each member, by ID."""
-        known = [*self._introduced, *self._members.values()]
+        # The introduction is newer than the part of the log that has been applied.
+        known = [*self._members.values(), *self._introduced]
         return {member.ID: member.peerURLs for member in known if member.ID not in self.removed}
+
+    def address_book(self, own: NodeId, unapplied: Iterable[Entry]) -> AddressBook:
+        """Return the addresses at which the member `own` looks for the others, given the end of its log.
+
+        The URLs of an unapplied update count in addition to the applied ones. The update may be committed, and its
+        member moved, although no running member knows that. Without the new URLs, no leader could be elected to find
+        out.
+        """
+        urls = {member: tuple(listed) for member, listed in self.peers.items()}
+        as_of = self.changed_at
+        for entry in unapplied:
+            if entry.kind is EntryKind.CONF_CHANGE and entry.index > self.changed_at:
+                update = log_pb2.ConfChange.FromString(entry.data).update
+                if update.ID in urls:
+                    urls[update.ID] = tuple(dict.fromkeys([*urls[update.ID], *update.peerURLs]))
+                    if own == update.ID:
+                        as_of = entry.index
+        return AddressBook(urls, self.changed_at, Announcement(urls.get(own, ()), as_of))
 
     @property
     def conf_state(self) -> ConfState:
@@ -179,6 +204,7 @@ class Membership:
             raise errors.Unhealthy from error
         if conf_state != self.conf_state:
             self.points.append((index, conf_state))
+        self.changed_at = index
         self._save()
 
     def _changed(self, change: log_pb2.ConfChange) -> ConfState:

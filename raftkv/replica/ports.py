@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from raftkv.auth.passwords import DEFAULT_COST
 from raftkv.auth.tokens import JwtTokens, SimpleTokens
+from raftkv.peer.addresses import AddressBook
 from raftkv.raft import InstallSnapshot, Message, NodeId
 from raftkv.replica.background import Blocking
 from raftkv.replica.snapshot_files import StoreCopy
@@ -46,7 +47,8 @@ class Ports:
     """Free space of the disk that holds the data, in bytes; None: not watched."""
     is_connected: Callable[[NodeId], bool] = lambda peer: True
     """Whether messages reach a member."""
-    on_members_changed: Callable[[], None] = lambda: None
+    set_addresses: Callable[[AddressBook], None] = lambda addresses: None
+    """Called with the addresses for `send`, at the start and whenever they may have changed."""
     on_snapshot_received: Callable[[], None] = lambda: None
     """Called when a snapshot is complete on disk and about to be installed."""
 

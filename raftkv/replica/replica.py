@@ -385,6 +385,9 @@ class Replica:
         self.node.tick()
         self._schedule_tick()
         self._stall_handover.tick(self.disk.blocked_ticks)
+        if not self.node.leader:
+            # An election may need addresses from entries that cannot be applied until there is a leader.
+            self._set_addresses()
         now = self._loop.time()
         if now - self._ticked_at > 3 * self.options.tick_seconds and self.node.role is Role.LEADER:
             self.late_heartbeats += 1
@@ -410,8 +413,7 @@ class Replica:
     @_fail_stop
     def _pump(self) -> None:
         self._pump_due = False
-        # A leader lets proposals accumulate during an fsync: they become one entry.
-        if self.proposals.queued and self.node.leader and not (self._syncing and self.node.role is Role.LEADER):
+        if self.proposals.queued and self._may_hand_over():
             self.proposals.hand_over(self.node.term, BATCH_BYTES, lambda batch: self.node.propose([batch]))
         self.reads.start_round()
         messages = self.node.take_messages()
@@ -420,6 +422,13 @@ class Replica:
         else:
             self._handle_readys()
         self._sync()
+
+    def _may_hand_over(self) -> bool:
+        if self.node.role is Role.LEADER:
+            # Proposals accumulate during an fsync: they become one entry.
+            return not self._syncing
+        # A forwarded proposal is sent only once, so it waits for a stream to the leader.
+        return bool(self.node.leader) and self.ports.is_connected(self.node.leader)
 
     def _handle_readys(self) -> None:
         while self.node.has_ready():
@@ -499,7 +508,12 @@ class Replica:
         self.learner = self.node.id not in self.node.conf_state.all_voters()
         if self.membership.is_removed(self.node.id):
             self.set_removed()
-        self.ports.on_members_changed()
+        self._set_addresses()
+
+    def _set_addresses(self) -> None:
+        log = self.node.log
+        unapplied = log.slice(log.applied + 1, log.last_index + 1)
+        self.ports.set_addresses(self.membership.address_book(self.node.id, unapplied))
 
     def _start_catching_up(self) -> None:
         if not self._catching_up:

@@ -91,6 +91,11 @@ class SimulatedCluster:
         """Draw the number of a member in service."""
         return self.in_service[rng.randrange(len(self.in_service))]
 
+    def listening(self, member: NodeId, urls: Sequence[str]) -> int | None:
+        """Return the machine number of a member, if it is at one of these URLs."""
+        number = self.members.get(member)
+        return number if number is not None and self.machines[number].url in urls else None
+
     def process(self, number: int) -> Process | None:
         return self.machines[number].process
 

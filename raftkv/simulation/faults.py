@@ -11,11 +11,11 @@ from dataclasses import dataclass
 
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import SYNC_SECONDS, Process
-from raftkv.simulation.options import CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES, Options, generator
+from raftkv.simulation.options import ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES, Options, generator
 from raftkv.simulation.scheduler import ITERATION_NS, SECOND
 from raftkv.simulation.staged import FAULTS, StagedFaults, fault
 
-STATIC = frozenset({CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES})
+STATIC = frozenset({ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES})
 """Fault types that are a property of the whole run instead of events."""
 
 

@@ -35,6 +35,7 @@ from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
 from raftkv.peer import SNAPSHOT, codec
 from raftkv.peer import snapshot as peer_snapshot
+from raftkv.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.peer.authentication import REMOVED, PeerAuthenticator, call_metadata
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
@@ -135,6 +136,8 @@ class Machine:
         options = cluster.options
         self.number = number
         self.config = config
+        self.url = config.initial_advertise_peer_urls[0]
+        """The only address at which other members reach this one."""
         self.cluster = cluster
         self.rng = random.Random(f"{options.seed}/machine/{number}")
         self.disk = FaultyDisk(f"{options.seed}/{number}")
@@ -219,6 +222,8 @@ class Process:
         self._caller = Caller(cluster, self.number, self.loop)
         self._threads = [SimulatedThread(machine, self.loop) for _ in range(4)]
         self._disconnected: set[int] = set()
+        self._addresses = AddressBook({})
+        self._announced: dict[NodeId, Announcement] = {}
 
     @property
     def idle(self) -> bool:
@@ -326,7 +331,8 @@ class Process:
             auth_threads=auth_thread,
             rng=self._rng,
             clock=self.loop.time,
-            is_connected=lambda peer: self._cluster.members.get(peer) not in self._disconnected,
+            is_connected=self._is_connected,
+            set_addresses=self._set_addresses,
             on_snapshot_received=self._snapshot_received,
         )
 
@@ -334,6 +340,26 @@ class Process:
         self.machine.snapshots += 1
         if self.machine.on_snapshot_received is not None:
             self.machine.on_snapshot_received(self)
+
+    # Addresses
+
+    def _set_addresses(self, addresses: AddressBook) -> None:
+        self._addresses = addresses
+
+    def find(self, peer: NodeId) -> int | None:
+        """Return the machine number of a member, if this process has its current address."""
+        return self._cluster.listening(peer, self._addresses.urls.get(peer, ()))
+
+    def _route(self, message: Message) -> int | None:
+        announced = self._announced.get(message.to)
+        urls = () if announced is None else self._addresses.response_urls(message.to, announced)
+        if urls and isinstance(message, RESPONSES):
+            return self._cluster.listening(message.to, urls)
+        return self.find(message.to)
+
+    def _is_connected(self, peer: NodeId) -> bool:
+        target = self._cluster.members.get(peer)
+        return target is None or (target not in self._disconnected and self.find(peer) is not None)
 
     # Raft messages
 
@@ -347,14 +373,17 @@ class Process:
             target = cluster.members.get(message.to)
             if target is None:
                 continue
+            if self._route(message) is None:
+                self._lost(target, message)
+                continue
             if cluster.options.on_wire:
                 message = codec.decode_batch(codec.encode_framed(message))[0]
             # The transport never duplicates a message. Only proposals rely on that.
             once = type(message) is Propose
-            deliver, lost = partial(self._deliver, target, message), partial(self._lost, target, message)
-            cluster.network.post((self.number, target), deliver, lost, once=once)
+            deliver = partial(self._deliver, target, message, self._addresses.own)
+            cluster.network.post((self.number, target), deliver, partial(self._lost, target, message), once=once)
 
-    def _deliver(self, target: int, message: Message) -> None:
+    def _deliver(self, target: int, message: Message, announced: Announcement) -> None:
         process = self._cluster.process(target)
         if process is None:
             self._lost(target, message)
@@ -363,6 +392,7 @@ class Process:
             self._refuse(target)
         else:
             self._disconnected.discard(target)
+            process._announced[message.sender] = announced
             process.loop.run_in(process.replica.receive, message)
 
     def _lost(self, target: int, message: Message) -> None:
@@ -373,8 +403,8 @@ class Process:
     def _connect(self) -> None:
         """Open a stream to every peer periodically, as the transport does even if there is nothing to send."""
         self.loop.call_later(CONNECT_SECONDS, self._connect)
-        for peer in self.replica.membership.peers:
-            target = self._cluster.members.get(peer)
+        for peer in self._addresses.urls:
+            target = self.find(peer)
             if target is not None and target != self.number:
                 self._cluster.network.post((self.number, target), partial(self._connected, target))
 
@@ -399,9 +429,9 @@ class Process:
             raise ConnectionError(error.message) from error
 
     async def _call(self, peer: NodeId, path: str, requests: Sequence[bytes], timeout: float) -> bytes:
-        target = self._cluster.members.get(peer)
+        target = self._cluster.listening(peer, self.replica.membership.peers.get(peer, ()))
         if target is None:
-            raise ConnectionError(f"member {peer:x} is not known")
+            raise ConnectionError(f"member {peer:x} is not at a known address")
         metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
         return await self._caller.call(target, path, requests, timeout, port="peer", metadata=metadata)
 

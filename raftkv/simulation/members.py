@@ -2,11 +2,12 @@
 
 The operator grows the cluster by two voters, most of them through learners, and shrinks it again by removing random
 members, often the leader. Added members get new machines, so that after a long run none of the founders may be left.
+In some runs it also moves members to other addresses.
 """
 
 import asyncio
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import count, islice
 
 from google.protobuf.message import Message
@@ -15,6 +16,7 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.invariants import Violation
+from raftkv.simulation.options import ADDRESS_CHANGES
 
 _CLUSTER = "/etcdserverpb.Cluster/"
 _ENDPOINT = -271
@@ -23,6 +25,8 @@ GROWTH = 2
 PAUSE_SECONDS = 1.0
 CONCURRENT_CHANGES = 0.3
 """Probability that two changes are requested at the same time."""
+MOVES = 0.5
+"""Probability that a change is one of an address, in runs that have them."""
 SETTLE_SECONDS = 8.0
 """Time after which a change with an unknown outcome can no longer take effect."""
 
@@ -41,6 +45,10 @@ class Operator:
         self._caller = cluster.caller(_ENDPOINT)
         self._growing = True
         self._stopping = False
+        self._moves = ADDRESS_CHANGES in cluster.options.faults
+        self._new_urls = (f"http://moved{number}:2380" for number in count())
+        self._newest: tuple[int, dict[NodeId, str]] = 0, {}
+        """The newest member list that any member has applied: its log index, and the URL of each member."""
         self.changes = 0
         """Number of changes that were acknowledged."""
 
@@ -50,6 +58,8 @@ class Operator:
 
     async def run(self) -> None:
         """Change members until `stop`."""
+        if self._moves:
+            self._keep_moving_machines()
         while not self._stopping:
             await asyncio.sleep(self._rng.expovariate(1 / PAUSE_SECONDS))
             members = await self._running_members()
@@ -114,6 +124,33 @@ class Operator:
         if not self._stopping:
             self._cluster.scheduler.after(1.0, self.start_added_members)
 
+    # Moving members
+
+    async def _move(self, member: NodeId) -> None:
+        request = rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=[next(self._new_urls)])
+        if await self._call("MemberUpdate", request) is not None:
+            self._cluster.scheduler.after(0.0, self._move_machines)
+
+    def _keep_moving_machines(self) -> None:
+        """Also complete moves whose outcome was unknown, until the run ends."""
+        self._cluster.scheduler.after(0.0, self._move_machines)
+        self._cluster.scheduler.after(PAUSE_SECONDS, self._keep_moving_machines)
+
+    def _move_machines(self) -> None:
+        """Give every machine its listed address. Some restart for that, and others keep running, as when a name in DNS
+        changes."""
+        cluster = self._cluster
+        for membership in (process.replica.membership for process in cluster.processes()):
+            if membership.changed_at > self._newest[0]:
+                self._newest = membership.changed_at, {one.ID: one.peerURLs[0] for one in membership.members}
+        for member, number in cluster.members.items():
+            machine = cluster.machines[number]
+            url = self._newest[1].get(member, machine.url)
+            if url != machine.url:
+                machine.url = url
+                if machine.process is not None and not self._stopping and self._rng.random() < 0.7:
+                    cluster.kill_and_restart(number, self._rng.random())
+
     # Changing members
 
     async def _change(self, members: Members, number: int) -> None:
@@ -125,7 +162,9 @@ class Operator:
             self._growing = False
         elif len(voters) <= least:
             self._growing = True
-        if learners and self._rng.random() < 0.9:
+        if self._moves and self._rng.random() < MOVES:
+            await self._move(self._choose_victim([*learners, *voters]))
+        elif learners and self._rng.random() < 0.9:
             await self._promote(learners[0])
         elif self._growing and not learners:
             # The URL is reused until the list of members shows that an earlier attempt succeeded.
@@ -151,11 +190,12 @@ class Operator:
 class MembershipModel:
     """The members that follow from the log; a model of `raftkv.replica.membership`."""
 
-    def __init__(self, founders: Iterable[NodeId]) -> None:
+    def __init__(self, founders: Mapping[NodeId, Sequence[str]]) -> None:
+        """`founders` maps IDs to peer URLs."""
         self.voters = set(founders)
         self.learners: set[NodeId] = set()
         self._removed: set[NodeId] = set()
-        self._urls: dict[NodeId, frozenset[str]] = {}
+        self.urls = {member: frozenset(urls) for member, urls in founders.items()}
 
     def apply(self, entry: Entry) -> None:
         """Apply the next entry of the log. An impossible change has no effect.
@@ -175,14 +215,21 @@ class MembershipModel:
         elif kind == "remove" and self.voters != {change.remove} and change.remove in self.voters | self.learners:
             self.voters.discard(change.remove)
             self.learners.discard(change.remove)
-            self._urls.pop(change.remove, None)
+            del self.urls[change.remove]
             self._removed.add(change.remove)
+        elif kind == "update" and change.update.ID in self.urls:
+            self._take_urls(change.update)
 
     def _add(self, member: rpc_pb2.Member, index: int) -> None:
         if member.ID in self.voters | self.learners | self._removed:
             raise Violation(f"I10: entry {index} reuses the member ID {member.ID:x}")
+        if self._take_urls(member):
+            (self.learners if member.isLearner else self.voters).add(member.ID)
+
+    def _take_urls(self, member: rpc_pb2.Member) -> bool:
+        """Give a member its URLs. Return False if another member has one of them."""
         urls = frozenset(member.peerURLs)
-        if any(urls & others for others in self._urls.values()):
-            return
-        self._urls[member.ID] = urls
-        (self.learners if member.isLearner else self.voters).add(member.ID)
+        if any(urls & taken for other, taken in self.urls.items() if other != member.ID):
+            return False
+        self.urls[member.ID] = urls
+        return True

@@ -19,6 +19,8 @@ MEMBER_CHANGES = "member-changes"
 """Fault type: an operator changes the members during the whole run."""
 PARTITIONED_CHANGE = "partitioned-change"
 """Fault type that needs an operator too, to start and remove the members it leaves behind."""
+ADDRESS_CHANGES = "address-changes"
+"""Fault type: the operator also moves members to other peer URLs."""
 OVERLOAD = "overload"
 """Fault type: many requests at the same time, to members with low limits."""
 CLOCK_SKEW = "clock-skew"
@@ -107,7 +109,13 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "fault_interval": (0.7, 2.0, 5.0),
 }
 """Options that are drawn, and their equally probable values."""
-PROBABILITIES = {MEMBER_CHANGES: 0.25, PARTITIONED_CHANGE: 0.08, OVERLOAD: 0.15, LONG_STALL: 0.15}
+PROBABILITIES = {
+    MEMBER_CHANGES: 0.25,
+    PARTITIONED_CHANGE: 0.08,
+    ADDRESS_CHANGES: 0.12,
+    OVERLOAD: 0.15,
+    LONG_STALL: 0.15,
+}
 """Probability that a seed has a fault type; 1/3 for all others."""
 
 
@@ -137,7 +145,7 @@ def draw(
         faults = frozenset(
             kind for kind in kinds if generator(seed, f"with/{kind}").random() < PROBABILITIES.get(kind, 1 / 3)
         )
-    if PARTITIONED_CHANGE in faults:
+    if faults & {PARTITIONED_CHANGE, ADDRESS_CHANGES}:
         faults |= {MEMBER_CHANGES}
     if nodes is None:
         # A cluster that grows from one member sometimes has two, and then both are needed for a quorum.

@@ -166,9 +166,9 @@ class Simulation:
         running = sorted(replica.node.id for replica in replicas)
         if any(running != [member.ID for member in replica.membership.members] for replica in replicas):
             return False
-        removed = [process.replica for process in self.cluster.processes() if process.replica not in replicas]
-        # A removed member that knows none of the current ones cannot disturb them either.
-        return all(replica.membership.peers.keys().isdisjoint(running) for replica in removed)
+        removed = [process for process in self.cluster.processes() if process.replica not in replicas]
+        # A removed member that finds none of the current ones cannot disturb them either.
+        return all(process.find(member) is None for process in removed for member in running)
 
     # Checks
 
@@ -215,9 +215,12 @@ class Simulation:
             raise Violation(f"I19: members have different histories: {sorted(hashes)}")
 
     def _check_members(self) -> None:
-        """Check the configuration of all members (I10)."""
+        """Check the configuration (I10) and the peer URLs (I22) of all members."""
         cluster = self.cluster
-        model = MembershipModel(member for member, number in cluster.members.items() if number < self.options.nodes)
+        founders = list(cluster.members.items())[: self.options.nodes]
+        model = MembershipModel(
+            {member: cluster.machines[number].config.initial_advertise_peer_urls for member, number in founders}
+        )
         for entry in cluster.invariants.committed:
             model.apply(entry)
         for process in cluster.serving():
@@ -227,6 +230,9 @@ class Simulation:
                     f"I10: member {process.number} has {found}; the log says voters {sorted(model.voters)} and "
                     f"learners {sorted(model.learners)}"
                 )
+            urls = {member.ID: frozenset(member.peerURLs) for member in process.replica.membership.members}
+            if urls != model.urls:
+                raise Violation(f"I22: member {process.number} has the peer URLs {urls}; the log says {model.urls}")
 
     def _check_registers(self) -> None:
         for key, accesses in sorted(self.clients.accesses.items()):

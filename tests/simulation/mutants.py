@@ -19,6 +19,7 @@ from raftkv.mvcc import META, LmdbBackend
 from raftkv.mvcc.store import Store, Txn
 from raftkv.mvcc.table import ConsistentScan
 from raftkv.pb import log_pb2
+from raftkv.peer.addresses import AddressBook
 from raftkv.raft import ConfState, Entry, EntryKind, RaftNode, RequestVoteResponse
 from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
@@ -499,6 +500,15 @@ def stale_applied_index_after_snapshot(original: Any) -> Any:
             original(self)
 
     return load
+
+
+# Addresses
+
+
+@_replaces(AddressBook, "response_urls")
+def ignores_announced_addresses(original: Any) -> Any:
+    """A member responds only to the addresses in its own member list."""
+    return lambda self, caller, announced: ()
 
 
 # Watches

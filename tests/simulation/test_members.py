@@ -7,7 +7,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
-from raftkv.raft import NodeId
+from raftkv.raft import AppendEntriesResponse, Message, NodeId
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import Options
 from raftkv.simulation.scheduler import SECOND
@@ -149,6 +149,27 @@ def test_a_change_from_the_backlog_does_not_replace_the_configuration_of_a_snaps
     assert not replica.node.conf_state.learners
 
 
+def test_a_leader_is_elected_although_no_survivor_knows_that_a_move_is_committed(cluster: SimulatedCluster) -> None:
+    leader = cluster.members[leader_of(cluster)]
+    moved, other = (leader + 1) % 3, (leader + 2) % 3
+    cluster.kill(moved, power=False)
+
+    def cut_after_the_acknowledgement(message: Message) -> None:
+        if type(message) is AppendEntriesResponse:
+            cluster.network.cuts[leader, other] = 1
+
+    cluster.run_for(1.0)
+    cluster.on_message = cut_after_the_acknowledgement
+    member = next(member for member, number in cluster.members.items() if number == moved)
+    request = rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=["http://moved:2380"])
+    call(cluster, leader, CLUSTER + "MemberUpdate", request.SerializeToString())
+    cluster.kill(leader, power=True)
+    cluster.machines[moved].url = request.peerURLs[0]
+    cluster.start(moved)
+    assert [process.replica.membership.changed_at for process in cluster.processes()] == [0, 0]
+    put(cluster, moved, b"a", b"1")
+
+
 def grow(cluster: SimulatedCluster) -> None:
     """Add a learner, and promote it once it has caught up. Until then it serves only serializable reads."""
     leader_of(cluster)
@@ -174,7 +195,7 @@ def served(cluster: SimulatedCluster, machine: int, request: rpc_pb2.RangeReques
 
 
 def test_every_check_passes_while_members_change() -> None:
-    done = sim("--seeds", "3", "--seconds", "20", "--faults", "crash,isolation,member-changes", "--jobs", "1")
+    done = sim("--seeds", "6", "--seconds", "20", "--faults", "crash,isolation,member-changes", "--jobs", "1")
     result = json.loads(done.stdout)
     assert result["violations"] == []
-    assert result["changes"] >= 10
+    assert result["changes"] >= 20

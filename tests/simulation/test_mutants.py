@@ -37,6 +37,7 @@ GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partiti
         ("hands-over-to-slow-disks", 20, "long-stall", ("I27",)),
         ("hands-over-without-quorum", 40, "long-stall", ("I27",)),
         ("accepts-removed-members", 40, CHANGES, ("I10", "I23")),
+        ("ignores-announced-addresses", 40, "address-changes,crash,isolation", ("I23",)),
         ("snapshots-keep-old-members", 40, CHANGES, ("I5", "I10", "I24")),
     ],
 )

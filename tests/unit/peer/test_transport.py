@@ -13,8 +13,9 @@ import pytest
 
 from raftkv.http import HttpServer, listen
 from raftkv.peer import PeerTransport, transport
+from raftkv.peer.addresses import AddressBook, Announcement
 from raftkv.peer.authentication import CLUSTER_ID, FROM, TO
-from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Message
+from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, HeartbeatResponse, Message, Propose, RequestVote
 from raftkv.rpc import App, Method
 
 CLUSTER = 0xC1
@@ -41,12 +42,12 @@ class Host:
         self.transport = PeerTransport(
             self.cluster_id,
             self.member_id,
-            peers,
             on_messages=self._take,
             on_unreachable=self._lost,
             admit=self._admit,
             rng=random.Random(self.member_id),
         )
+        self.transport.update(AddressBook(peers))
         methods = {transport.MESSAGES: Method.client_stream(self.transport.receive)}
         app = App(methods, max_receive_bytes=(1 << 31) - 1)
         self._server = HttpServer(app, self._listener, max_concurrent_streams=100)
@@ -405,7 +406,7 @@ def test_members_can_be_added_and_removed() -> None:
             c = Host(3)
             try:
                 await c.start({})
-                a.transport.update({1: [a.url], 3: [c.url]})
+                a.transport.update(AddressBook({1: [a.url], 3: [c.url]}))
                 a.send(heartbeat(1, 2, 1))
                 await connect(a, c)
                 assert b.received == []
@@ -429,11 +430,11 @@ def test_the_connection_to_a_removed_member_is_closed() -> None:
         async with await asyncio.start_server(accept, "127.0.0.1", 0) as listener, hosts(1) as (a,):
             assert a.transport is not None
             url = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
-            a.transport.update({2: [url]})
+            a.transport.update(AddressBook({2: [url]}))
             await opened.wait()
             while not a.transport.connected[2]:
                 await asyncio.sleep(0)
-            a.transport.update({})
+            a.transport.update(AddressBook({}))
             await closed.wait()
 
     run(scenario())
@@ -446,5 +447,49 @@ def test_messages_to_unknown_members_and_to_itself_are_dropped() -> None:
             await connect(a, b)
             assert a.received == []
             assert a.unreachable in ([], [2])
+
+    run(scenario())
+
+
+def test_only_responses_go_to_an_announced_address() -> None:
+    async def scenario() -> None:
+        async with hosts(1) as (outdated,), hosts(2) as (leader,):
+            assert leader.transport is not None
+            assert outdated.transport is not None
+            urls = {1: [outdated.url], 2: [leader.url]}
+            leader.transport.update(AddressBook(urls, 5, Announcement((leader.url,), 5)))
+            await connect(leader, outdated)
+            response = HeartbeatResponse(1, 2, 1, b"")
+            outdated.send(Propose(1, 2, 1, (b"write",)), RequestVote(1, 2, 2, 0, 0, False, False), response)
+            await leader.until(lambda: bool(leader.received))
+            assert leader.received == [response]
+            assert outdated.transport.connected == {}
+
+    run(scenario())
+
+
+def test_the_newest_announcement_wins_over_that_of_an_old_copy() -> None:
+    async def scenario() -> None:
+        async with hosts(1) as (outdated,), hosts(2) as (leader,), hosts(2) as (copy,):
+            for caller, as_of in ((leader, 5), (copy, 3)):
+                assert caller.transport is not None
+                caller.transport.update(AddressBook({1: [outdated.url]}, as_of, Announcement((caller.url,), as_of)))
+                await connect(caller, outdated)
+            outdated.send(HeartbeatResponse(1, 2, 1, b""))
+            await leader.until(lambda: bool(leader.received))
+            assert not copy.admitted
+
+    run(scenario())
+
+
+def test_a_member_that_moves_announces_its_new_address_without_a_restart() -> None:
+    async def scenario() -> None:
+        async with hosts(1) as (outdated,), hosts(2) as (leader,):
+            assert leader.transport is not None
+            for as_of, url in enumerate(("http://127.0.0.1:1", leader.url), 1):
+                leader.transport.update(AddressBook({1: [outdated.url]}, as_of, Announcement((url,), as_of)))
+                await connect(leader, outdated)
+            outdated.send(HeartbeatResponse(1, 2, 1, b""))
+            await leader.until(lambda: bool(leader.received))
 
     run(scenario())

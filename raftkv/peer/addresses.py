@@ -1,0 +1,50 @@
+"""Where messages to other members go (docs/decisions/0015).
+
+A member sends to the URLs in its own member list. That list may be older than the leader's, and to update it the member
+must first respond to the leader. So every caller announces the URLs that its own list has for it, with the log index of
+that list. If the index is newer than the recipient's, responses go to the announced URLs. Nothing else does.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from raftkv.raft import AppendEntriesResponse, HeartbeatResponse, NodeId, ReadIndexResponse, RequestVoteResponse
+
+RESPONSES = (AppendEntriesResponse, HeartbeatResponse, ReadIndexResponse, RequestVoteResponse)
+"""The messages that may go to an announced address."""
+
+
+class Announcement(NamedTuple):
+    """The peer URLs of a caller, as of a membership change in its log."""
+
+    urls: tuple[str, ...] = ()
+    as_of: int = 0
+    """Log index of that change."""
+
+
+@dataclass(frozen=True, slots=True)
+class AddressBook:
+    """What one member knows about the peer URLs of all members."""
+
+    urls: Mapping[NodeId, Sequence[str]]
+    as_of: int = 0
+    """Log index of the last membership change that this member has applied."""
+    own: Announcement = Announcement()  # noqa: RUF009
+    """What this member announces. It comes from the log and never from flags, so a copy of the data directory that runs
+    elsewhere announces the original's address, and receives nothing."""
+
+    def response_urls(self, caller: NodeId, announced: Announcement) -> tuple[str, ...]:
+        """Return the URLs for responses to a caller, or nothing if those in `urls` apply.
+
+        A cluster that uses TLS between all members never responds without it.
+        """
+        if announced.as_of <= self.as_of or announced.urls == tuple(self.urls.get(caller, ())):
+            return ()
+        if all(map(_uses_tls, (url for urls in self.urls.values() for url in urls))):
+            return tuple(filter(_uses_tls, announced.urls))
+        return announced.urls
+
+
+def _uses_tls(url: str) -> bool:
+    return url.lower().startswith("https:")

@@ -1,0 +1,117 @@
+"""Members whose lists of addresses are out of date, and copies of members at other addresses."""
+
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.testing import until
+from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
+
+ELECTION_SECONDS = 0.5
+FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
+
+
+@pytest.fixture
+def three(tmp_path: Path) -> Iterator[Cluster]:
+    with cluster(tmp_path, 3, *FAST) as running:
+        yield running
+
+
+def move(member: Process, through: Process) -> None:
+    """Update the peer URL of a member, and stop it. It has the new address at its next start."""
+    (port,) = free_ports(1)
+    url = member.peer_url = f"http://127.0.0.1:{port}"
+    with through.client() as client:
+        until(lambda: client.member_update(member.member_id, [url]), "the URL is updated", START_SECONDS)
+    member.stop()
+    for flag in ("--listen-peer-urls", "--initial-advertise-peer-urls"):
+        member.set_flag(flag, url)
+    member.set_flag("--initial-cluster", f"{member.name}={url}")
+
+
+def add(running: Cluster, through: Process, *, learner: bool) -> tuple[Process, int]:
+    """Add a member and start it. Return it with its ID."""
+    member = running.new_member("added", through.directory, *FAST)
+    with through.client() as client:
+        added = until(lambda: client.member_add([member.peer_url], learner=learner), "it is added", START_SECONDS)
+    member.set_flag("--initial-cluster", ",".join(f"{one.name}={one.peer_url}" for one in running.members))
+    member.start()
+    return member, added.member.ID
+
+
+def assert_serve(*members: Process) -> None:
+    for member in members:
+        member.wait_ready()
+        with member.client() as client:
+            until(lambda: client.put("through", member.name), f"{member} accepts writes", START_SECONDS)  # noqa: B023
+
+
+def test_a_sole_member_that_has_moved_can_add_a_second_one(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, *FAST) as running:
+        (first,) = running.members
+        move(first, first)
+        first.start()
+        first.wait_ready()
+        second, _ = add(running, first, learner=False)
+        assert_serve(second, first)
+
+
+def test_a_member_elects_and_follows_one_that_was_added_while_it_was_down(three: Cluster) -> None:
+    removed, stopped, outdated = three.members
+    three.kill_and_disconnect(outdated)
+    added, added_id = add(three, removed, learner=True)
+    with stopped.client() as client:
+        until(lambda: client.member_promote(added_id), "the learner is promoted", START_SECONDS)
+        until(lambda: client.member_remove(removed.member_id), "a founder is removed", START_SECONDS)
+    added.wait_ready()
+    stopped.kill()
+    outdated.start()
+    assert_serve(outdated, added)
+
+
+def test_a_member_elects_and_follows_one_that_moved_while_it_was_down(three: Cluster) -> None:
+    moved, stopped, outdated = three.members
+    outdated.kill()
+    move(moved, moved)
+    moved.start()
+    assert_serve(moved)
+    stopped.kill()
+    outdated.start()
+    assert_serve(outdated, moved)
+
+
+def test_a_running_copy_of_a_member_neither_votes_nor_campaigns(three: Cluster, tmp_path: Path) -> None:
+    """The copy has the longest log, and one vote would elect it. The voter has missed a membership change, and
+    therefore believes what the copy announces."""
+    original, other, third = three.members
+    other.kill()
+    move(original, original)
+    original.start()
+    assert_serve(original)
+    third.kill()
+    original.stop()
+    copy = Process("copy", tmp_path, *free_ports(2), f"copy={original.peer_url}", *FAST)
+    shutil.copytree(original.data, copy.data)
+    try:
+        copy.start()
+        other.start()
+        wait_log(other, f"responding to member {original.member_id:x} at {original.peer_url}")
+        copy.wait_started()
+        term = copy.status().raftTerm
+        time.sleep(6 * ELECTION_SECONDS)
+        assert copy.status().raftTerm == term
+        assert other.status().leader == 0
+
+        original.start()
+        assert_serve(original, other)
+        status = copy.status()
+        assert (status.raftTerm, status.leader) == (term, 0)
+        assert "follows leader" not in copy.log()
+        with other.client() as client:
+            listed = {url for member in client.member_list().members for url in member.peerURLs}
+        assert listed == {member.peer_url for member in three.members}
+    finally:
+        copy.kill()
