@@ -1,7 +1,8 @@
 """Slices of history, for watchers that have not caught up with the store."""
 
 from bisect import bisect_left
-from collections.abc import Callable
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
 from contextlib import closing
 
 from raftkv.mvcc import Event, Store
@@ -19,6 +20,8 @@ SHARE_FACTOR = 3
 """Work that a slice may do for each unit of work in puts. It also covers the deletion that may follow each put."""
 SAVED_BYTES = 2 << 20
 """Share above which no more is saved up while all unsynced watchers wait for their clients."""
+_OVERHEAD_BYTES = 256
+"""Memory that `PreviousValues` counts for each value, besides its bytes."""
 
 
 class CatchUpShare:
@@ -49,6 +52,44 @@ def _written(store: Store) -> int:
     return store.counts.puts * EVENT_BYTES + store.counts.put_bytes
 
 
+class PreviousValues:
+    """The values that the latest revisions replaced, kept while a watcher with `prev_kv` is unsynced.
+
+    In the store they are scattered, so reading one costs more than the write did, above all if it is not in the page
+    cache.
+    """
+
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
+        self._by_revision: OrderedDict[int, tuple[bytes | None, ...]] = OrderedDict()
+        self.size = 0
+        """Bytes held, at most `max_bytes`."""
+
+    def add(self, events: Sequence[Event]) -> None:
+        """Keep the previous values of a new revision, and drop the oldest ones if necessary."""
+        values = tuple([event.previous() if callable(event.previous) else event.previous for event in events])
+        self._by_revision[events[0].revision] = values
+        self.size += _size(values)
+        while self.size > self._max_bytes:
+            self.size -= _size(self._by_revision.popitem(last=False)[1])
+
+    def fill_in(self, events: Sequence[Event]) -> None:
+        """Set the previous values that are known. `events` are whole revisions from the store, in order."""
+        revision = sub = 0
+        for event in events if self.size else ():
+            revision, sub = event.revision, sub + 1 if event.revision == revision else 0
+            if (values := self._by_revision.get(revision)) is not None:
+                event.previous = values[sub]
+
+    def clear(self) -> None:
+        self._by_revision.clear()
+        self.size = 0
+
+
+def _size(values: tuple[bytes | None, ...]) -> int:
+    return sum([_OVERHEAD_BYTES + len(value or b"") for value in values])
+
+
 class HistorySlice:
     """All events of the revisions from `first` to `last`."""
 
@@ -63,16 +104,16 @@ class HistorySlice:
         self._clock = clock
         # Most of the time is left for encoding, which reads the previous values.
         self._deadline = clock() + SLICE_SECONDS / 4
-        self._events: list[Event] = []
+        self.events: list[Event] = []
         size = 0
         with closing(store.changes_from(first)) as events:
             for event in events:
-                if self._events and event.revision != self._events[-1].revision:
+                if self.events and event.revision != self.events[-1].revision:
                     full = size >= SLICE_BYTES or event.revision - first >= SLICE_REVISIONS
-                    if (full and size + len(self._events) * EVENT_BYTES >= share) or self.overdue():
-                        self.last = self._events[-1].revision
+                    if (full and size + len(self.events) * EVENT_BYTES >= share) or self.overdue():
+                        self.last = self.events[-1].revision
                         break
-                self._events.append(event)
+                self.events.append(event)
                 size += len(event.encoded_kv)
         self._deadline = max(self._deadline, clock()) + SLICE_SECONDS * 3 / 4
         self._by_key: list[tuple[bytes, int]] | None = None
@@ -103,10 +144,10 @@ class HistorySlice:
     def _select(self, span: Interval) -> list[Event]:
         """Return the events of an interval, in order of revision, without examining all others."""
         if self._by_key is None:
-            self._by_key = sorted((event.key, position) for position, event in enumerate(self._events))
+            self._by_key = sorted((event.key, position) for position, event in enumerate(self.events))
         first, end = span
         low = bisect_left(self._by_key, (first, 0))
         high = len(self._by_key) if end is None else bisect_left(self._by_key, (end, 0))
-        if high - low == len(self._events):
-            return self._events
-        return [self._events[position] for position in sorted(position for _, position in self._by_key[low:high])]
+        if high - low == len(self.events):
+            return self.events
+        return [self.events[position] for position in sorted(position for _, position in self._by_key[low:high])]

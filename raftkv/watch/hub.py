@@ -27,7 +27,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.status import GO_NAMES, Code
 from raftkv.watch import event as wire
 from raftkv.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch, batch_events
-from raftkv.watch.history import CatchUpShare, HistorySlice
+from raftkv.watch.history import CatchUpShare, HistorySlice, PreviousValues
 from raftkv.watch.index import WatcherGroup, WatcherIndex
 from raftkv.watch.queue import ResponseQueue, WatchMemory
 
@@ -211,7 +211,7 @@ class Hub:
     1. The queue of a synced watcher has received all events up to `revision` that the watcher wants.
     2. The queue of an unsynced watcher has received all events below its `next_revision`.
     3. `_resumable` holds the streams with unsynced watchers whose queue has room.
-    4. `_unsynced` is the number of unsynced watchers.
+    4. `_unsynced` is the number of unsynced watchers, and `_unsynced_with_previous` that of those with `prev_kv`.
     """
 
     def __init__(
@@ -228,14 +228,16 @@ class Hub:
         """`header` encodes the response header of a revision. `on_unsynced` is called when `sync` has work.
 
         `rng` balances the index; clients must not know its seed. `max_bytes` limits the memory of all watchers, and
-        separately that of all queues. `clock` returns seconds, and limits the duration of a slice.
+        separately that of all queues. An eighth as much holds previous values. `clock` returns seconds, and limits the
+        duration of a slice.
         """
         self._store = store
         self._header = header
         self._on_unsynced = on_unsynced
         self._clock = clock
         self._share = CatchUpShare(store)
-        self._unsynced = 0
+        self._unsynced = self._unsynced_with_previous = 0
+        self.previous_values = PreviousValues(max_bytes // 8)
         self.fragment_bytes = fragment_bytes
         self.memory = WatchMemory(max_bytes)
         self.revision = store.revision
@@ -292,7 +294,7 @@ class Hub:
             self._index.remove(watcher.span, watcher.options, watcher)
             return
         del unsynced[watcher]
-        self._unsynced -= 1
+        self._count_unsynced(watcher, -1)
         if not unsynced:
             self._resumable.pop(watcher.stream, None)
 
@@ -317,6 +319,8 @@ class Hub:
         """Collect the changes of a revision. `notify` must be called before anything else reads the store."""
         if self._index:
             self._committed += events
+        if self._unsynced_with_previous:
+            self.previous_values.add(events)
 
     def notify(self) -> None:
         """Send everything committed since the last call to the synced watchers."""
@@ -374,8 +378,15 @@ class Hub:
     def _unsync(self, watcher: Watcher, next_revision: int) -> None:
         watcher.next_revision = next_revision
         watcher.stream.unsynced[watcher] = None
-        self._unsynced += 1
+        self._count_unsynced(watcher, 1)
         self.resume(watcher.stream)
+
+    def _count_unsynced(self, watcher: Watcher, change: int) -> None:
+        self._unsynced += change
+        if watcher.options & PREV_KV:
+            self._unsynced_with_previous += change
+            if not self._unsynced_with_previous:
+                self.previous_values.clear()
 
     def resume(self, stream: WatchStream) -> None:
         """Let the unsynced watchers of a stream continue, if its queue has room."""
@@ -410,6 +421,7 @@ class Hub:
             self._cancel_compacted(first.stream)
         else:
             history = HistorySlice(self._store, first.next_revision, self._header, share, self._clock)
+            self.previous_values.fill_in(history.events)
             served = self._watchers_within(history, first)
             for watcher in served:
                 self._send_history(watcher, history)
@@ -457,7 +469,7 @@ class Hub:
             watcher.next_revision = max(watcher.next_revision, history.last + 1)
         else:
             del watcher.stream.unsynced[watcher]
-            self._unsynced -= 1
+            self._count_unsynced(watcher, -1)
             watcher.next_revision = max(watcher.next_revision, self.revision)
             self._index.add(watcher.span, watcher.options, watcher)
 

@@ -502,3 +502,23 @@ def test_deep_queues_leave_half_of_the_memory_to_others(tmp_path: Path) -> None:
             world.put(b"%d" % number, bytes(100_000))
     assert [stream.queue.size >> 20 for stream in streams] == [4, 4, 0, 0, 0]
     world.close()
+
+
+def test_previous_values_are_kept_within_a_limit_while_a_watcher_needs_them(tmp_path: Path) -> None:
+    world = World(tmp_path / "previous", max_bytes=8 * 100_000)
+    kept = world.hub.previous_values
+    world.put(b"k")
+    client = world.client()
+    client.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=1))
+    world.put(b"k")
+    assert not kept.size
+    client.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=1, prev_kv=True))
+    for number in range(40):
+        world.put_all({b"k1": bytes([number]) * 2000, b"k2": bytes([number]) * 3000})
+        assert 0 < kept.size <= 100_000
+    events = list(world.store.changes_from(world.store.revision - 10))
+    kept.fill_in(events)
+    assert all(isinstance(event.previous, bytes) for event in events)
+    world.settle()
+    assert not kept.size
+    world.close()
