@@ -2,14 +2,13 @@
 
 import struct
 import zlib
-from collections import deque
-from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import chain
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
+from raftkv.chunked import PIECE_BYTES as PIECE_BYTES
+from raftkv.chunked import ChunkedMessage as ChunkedMessage
 from raftkv.status import Code, StatusError
 
 M = TypeVar("M", bound=Message)
@@ -17,11 +16,6 @@ M = TypeVar("M", bound=Message)
 _PREFIX: Final = struct.Struct(">BI")
 PREFIX_BYTES: Final = 5
 _GZIP = 31
-PIECE_BYTES = 128 << 10
-"""Larger bodies are sent in pieces of this size. Otherwise, a body that a slow client reads would block the other
-streams of its connection."""
-_SMALL_BYTES = 4 << 10
-"""Smaller parts are joined with the next one."""
 _UNITS = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 
 
@@ -32,56 +26,6 @@ class FramedMessages:
     data: bytes
     count: int = 1
     """Number of messages for metrics. A message that spans several pieces counts in one of them."""
-
-
-Part = tuple[list[bytes], int]
-
-
-class ChunkedMessage:
-    """A message created over several event-loop iterations, or a response body that is sent in several pieces.
-
-    It is never joined as a whole. Each piece is joined when it is sent, and each part is released afterwards.
-    """
-
-    __slots__ = ("bytes", "parts")
-
-    def __init__(self, *pieces: bytes) -> None:
-        self.bytes = 0
-        self.parts: deque[Part] = deque()
-        """Pieces that were added together, with their total size."""
-        self.add(list(pieces))
-
-    def add(self, pieces: list[bytes]) -> None:
-        """Append pieces. The list must not change afterwards."""
-        size = sum(map(len, pieces))
-        self.parts.append((pieces, size))
-        self.bytes += size
-
-    def __len__(self) -> int:
-        return self.bytes
-
-    def __iter__(self) -> Iterator[bytes]:
-        return chain.from_iterable(pieces for pieces, _ in self.parts)
-
-    def pieces(self) -> Iterator[bytes]:
-        """Yield everything, once, in pieces of about `PIECE_BYTES`."""
-        parts = self.parts
-        small: list[bytes] = []
-        while parts:
-            part, size = parts.popleft()
-            if small or size < _SMALL_BYTES:
-                part, small = [*small, *part], []
-            if size < _SMALL_BYTES and parts:
-                small = part
-                continue
-            # Use the average size: adding up the sizes would take as long as joining the pieces.
-            step = max(1, PIECE_BYTES * len(part) // max(size, 1))
-            for begin in range(0, len(part), step):
-                piece = part[begin] if step == 1 else b"".join(part[begin : begin + step])
-                if len(piece) <= 2 * PIECE_BYTES:
-                    yield piece
-                else:
-                    yield from (piece[at : at + PIECE_BYTES] for at in range(0, len(piece), PIECE_BYTES))
 
 
 Response = bytes | list[bytes] | ChunkedMessage

@@ -1,0 +1,76 @@
+"""Messages that are too large to be copied in one event loop iteration."""
+
+from collections import deque
+from collections.abc import Iterator
+from itertools import chain
+
+PIECE_BYTES = 128 << 10
+"""Larger bodies are sent in pieces of this size. Otherwise, a body that a slow client reads would block the other
+streams of its connection."""
+_SMALL_BYTES = 4 << 10
+"""Smaller parts are joined with the next one."""
+
+Part = tuple[list[bytes], int]
+
+
+class ChunkedMessage:
+    """A message created over several event-loop iterations, or a response body that is sent in several pieces.
+
+    It is never joined as a whole. Each piece is joined when it is sent, and each part is released afterwards.
+    """
+
+    __slots__ = ("bytes", "parts")
+
+    def __init__(self, *pieces: bytes) -> None:
+        self.bytes = 0
+        self.parts: deque[Part] = deque()
+        """Pieces that were added together, with their total size."""
+        if pieces:
+            self.add(list(pieces))
+
+    def add(self, pieces: list[bytes], size: int = -1) -> None:
+        """Append pieces, whose total size may be given. The list belongs to the message afterwards."""
+        if size < 0:
+            size = sum(map(len, pieces))
+        self.bytes += size
+        parts = self.parts
+        if parts:
+            last, last_size = parts[-1]
+            if last_size + size <= PIECE_BYTES:
+                last += pieces
+                parts[-1] = last, last_size + size
+                return
+        parts.append((pieces, size))
+
+    def extend(self, other: "ChunkedMessage") -> None:
+        """Append another message, which must not be used afterwards."""
+        for pieces, size in other.parts:
+            self.add(pieces, size)
+
+    def __len__(self) -> int:
+        return self.bytes
+
+    def __iter__(self) -> Iterator[bytes]:
+        if len(self.parts) == 1:
+            return iter(self.parts[0][0])
+        return chain.from_iterable(pieces for pieces, _ in self.parts)
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yield everything, once, in pieces of about `PIECE_BYTES`."""
+        parts = self.parts
+        small: list[bytes] = []
+        while parts:
+            part, size = parts.popleft()
+            if small or size < _SMALL_BYTES:
+                part, small = [*small, *part], []
+            if size < _SMALL_BYTES and parts:
+                small = part
+                continue
+            # Use the average size: adding up the sizes would take as long as joining the pieces.
+            step = max(1, PIECE_BYTES * len(part) // max(size, 1))
+            for begin in range(0, len(part), step):
+                piece = part[begin] if step == 1 else b"".join(part[begin : begin + step])
+                if len(piece) <= 2 * PIECE_BYTES:
+                    yield piece
+                else:
+                    yield from (piece[at : at + PIECE_BYTES] for at in range(0, len(piece), PIECE_BYTES))
