@@ -22,9 +22,10 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
-    "api/call_checks api/kv api/messages observe/histogram",
+    "api/call_checks api/kv api/messages chunked observe/histogram",
     "http/connection http/frames http/hpack http/http2 http/limits http/requests http/stream",
     "mvcc/encoding mvcc/interval mvcc/keyspace mvcc/lmdb_backend mvcc/ranges mvcc/store mvcc/table mvcc/validate",
+    "mvcc/duplicates mvcc/txn mvcc/view mvcc/writer",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "rpc/app rpc/framing rpc/cancellation rpc/counters rpc/method rpc/requests rpc/unary_call",
     "replica/alarms replica/apply replica/background replica/leadership replica/proposals replica/quota",

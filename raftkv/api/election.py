@@ -67,8 +67,7 @@ class ElectionService:
         await replica.linearizable()
         with lock_queue.without_codes():
             await lock_queue.check_read(replica, prefix, context)
-        revision = replica.store.revision
-        kv = await lock_queue.oldest_key(replica, prefix)
+        kv, revision = await lock_queue.oldest_key(replica, prefix)
         if kv is None:
             raise lock_queue.error_without_code(NO_LEADER)
         return [lock_queue.encode_response(replica, pb.LeaderResponse(kv=kv), revision)]
@@ -86,8 +85,7 @@ class ElectionService:
             await lock_queue.check_read(replica, prefix, context)
         sent = (b"", 0)
         while True:
-            revision = replica.store.revision
-            leader = await lock_queue.oldest_key(replica, prefix)
+            leader, revision = await lock_queue.oldest_key(replica, prefix)
             if leader is None:
                 with lock_queue.KeyEvents(replica, prefix, lock_queue.prefix_end(prefix), after=revision) as events:
                     await events.next()

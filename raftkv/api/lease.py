@@ -2,21 +2,21 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
 
 from raftkv import errors
 from raftkv.api.access import authenticate, caller, check_user
 from raftkv.api.messages import decode
 from raftkv.lease import MAX_TTL_SECONDS
 from raftkv.mvcc import validate
-from raftkv.mvcc.encoding import varint
+from raftkv.mvcc.encoding import bytes_field, int_field, varint
 from raftkv.pb import rpc_pb2
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context, Incoming
 from raftkv.status import Code, StatusError
+from raftkv.steps import OPERATION_COST, Steps, slices
 
-LEASES_PER_ITERATION = 500
-"""Number of leases checked per event loop iteration."""
 MAX_RENEWALS_PER_BATCH = 1024
 """Maximum number of renewals on one stream that wait for the leader at the same time. Further requests are read
 afterwards."""
@@ -109,13 +109,15 @@ class LeaseService:
         if self._auth.enabled:
             keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(body).keys
             await self._replica.linearizable()
-            self._check_keys(context, keys)
+            await self._replica.scheduler.run(partial(self._check_keys, context, keys))
         return [self._replica.header(), body]
 
-    def _check_keys(self, context: Context, keys: Iterable[bytes]) -> None:
+    def _check_keys(self, context: Context, keys: Sequence[bytes]) -> Steps[None]:
         self._auth.check_user(caller(context))
-        if keys:
-            self._replica.authorizer.check_keys_read(caller(context), keys)
+        yield OPERATION_COST
+        for some in slices(keys):
+            self._replica.authorizer.check_keys_read(caller(context), some)
+            yield 2 * len(some)
 
     async def lease_leases(self, request: bytes, context: Context) -> list[bytes]:
         """Return the leases known to this member. The leader returns those that expire soonest first.
@@ -123,18 +125,17 @@ class LeaseService:
         As in etcd, the caller must be allowed to read the keys of all leases.
         """
         if self._auth.enabled:
-            await self._check_all_leases(context)
-        header, soonest_first = self._replica.header(), self._leases.lessor.soonest_first()
-        return [header, await asyncio.to_thread(_encode_leases, soonest_first)]
+            await check_user(self._replica, caller(context))
+        return await self._replica.scheduler.run(partial(self._list_leases, context))
 
-    async def _check_all_leases(self, context: Context) -> None:
-        await check_user(self._replica, caller(context))
-        for number, lease in enumerate(list(self._leases.store.leases.values()), 1):
-            self._check_keys(context, lease.keys or ())
-            if not number % LEASES_PER_ITERATION:
-                await asyncio.sleep(0)
-
-
-def _encode_leases(soonest_first: Callable[[], list[int]]) -> bytes:
-    leases = [rpc_pb2.LeaseStatus(ID=lease_id) for lease_id in soonest_first()]
-    return rpc_pb2.LeaseLeasesResponse(leases=leases).SerializeToString()
+    def _list_leases(self, context: Context) -> Steps[list[bytes]]:
+        yield OPERATION_COST
+        if self._auth.enabled:
+            for lease in list(self._leases.store.leases.values()):
+                yield from self._check_keys(context, list(lease.keys or ()))
+        pieces = [self._replica.header()]
+        ranking = yield from self._leases.lessor.soonest_first()
+        while some := ranking.take():
+            pieces.append(b"".join([bytes_field(b"\x12", int_field(b"\x08", lease_id)) for _, lease_id in some]))
+            yield 2 * len(some)
+        return pieces

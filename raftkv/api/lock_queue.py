@@ -14,7 +14,8 @@ import contextlib
 import logging
 import sys
 from collections import deque
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
+from functools import partial
 from typing import TypeVar
 
 from google.protobuf.message import Message
@@ -24,14 +25,15 @@ from raftkv.api import access
 from raftkv.api.lease import LeaseService
 from raftkv.api.messages import RequestLimits, decode
 from raftkv.auth import MEMBER
+from raftkv.mvcc import Store, validate
 from raftkv.mvcc import encoding as enc
-from raftkv.mvcc import validate
 from raftkv.mvcc.interval import Interval, interval
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.replica.replica import Replica
-from raftkv.rpc import Context
+from raftkv.rpc import ChunkedMessage, Context
 from raftkv.rpc.framing import Deframer
 from raftkv.status import Code, StatusError
+from raftkv.steps import Steps
 
 M = TypeVar("M", bound=Message)
 
@@ -39,8 +41,6 @@ logger = logging.getLogger(__name__)
 
 SESSION_TTL_SECONDS = 60
 """TTL of the lease created for a caller without one."""
-KEYS_PER_ITERATION = 1000
-"""Number of keys examined per event loop iteration, which takes a few milliseconds."""
 
 
 class KeyEvents:
@@ -172,12 +172,8 @@ class QueuePlace:
 
     async def _predecessor(self) -> bytes | None:
         """Return the key just before ours. Keys created during the search come after ours."""
-        found: kv_pb2.KeyValue | None = None
-        async for kv in keys_under(self._replica, self._prefix):
-            if kv.create_revision < self.create_revision and (
-                found is None or kv.create_revision > found.create_revision
-            ):
-                found = kv
+        newest_older = rpc_pb2.RangeRequest(sort_order="DESCEND", max_create_revision=self.create_revision - 1)
+        found, _ = await _first_key(self._replica, self._prefix, newest_older)
         return None if found is None else found.key
 
     def leave(self) -> None:
@@ -236,15 +232,6 @@ def read_key(replica: Replica, key: bytes) -> kv_pb2.KeyValue | None:
     return None if encoded_kv is None else enc.decode_kv(encoded_kv)
 
 
-async def keys_under(replica: Replica, prefix: bytes) -> AsyncIterator[kv_pb2.KeyValue]:
-    """Read the keys under a prefix that ends in a slash from the local store. There may be a million of them, so they
-    are read over several event loop iterations."""
-    for number, encoded_kv in enumerate(replica.store.select(_below(prefix)), 1):
-        yield enc.decode_kv(encoded_kv)
-        if not number % KEYS_PER_ITERATION:
-            await asyncio.sleep(0)
-
-
 def prefix_end(prefix: bytes) -> bytes:
     """Return the end of the range of all keys under a prefix that ends in a slash."""
     return prefix[:-1] + b"0"
@@ -254,13 +241,25 @@ def _below(prefix: bytes) -> Interval:
     return interval(prefix, prefix_end(prefix))
 
 
-async def oldest_key(replica: Replica, prefix: bytes) -> kv_pb2.KeyValue | None:
-    """Return the key that holds the lock or leads, at the current revision."""
-    found: kv_pb2.KeyValue | None = None
-    async for kv in keys_under(replica, prefix):
-        if found is None or kv.create_revision < found.create_revision:
-            found = kv
-    return found
+async def oldest_key(replica: Replica, prefix: bytes) -> tuple[kv_pb2.KeyValue | None, int]:
+    """Return the key that holds the lock or leads, and the revision at which it was read."""
+    return await _first_key(replica, prefix, rpc_pb2.RangeRequest(sort_order="ASCEND"))
+
+
+async def _first_key(
+    replica: Replica, prefix: bytes, request: rpc_pb2.RangeRequest
+) -> tuple[kv_pb2.KeyValue | None, int]:
+    """Return the first key under a prefix by create revision, with the order and filters of `request`, and the revision
+    of the local store. The name of a lock may also be the prefix of a million other keys."""
+    request.MergeFrom(rpc_pb2.RangeRequest(key=prefix, range_end=prefix_end(prefix), sort_target="CREATE", limit=1))
+    return await replica.scheduler.run(partial(_read_first, replica.store, request))
+
+
+def _read_first(store: Store, request: rpc_pb2.RangeRequest) -> Steps[tuple[kv_pb2.KeyValue | None, int]]:
+    revision, response = store.revision, ChunkedMessage()
+    yield from store.read_range(request, response)
+    kvs = rpc_pb2.RangeResponse.FromString(b"".join(response)).kvs
+    return kvs[0] if kvs else None, revision
 
 
 def encode_response(replica: Replica, response: Message, revision: int) -> bytes:

@@ -4,7 +4,6 @@ from dataclasses import dataclass
 
 from google.protobuf.message import Message
 
-from raftkv.api.large_reads import LARGE_KEYS
 from raftkv.replica.replica import Replica
 from raftkv.rpc.framing import decode as decode
 
@@ -15,8 +14,6 @@ class RequestLimits:
 
     max_request_bytes: int = 1_572_864
     max_txn_ops: int = 128
-    large_keys: int = LARGE_KEYS
-    """Number of keys above which a range is read in slices."""
 
 
 def encode(replica: Replica, response: Message) -> list[bytes]:

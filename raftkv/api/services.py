@@ -14,7 +14,6 @@ from raftkv.api.call_checks import with_call_checks
 from raftkv.api.cluster import ClusterService
 from raftkv.api.election import ElectionService
 from raftkv.api.kv import KVService
-from raftkv.api.large_reads import LARGE_KEYS
 from raftkv.api.lease import LeaseService
 from raftkv.api.lock import LockService
 from raftkv.api.maintenance import MaintenanceService
@@ -28,14 +27,10 @@ from raftkv.rpc.rate_limits import RateLimiter
 from raftkv.rpc.timing import with_timing
 
 
-def client_methods(
-    config: Config, replica: Replica, *, audit: AuditLog | None = None, large_keys: int = LARGE_KEYS
-) -> dict[str, Method]:
+def client_methods(config: Config, replica: Replica, *, audit: AuditLog | None = None) -> dict[str, Method]:
     """Return the methods by path, with all interceptors that the settings ask for. Raises RuntimeError if a method
     cannot be served safely, for example because it has no access rule."""
-    limits = RequestLimits(
-        max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops, large_keys=large_keys
-    )
+    limits = RequestLimits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
     services = {
         "etcdserverpb.KV": KVService(replica, limits),
         "etcdserverpb.Watch": WatchService(replica, progress_seconds=config.watch_progress_notify_interval_seconds),

@@ -12,6 +12,7 @@ from raftkv.auth.permissions import Caller, Permissions
 from raftkv.auth.store import AuthStore
 from raftkv.mvcc.interval import interval
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.steps import OPERATION_COST, Steps, finish
 
 LeaseKeys = Callable[[int], Iterable[bytes]]
 """Returns the keys attached to a lease, or nothing if the lease does not exist."""
@@ -38,9 +39,12 @@ class Authorizer:
             return
         caller = Caller(proposal.caller.user, proposal.caller.revision)
         if name == "put":
-            self._put(self._auth.permissions(caller), proposal.put)
+            permissions, put = self._auth.permissions(caller), proposal.put
+            _put(permissions, put)
+            if put.lease:
+                self._lease(permissions, put.lease)
         elif name == "txn":
-            self._txn(self._auth.permissions(caller), proposal.txn)
+            finish(self.check_txn(caller, proposal.txn))
         elif name == "delete_range":
             _delete_range(self._auth.permissions(caller), proposal.delete_range)
         elif name == "lease_revoke":
@@ -56,8 +60,14 @@ class Authorizer:
     def check_range(self, caller: Caller, request: rpc_pb2.RangeRequest) -> None:
         self._auth.check_read(caller, interval(request.key, request.range_end))
 
-    def check_txn(self, caller: Caller, request: rpc_pb2.TxnRequest) -> None:
-        self._txn(self._auth.permissions(caller), request)
+    def check_proposed_txn(self, proposal: log_pb2.Proposal) -> Steps[None]:
+        """Like `check_proposal` for a transaction, in steps. No lease may change between them."""
+        if not proposal.caller.member:
+            yield from self.check_txn(Caller(proposal.caller.user, proposal.caller.revision), proposal.txn)
+
+    def check_txn(self, caller: Caller, request: rpc_pb2.TxnRequest) -> Steps[None]:
+        """Check a transaction against the permissions that the caller has now."""
+        return self._txn(self._auth.permissions(caller), request, set())
 
     def check_renewal(self, caller: Caller, lease_id: int) -> None:
         """Check that the caller may renew a lease, which keeps the attached keys alive."""
@@ -68,37 +78,42 @@ class Authorizer:
         for key in keys:
             _read(permissions, key)
 
-    def _txn(self, permissions: Permissions, request: rpc_pb2.TxnRequest) -> None:
+    def _txn(self, permissions: Permissions, request: rpc_pb2.TxnRequest, leases: set[int]) -> Steps[None]:
+        """`leases` are those that have been checked."""
         for compare in request.compare:
             _read(permissions, compare.key, compare.range_end)
+            yield OPERATION_COST
         for branch in (request.success, request.failure):
             for op in branch:
-                self._operation(permissions, op)
-
-    def _operation(self, permissions: Permissions, op: rpc_pb2.RequestOp) -> None:
-        kind = op.WhichOneof("request")
-        if kind == "request_range":
-            _read(permissions, op.request_range.key, op.request_range.range_end)
-        elif kind == "request_put":
-            self._put(permissions, op.request_put)
-        elif kind == "request_delete_range":
-            _delete_range(permissions, op.request_delete_range)
-        elif kind == "request_txn":
-            self._txn(permissions, op.request_txn)
-        else:
-            raise errors.PermissionDenied
-
-    def _put(self, permissions: Permissions, request: rpc_pb2.PutRequest) -> None:
-        _write(permissions, request.key)
-        if request.lease:
-            self._lease(permissions, request.lease)
-        if request.prev_kv:
-            _read(permissions, request.key)
+                kind = op.WhichOneof("request")
+                if kind == "request_range":
+                    _read(permissions, op.request_range.key, op.request_range.range_end)
+                elif kind == "request_put":
+                    put = op.request_put
+                    _put(permissions, put)
+                    if put.lease and put.lease not in leases and not permissions.root:
+                        leases.add(put.lease)
+                        for key in self._lease_keys(put.lease):
+                            _write(permissions, key)
+                            yield 2
+                elif kind == "request_delete_range":
+                    _delete_range(permissions, op.request_delete_range)
+                elif kind == "request_txn":
+                    yield from self._txn(permissions, op.request_txn, leases)
+                else:
+                    raise errors.PermissionDenied
+                yield OPERATION_COST
 
     def _lease(self, permissions: Permissions, lease_id: int) -> None:
         if not permissions.root:
             for key in self._lease_keys(lease_id):
                 _write(permissions, key)
+
+
+def _put(permissions: Permissions, request: rpc_pb2.PutRequest) -> None:
+    _write(permissions, request.key)
+    if request.prev_kv:
+        _read(permissions, request.key)
 
 
 def _delete_range(permissions: Permissions, request: rpc_pb2.DeleteRangeRequest) -> None:

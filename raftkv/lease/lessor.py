@@ -24,6 +24,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 
 from raftkv.lease.store import Lease, LeaseStore
+from raftkv.steps import SORT_COST, Ranking, Steps, slices
 
 LONGEST_CHECKPOINT_SECONDS = 60.0
 SHORTEST_CHECKPOINT_SECONDS = 5.0
@@ -161,13 +162,17 @@ class Lessor:
         self._start_timer(lease)
         return max(0.0, self._expiry[lease.id] - self._now())
 
-    def soonest_first(self) -> Callable[[], list[int]]:
-        """Return a function that sorts the current leases by expiry, or by id if this member is not primary.
+    def soonest_first(self) -> Steps[Ranking[tuple[float, int]]]:
+        """Sort the leases that exist at the first step by expiry, or by id if this member is not primary.
 
-        There may be many leases, so the function may be called in any thread.
+        Return their expiry and id.
         """
+        ranking = Ranking[tuple[float, int]]()
         ids, expiry = list(self._store.leases), self._expiry.copy()
-        return lambda: sorted(ids, key=lambda lease_id: (expiry.get(lease_id, math.inf), lease_id))
+        for some in slices(ids):
+            ranking.add([(expiry.get(lease_id, math.inf), lease_id) for lease_id in some])
+            yield SORT_COST * len(some)
+        return ranking
 
     def has_due(self) -> bool:
         """Return whether `take_expired` or `take_checkpoints` has something to do."""

@@ -15,8 +15,10 @@ from raftkv.mvcc.keyspace import (
     stored_compaction,
 )
 from raftkv.mvcc.lmdb_backend import LmdbBackend
-from raftkv.mvcc.ranges import RangePart
+from raftkv.mvcc.ranges import RangePart, RangeStream
 from raftkv.mvcc.store import Store
+from raftkv.mvcc.txn import Txn
+from raftkv.mvcc.view import StoreReplacedError
 
 __all__ = [
     "AUTH",
@@ -30,9 +32,12 @@ __all__ = [
     "HistoryHash",
     "LmdbBackend",
     "RangePart",
+    "RangeStream",
     "RevisionRegression",
     "Store",
+    "StoreReplacedError",
     "Tables",
+    "Txn",
     "View",
     "etcd_history",
     "hash_as_etcd",

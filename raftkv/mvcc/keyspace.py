@@ -12,15 +12,16 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice
+from itertools import accumulate, islice
 from typing import Final, Protocol
 
 from raftkv import errors
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.backend import META, REVISIONS, Backend, Flush, Tables
 from raftkv.mvcc.interval import Interval
-from raftkv.mvcc.table import ConsistentScan, KeyLifetimes, ShardedDict, SortedTable
+from raftkv.mvcc.table import KeyLifetimes, Position, ShardedDict, SortedTable
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, SLICE_ITEMS
 
 REVISION: Final = struct.Struct(">QI")
 _NUMBER = struct.Struct(">Q")
@@ -34,10 +35,15 @@ COMPACTION_KEYS = 100
 """Number of keys that compaction reads ahead."""
 VERSIONS_PER_STEP = 10
 """Maximum number of versions removed in one step of compaction."""
-SLICE_KEYS = 4096
-PAST_KEYS_MAX = 128
-"""Maximum number of keys with history per slice: each may need a backend read."""
+SLICE_BYTES: Final = 1 << 20
+"""Size after which a slice ends."""
+BACKEND_READ_COST: Final = 64
+"""Cost of reading an old version from the backend, which may have to decode a block of many."""
+SUPERSEDED_BYTES: Final = 64 << 20
+"""Maximum size of the versions cached for reads in progress. Each counts as at least a kibibyte."""
 
+Slice = tuple[list[bytes], int, Interval | None, int]
+"""Encoded keys, their size, the rest of their interval (None if nothing is left), and the cost of reading them."""
 Version = tuple[int, int, bool]
 """One retained version of a key: main revision, sub revision, whether it is a tombstone."""
 Versions = tuple[Version, ...] | list[Version]
@@ -127,6 +133,7 @@ class Keyspace:
     1. `revision` never decreases, not even after a crash or a compaction.
     2. `_history` lists all retained versions of its keys, oldest first, including the newest.
     3. Reads at or above `compacted_revision` return the same before, during and after physical compaction.
+    4. Physical compaction pauses while a read is in progress that started before the compaction.
     """
 
     def __init__(self, backend: Backend) -> None:
@@ -140,9 +147,17 @@ class Keyspace:
         self._history: SortedTable[Versions] = SortedTable()
         self._subs: ShardedDict[int] = ShardedDict()
         """Sub revision, unless 0, of live keys that are not in `_history`."""
-        self._lifetimes = KeyLifetimes()
+        self.lifetimes = KeyLifetimes()
         self._compaction: Iterator[None] | None = None
-        self._scans: list[ConsistentScan] = []
+        self._readers: dict[int, int] = {}
+        """Number of reads in progress, by the compacted revision at their start."""
+        self._superseded: dict[Position, bytes] = {}
+        """Cache of the versions replaced during those reads, by their position."""
+        self._superseded_bytes = 0
+        self.slice_keys = SLICE_ITEMS
+        """Maximum number of keys per slice."""
+        self.generation = 0
+        """Number of times that another store has replaced this one."""
         self.revision = stored_revision(backend)
         self.compacted_revision = stored_compaction(backend)
         self._load()
@@ -155,7 +170,7 @@ class Keyspace:
             deleted = record.startswith(DELETED)
             key = record[1:] if deleted else enc.kv_key(record)
             if main > self.compacted_revision and (deleted or key not in newest):
-                self._lifetimes.add(main, key, created=not deleted)
+                self.lifetimes.add(main, sub, key, created=not deleted)
             versions = history.get(key)
             if versions is not None:
                 history[key] = _append(versions, (main, sub, deleted))
@@ -185,9 +200,8 @@ class Keyspace:
         self.backend = other.backend
         self.revision, self.compacted_revision = other.revision, other.compacted_revision
         self._newest, self._history, self._subs = other._newest, other._history, other._subs
-        self._lifetimes = other._lifetimes
-        # Scans continue over the previous tables, which no longer change.
-        self._scans = []
+        self.lifetimes = other.lifetimes
+        self.generation += 1
         self._compaction = self._compact_history() if self.compacted_revision > 0 else None
 
     # Metadata and flushes
@@ -208,13 +222,13 @@ class Keyspace:
     # Reads
 
     def check_put(self, request: rpc_pb2.PutRequest) -> None:
-        """Raises: KeyNotFound, LeaseNotFound; in etcd's order."""
+        """Raises: LeaseNotFound, KeyNotFound; in etcd's order."""
+        if request.lease and (self.leases is None or not self.leases.exists(request.lease)):
+            raise errors.LeaseNotFound
         needs_key = request.ignore_value or request.ignore_lease
         self.counts.ranges += needs_key or request.prev_kv
         if needs_key and request.key not in self._newest:
             raise errors.KeyNotFound
-        if request.lease and (self.leases is None or not self.leases.exists(request.lease)):
-            raise errors.LeaseNotFound
 
     def check_revision(self, revision: int) -> None:
         """Raises: FutureRev, Compacted. A revision of 0 or less means the newest."""
@@ -237,55 +251,119 @@ class Keyspace:
         low, high = self._newest.positions(span)
         return list(self._newest.islice(low, high))
 
-    def select(self, span: Interval, limit: int = 0) -> list[bytes]:
-        """Return the encoded live keys of the interval, in key order, up to `limit` (0: all)."""
-        low, high = self._newest.positions(span)
-        if limit and limit < high - low:
-            high = low + limit
-        return self._newest.values_between(low, high)
+    def select(self, span: Interval) -> list[bytes]:
+        """Return the encoded live keys of the interval, in key order. Not for requests: it blocks."""
+        return self._newest.values(self._newest.keys(span))
 
-    def count_at(self, span: Interval, revision: int) -> int:
-        """Return the number of keys that existed in the interval at a revision."""
-        return self.count(span) - self._lifetimes.growth_since(revision, span)
+    # Reads of any revision, for `ReadView`
 
-    def select_at(self, span: Interval, revision: int, limit: int = 0) -> list[bytes]:
-        """Return the interval as it was at an old revision, in key order, up to `limit` encoded keys (0: all)."""
-        encoded_kvs: list[bytes] = []
-        first: bytes | None = span[0]
-        while first is not None and not 0 < limit <= len(encoded_kvs):
-            found, first = self.slice_at((first, span[1]), revision, limit + PAST_KEYS_MAX if limit else SLICE_KEYS)
-            encoded_kvs += found
-        return encoded_kvs[:limit] if limit else encoded_kvs
+    def retain_history(self) -> int:
+        """Keep all history that is readable now until `release_history`, and return the argument for that call."""
+        compacted = self.compacted_revision
+        self._readers[compacted] = self._readers.get(compacted, 0) + 1
+        return compacted
 
-    def slice_at(self, span: Interval, revision: int, max_keys: int) -> tuple[list[bytes], bytes | None]:
-        """Examine up to `max_keys` keys from the start of the interval, at a revision that is not compacted.
+    def release_history(self, compacted: int) -> None:
+        """Undo one call of `retain_history`."""
+        self._readers[compacted] -= 1
+        if not self._readers[compacted]:
+            del self._readers[compacted]
+            if self._superseded and not self._readers:
+                self._superseded, self._superseded_bytes = {}, 0
 
-        Return the encoded keys that existed then, in key order, and the first key of the rest of the interval; None if
-        nothing is left.
+    def changed_since(self, position: Position) -> bool:
+        """Return whether there may be changes at or after a position."""
+        return position[0] <= self.revision
+
+    def version_at(self, key: bytes, position: Position) -> tuple[bytes | None, int]:
+        """Return the encoded version of a key before a position, or None, and the cost of reading it."""
+        if not self.changed_since(position):
+            return self._newest.get(key), 1
+        versions = self._history.get(key)
+        if versions is None:
+            # A key with a single version had the same value then, unless it was created later.
+            newest = self._newest.get(key)
+            if newest is None or (enc.kv_mod_revision(newest), self._subs.get(key, 0)) >= position:
+                return None, 1
+            return newest, 1
+        earlier = bisect_left(versions, position)
+        if not earlier or versions[earlier - 1][2]:
+            return None, 1
+        if earlier == len(versions):
+            return self._newest.get(key), 1
+        main, sub, _ = versions[earlier - 1]
+        cached = self._superseded.get((main, sub))
+        if cached is not None:
+            return cached, 1
+        return self.backend.get(REVISIONS, REVISION.pack(main, sub)), BACKEND_READ_COST
+
+    def slice_at(self, span: Interval, position: Position, max_keys: int, reverse: bool) -> Slice:
+        """Return up to `max_keys` keys from the start of an interval, or from its end, as they were before a position.
+
+        The work is bounded, so the slice may have fewer keys, or none, although more follow.
         """
-        live = list(islice(self._newest.keys(span), max_keys))
-        max_past = min(max_keys, PAST_KEYS_MAX)
-        past = list(islice(self._history.keys(span), max_past))
-        bounds = [keys[-1] for keys, full in ((live, max_keys), (past, max_past)) if len(keys) == full]
-        keys = sorted({*live, *past}) if past else live
-        cut = min(bisect_right(keys, min(bounds)) if bounds else len(keys), max_keys)
-        rest = keys[cut - 1] + b"\0" if bounds or cut < len(keys) else None
-        del keys[cut:]
-        # A live key with a single version had the same value at the revision, unless it was created later.
-        created, history, newest = self._created_since(revision, live), self._history, self._newest
-        found = [
-            self.version_before(key, revision + 1, 0) if key in history else newest[key]
-            for key in keys
-            if key not in created
-        ]
-        return [encoded_kv for encoded_kv in found if encoded_kv is not None], rest
+        changed = self.changed_since(position)
+        size = self.slice_keys if changed else min(self.slice_keys, max_keys)
+        keys = list(islice(self._newest.keys(span, reverse), size))
+        more = len(keys) == size
+        stale: set[bytes] | None = None
+        if changed:
+            past = list(islice(self._history.keys(span, reverse), size))
+            stale = self._stale_keys(keys, past, position)
+            if deleted := [key for key in past if key not in self._newest]:
+                keys = sorted(keys + deleted, reverse=reverse)
+                stale.update(deleted)
+            more = more or len(past) == size or len(keys) > size
+            del keys[size:]
+        cost = OPERATION_COST + len(keys)
+        if stale:
+            encoded_kvs, examined, reading = self._versions_at(keys, stale, position, max_keys)
+            cost += reading
+        else:
+            encoded_kvs = self._newest.values(keys[:max_keys])
+            examined = len(encoded_kvs)
+        size_bytes = sum(map(len, encoded_kvs))
+        if size_bytes > SLICE_BYTES:
+            sizes = list(accumulate(map(len, encoded_kvs)))
+            del encoded_kvs[bisect_right(sizes, SLICE_BYTES) + 1 :]
+            size_bytes, examined = sizes[len(encoded_kvs) - 1], keys.index(enc.kv_key(encoded_kvs[-1])) + 1
+        rest: Interval | None = None
+        if more or examined < len(keys):
+            last = keys[examined - 1]
+            rest = (span[0], last) if reverse else (last + b"\0", span[1])
+        return encoded_kvs, size_bytes, rest, cost + size_bytes // BYTES_PER_UNIT
 
-    def _created_since(self, revision: int, live: list[bytes]) -> set[bytes]:
-        """Return the keys of `live` whose only version is newer than the revision."""
-        newest, history = self._newest, self._history
-        if self._lifetimes.count_since(revision) <= len(live):
-            return {key for key in self._lifetimes.created_since(revision) if key not in history}
-        return {key for key in live if key not in history and enc.kv_mod_revision(newest[key]) > revision}
+    def _stale_keys(self, live: list[bytes], past: list[bytes], position: Position) -> set[bytes]:
+        """Return keys that may have changed at or after a position. `past` are the keys with history."""
+        created = self.lifetimes.created_since(position, 4 * len(live))
+        stale = set(live) if created is None else created.intersection(live)
+        stale.update(
+            [
+                key
+                for key, versions in zip(past, self._history.values(past), strict=True)
+                if versions[-1][0] >= position[0]
+            ]
+        )
+        return stale
+
+    def _versions_at(
+        self, keys: list[bytes], stale: set[bytes], position: Position, max_keys: int
+    ) -> tuple[list[bytes], int, int]:
+        """Return the versions of the first keys before a position, the number of keys examined, and the cost."""
+        encoded_kvs: list[bytes] = []
+        examined = cost = 0
+        for key in keys:
+            examined += 1
+            if key in stale:
+                encoded_kv, reading = self.version_at(key, position)
+                cost += reading
+            else:
+                encoded_kv = self._newest[key]
+            if encoded_kv is not None:
+                encoded_kvs.append(encoded_kv)
+            if len(encoded_kvs) == max_keys or cost > 2 * SLICE_ITEMS:
+                break
+        return encoded_kvs, examined, cost
 
     # History
 
@@ -306,15 +384,7 @@ class Keyspace:
 
         The revision must not be below the compacted one. The key must have been changed since.
         """
-        versions = self._history.get(key)
-        if versions is None or not (position := bisect_left(versions, (main, sub))):
-            return None
-        main_before, sub_before, deleted = versions[position - 1]
-        if deleted:
-            return None
-        if position == len(versions):
-            return self.newest(key)
-        return self.backend.get(REVISIONS, REVISION.pack(main_before, sub_before))
+        return self.version_at(key, (main, sub))[0]
 
     # Compaction
 
@@ -325,7 +395,6 @@ class Keyspace:
         if revision > self.revision:
             raise errors.FutureRev
         self.compacted_revision = revision
-        self._lifetimes.forget(revision)
         self.set_meta(_COMPACTED, _NUMBER.pack(revision))
         self._compaction = self._compact_history()
 
@@ -338,6 +407,8 @@ class Keyspace:
         """Remove the compacted history of up to `max_keys` keys (by default, in 1 ms). Return whether any is left."""
         if self._compaction is None:
             return False
+        if self._readers and min(self._readers) < self.compacted_revision:
+            return True
         for _ in range(max_keys):
             if next(self._compaction, self) is self:
                 self._compaction = None
@@ -346,6 +417,7 @@ class Keyspace:
 
     def _compact_history(self) -> Iterator[None]:
         """Yield after each key, and after every `VERSIONS_PER_STEP` versions of a key."""
+        self.lifetimes.forget(self.compacted_revision)
         first: bytes | None = b""
         while first is not None:
             # Keys may be added between two steps, but only compaction removes them from `_history`.
@@ -385,10 +457,8 @@ class Keyspace:
 
     def record_put(self, key: bytes, encoded_kv: bytes, newest: bytes | None, main: int, sub: int) -> None:
         """Store a new version of a key. `newest` is the version that it replaces, if any."""
-        for scan in self._scans:
-            scan.before_change(key, newest)
         if newest is None:
-            self._lifetimes.add(main, key, created=True)
+            self.lifetimes.add(main, sub, key, created=True)
         if newest is not None or key in self._history:
             self._add_version(key, newest, (main, sub, False))
         elif sub:
@@ -405,22 +475,32 @@ class Keyspace:
         encoded_kvs = list(map(self._newest.pop, keys))
         records = {}
         for sub, (key, encoded_kv) in enumerate(zip(keys, encoded_kvs, strict=True), first_sub):
-            for scan in self._scans:
-                scan.before_change(key, encoded_kv)
             self._add_version(key, encoded_kv, (main, sub, True))
             records[REVISION.pack(main, sub)] = DELETED + key
-        self._lifetimes.add_deletions(main, keys)
+        self.lifetimes.add_deletions(main, first_sub, keys)
         self.backend.put_revisions(records)
         return encoded_kvs
 
     def _add_version(self, key: bytes, newest: bytes | None, version: Version) -> None:
         versions = self._history.get(key)
+        if self._readers and newest is not None:
+            self._cache_superseded(key, newest, versions)
         if versions is None:
             assert newest is not None, "a key without history has a live version"
             first = (enc.kv_mod_revision(newest), self._subs.pop(key, 0), False)
             self._history[key] = (first, version)
         elif (longer := _append(versions, version)) is not versions:
             self._history[key] = longer
+
+    def _cache_superseded(self, key: bytes, newest: bytes, versions: Versions | None) -> None:
+        """Keep a version that reads in progress may need. From the backend, they might not keep up with the writes."""
+        size = max(len(newest), 1024)
+        self._superseded_bytes += size
+        if self._superseded_bytes > SUPERSEDED_BYTES:
+            self._superseded, self._superseded_bytes = {}, size
+        self._superseded[
+            enc.kv_mod_revision(newest), self._subs.get(key, 0) if versions is None else versions[-1][1]
+        ] = newest
 
 
 def _append(versions: Versions, version: Version) -> Versions:

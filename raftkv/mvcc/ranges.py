@@ -1,25 +1,106 @@
-"""Range responses: selection, filters, order and limit, as in etcd's KV API, encoded without the header."""
+"""Range responses: selection, filters, order and limit, as in etcd's KV API, encoded without the header.
 
-from collections.abc import Generator, Iterator
+Ranges are read in steps (`raftkv.steps`), whatever their size. Keys are only decoded for filters, and for orders other
+than by key.
+"""
+
 from dataclasses import dataclass
+from typing import Any, Final
 
+from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.interval import Interval, interval
 from raftkv.mvcc.keyspace import Keyspace
-from raftkv.mvcc.table import ConsistentScan
+from raftkv.mvcc.table import Position
 from raftkv.mvcc.validate import has_revision_filter
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.mvcc.view import ReadView
+from raftkv.pb import rpc_pb2
+from raftkv.steps import BYTES_PER_UNIT, LARGE, OPERATION_COST, SORT_COST, Ranking, Steps
 
-_SORT_FIELDS: dict[int, str] = {
-    rpc_pb2.RangeRequest.KEY: "key",
+_SORT_FIELDS: Final[dict[int, str]] = {
     rpc_pb2.RangeRequest.VERSION: "version",
     rpc_pb2.RangeRequest.CREATE: "create_revision",
     rpc_pb2.RangeRequest.MOD: "mod_revision",
     rpc_pb2.RangeRequest.VALUE: "value",
 }
+_DESCEND: Final = rpc_pb2.RangeRequest.DESCEND
+_NO_MAXIMUM: Final = (1 << 62) - 1
+COUNT_OF_ONE: Final = b"\x20\x01"
 
-FIRST_SLICE_KEYS = 16
-MAX_SLICE_KEYS = 4096
+LARGE_KEYS: Final = 2_000
+"""Number of small keys above which a response is large."""
+FIRST_PART_KEYS: Final = 16
+MAX_PART_KEYS: Final = 4096
+
+
+def read_range(
+    view: ReadView, request: rpc_pb2.RangeRequest, position: Position, response: ChunkedMessage
+) -> Steps[None]:
+    """Append the body of the RangeResponse to `response`. Raises: FutureRev, Compacted.
+
+    A request without a revision sees the keyspace before `position`.
+    """
+    if request.revision > 0:
+        view.check_revision(request.revision)
+        position = (request.revision + 1, 0)
+    span = interval(request.key, request.range_end)
+    count = yield from view.count(span, position)
+    limit, filtered, keys_only = request.limit, has_revision_filter(request), request.keys_only
+    field, descending = _SORT_FIELDS.get(request.sort_target), request.sort_order == _DESCEND
+    unread = 0 if request.count_only else count
+    if 0 < limit < unread and not filtered and (field is None or not request.sort_order):
+        # Without an order or filters, etcd sorts only as many keys as it needs to set `more`.
+        unread = limit + 1
+    ranking: Ranking[tuple[Any, int, bytes]] | None = None
+    if field is not None:
+        ranking = Ranking(limit=max(limit, 0), descending=descending)
+    found = 0
+    rest: Interval | None = span
+    while unread and not (field is None and 0 < limit < found):
+        if rest is None:
+            raise RuntimeError(f"{unread} of {count} keys are missing before revision {position}")
+        encoded_kvs, size, rest, cost = view.slice(rest, position, unread, descending and field is None)
+        unread -= len(encoded_kvs)
+        if filtered:
+            cost += len(encoded_kvs)
+            encoded_kvs = _filter(encoded_kvs, request)
+            size = sum(map(len, encoded_kvs))
+        before, found = found, found + len(encoded_kvs)
+        if ranking is not None and field is not None:
+            cost += SORT_COST * len(encoded_kvs)
+            kept = ranking.add(_sort_items(encoded_kvs, field, before, descending))
+        else:
+            while 0 < limit < before + len(encoded_kvs):
+                size -= len(encoded_kvs.pop())
+            kept = len(encoded_kvs)
+            cost += _append(response, encoded_kvs, size, keys_only)
+        yield cost
+        if kept and view.collected <= LARGE_KEYS:
+            view.collected += kept + size // BYTES_PER_UNIT
+            if view.collected > LARGE_KEYS:
+                yield LARGE
+    while ranking is not None and (items := ranking.take(view.keyspace.slice_keys)):
+        yield len(items) + _append(response, [item[2] for item in items], -1, keys_only)
+    tail = _tail(count, more=0 < limit < found)
+    response.add([tail], len(tail))
+
+
+def _sort_items(encoded_kvs: list[bytes], field: str, before: int, descending: bool) -> list[tuple[Any, int, bytes]]:
+    """Return the items to sort for keys that follow `before` others. Ties keep key order, in both directions."""
+    sign = -1 if descending else 1
+    return [
+        (getattr(enc.decode_kv(encoded_kv), field), sign * number, encoded_kv)
+        for number, encoded_kv in enumerate(encoded_kvs, before)
+    ]
+
+
+def _append(response: ChunkedMessage, encoded_kvs: list[bytes], size: int, keys_only: bool) -> int:
+    """Append keys to a response, with their size if it is known (otherwise -1), and return the cost."""
+    if not keys_only:
+        response.add(encoded_kvs, size)
+        return 0
+    response.add([enc.without_value(encoded_kv) for encoded_kv in encoded_kvs])
+    return 2 * len(encoded_kvs)
 
 
 @dataclass(slots=True)
@@ -30,149 +111,81 @@ class RangePart:
     last: bool
 
 
-def can_scan(request: rpc_pb2.RangeRequest, current: int) -> bool:
-    """Return whether `RangeReader.scan_range` supports the request: it wants the newest versions, in key order."""
-    return not (0 < request.revision < current or request.count_only or has_revision_filter(request) or _sorts(request))
+class RangeStream:
+    """Reads a range without sorting or filters in parts: disjoint, in key order and at one revision.
 
+    The first parts are small, so that the client can start early. Later parts grow up to `max_bytes`, or to a single
+    larger key-value pair. The client sets the pace, so compaction only waits while a part is being read.
+    """
 
-class RangeReader(Keyspace):
-    """A keyspace that answers Range requests."""
+    def __init__(self, keyspace: Keyspace, request: rpc_pb2.RangeRequest, max_bytes: int) -> None:
+        """Raises: FutureRev, Compacted."""
+        keyspace.counts.ranges += 1
+        keyspace.check_revision(request.revision)
+        self._keyspace = keyspace
+        self._request = request
+        self._max_bytes = max_bytes
+        self._revision = request.revision if request.revision > 0 else keyspace.revision
+        self._rest: Interval | None = interval(request.key, request.range_end)
+        self._count: int | None = None
+        self._sent = 0
+        self._part_keys = FIRST_PART_KEYS
 
-    def range(self, request: rpc_pb2.RangeRequest, current: int = 0) -> list[bytes]:
-        """Return the body of the RangeResponse, in pieces. Raises: FutureRev, Compacted.
-
-        `current` is the newest revision that the request may see; 0: the store's.
-        """
-        self.counts.ranges += 1
-        revision = request.revision
-        if revision > 0:
-            self.check_revision(revision)
-        old = 0 < revision < (current or self.revision)
-        filtered = has_revision_filter(request)
-        plain = not (request.limit or request.keys_only or request.count_only or filtered)
-        if plain and not request.range_end and not old:
-            encoded_kv = self.newest(request.key)
-            return [] if encoded_kv is None else [encoded_kv, b"\x20\x01"]
-        span = interval(request.key, request.range_end)
-        count = self.count_at(span, revision) if old else self.count(span)
-        if request.count_only:
-            return [enc.int_field(b"\x20", count)]
-        # Without an order or filters, etcd sorts only as many keys as it needs to set `more`.
-        needs_all = filtered or request.limit <= 0 or request.sort_order != rpc_pb2.RangeRequest.NONE
-        limit = 0 if needs_all else request.limit + 1
-        encoded_kvs = self.select_at(span, revision, limit) if old else self.select(span, limit)
-        total = count
-        if filtered:
-            encoded_kvs = [encoded_kv for encoded_kv in encoded_kvs if _passes(enc.decode_kv(encoded_kv), request)]
-            total = len(encoded_kvs)
-        if _sorts(request):
-            # As in etcd, ties keep key order, and a target without an order sorts ascending.
-            field, descending = _SORT_FIELDS[request.sort_target], request.sort_order == rpc_pb2.RangeRequest.DESCEND
-            encoded_kvs.sort(key=lambda encoded_kv: getattr(enc.decode_kv(encoded_kv), field), reverse=descending)
-        more = 0 < request.limit < total
-        if more:
-            del encoded_kvs[request.limit :]
-        if request.keys_only:
-            encoded_kvs = [enc.without_value(encoded_kv) for encoded_kv in encoded_kvs]
-        encoded_kvs.append(_tail(count, more=more))
-        return encoded_kvs
-
-    def scan_range(self, request: rpc_pb2.RangeRequest, max_keys: int) -> Generator[tuple[list[bytes], bool]]:
-        """Yield the same pieces in slices of about `max_keys` keys, and whether more slices follow. Raises: FutureRev.
-
-        All slices show the keyspace as it was at the first one, though it may change between them. The caller must
-        close the generator.
-        """
-        self.counts.ranges += 1
-        self.check_revision(request.revision)
-        scan = ConsistentScan(self._newest, interval(request.key, request.range_end))
-        left = min(scan.count, request.limit) if request.limit > 0 else scan.count
-        tail = _tail(scan.count, more=left < scan.count)
-        encoded_kvs: list[bytes] = []
-        self._scans.append(scan)
-        try:
-            while left:
-                if scan.finished:
-                    raise RuntimeError(f"{left} of {scan.count} keys are missing")
-                encoded_kvs = scan.read(max_keys)
-                del encoded_kvs[left:]
-                left -= len(encoded_kvs)
-                if request.keys_only:
-                    encoded_kvs = [enc.without_value(encoded_kv) for encoded_kv in encoded_kvs]
-                if left:
-                    yield encoded_kvs, True
-        finally:
-            if scan in self._scans:
-                self._scans.remove(scan)
-        yield [*encoded_kvs, tail], False
-
-    def range_stream(self, request: rpc_pb2.RangeRequest, max_bytes: int) -> Iterator[RangePart]:
-        """Return the parts of a range without sorting or filters: disjoint, in key order and at one revision.
-
-        Each part takes a few milliseconds at most; its body may be empty. The first parts are small, so that the client
-        can start early. Later parts grow up to `max_bytes`, or to a single larger key-value pair.
+    def next_part(self) -> Steps[RangePart]:
+        """Return the next part. Steps that do not reach their end leave the stream where it was.
 
         Raises:
-            FutureRev, Compacted: also between two parts, if the revision has been compacted.
+            Compacted: the revision of the stream has been compacted since the previous part.
         """
-        self.counts.ranges += 1
-        self.check_revision(request.revision)
-        revision = request.revision if request.revision > 0 else self.revision
-        span = interval(request.key, request.range_end)
-        return self._parts(request, span, revision, self.count_at(span, revision), max_bytes)
+        view = ReadView(self._keyspace)
+        try:
+            view.check_revision(self._revision)
+            yield OPERATION_COST
+            return (yield from self._read(view))
+        finally:
+            view.close()
 
-    def _parts(
-        self, request: rpc_pb2.RangeRequest, span: Interval, revision: int, count: int, max_bytes: int
-    ) -> Iterator[RangePart]:
-        left = 0 if request.count_only else min(count, request.limit) if request.limit > 0 else count
-        tail = _tail(count, more=left < count and not request.count_only)
-        keys = FIRST_SLICE_KEYS
-        while left:
-            self.check_revision(revision)
-            encoded_kvs, first = self.slice_at(span, revision, min(keys, left))
-            left -= len(encoded_kvs)
-            if first is None and left:
-                raise RuntimeError(f"{left} of {count} keys are missing at revision {revision}")
-            if first is not None:
-                span = (first, span[1])
-            if request.keys_only:
-                encoded_kvs = [enc.without_value(encoded_kv) for encoded_kv in encoded_kvs]
-            *bodies, body = _split(encoded_kvs, max_bytes)
-            yield from (RangePart(whole, last=False) for whole in bodies)
-            if not left:
-                yield RangePart(body + tail, last=True)
-                return
-            yield RangePart(body, last=False)
-            if bodies:
-                keys = max(keys // 2, 1)
-            elif len(body) < max_bytes // 2:
-                keys = min(keys * 2, MAX_SLICE_KEYS)
-        yield RangePart(tail, last=True)
-
-
-def _split(encoded_kvs: list[bytes], max_bytes: int) -> Iterator[bytes]:
-    """Join key-value pairs into bodies of up to `max_bytes`."""
-    body: list[bytes] = []
-    size = 0
-    for encoded_kv in encoded_kvs:
-        if body and size + len(encoded_kv) > max_bytes:
-            yield b"".join(body)
-            body, size = [], 0
-        body.append(encoded_kv)
-        size += len(encoded_kv)
-    yield b"".join(body)
+    def _read(self, view: ReadView) -> Steps[RangePart]:
+        request, rest, count, position = self._request, self._rest, self._count, (self._revision + 1, 0)
+        if count is None:
+            count = yield from view.count(interval(request.key, request.range_end), position)
+            self._count = count
+        total = 0 if request.count_only else min(count, request.limit) if request.limit > 0 else count
+        wanted = min(total - self._sent, self._part_keys)
+        body: list[bytes] = []
+        size = 0
+        while len(body) < wanted:
+            if rest is None:
+                raise RuntimeError(f"some of {count} keys are missing at revision {self._revision}")
+            end = rest[1]
+            encoded_kvs, _, rest, cost = view.slice(rest, position, wanted - len(body))
+            for encoded_kv in encoded_kvs:
+                piece = enc.without_value(encoded_kv) if request.keys_only else encoded_kv
+                size += len(piece)
+                if body and size > self._max_bytes:
+                    rest, wanted = (enc.kv_key(piece), end), len(body)
+                    break
+                body.append(piece)
+            yield cost + len(encoded_kvs)
+        self._rest, self._sent = rest, self._sent + len(body)
+        self._part_keys = len(body) if size > self._max_bytes // 2 else min(2 * len(body), MAX_PART_KEYS)
+        last = self._sent == total
+        if last:
+            body.append(_tail(count, more=total < count and not request.count_only))
+        return RangePart(b"".join(body), last)
 
 
 def _tail(count: int, *, more: bool) -> bytes:
     return (b"\x18\x01" if more else b"") + enc.int_field(b"\x20", count)
 
 
-def _sorts(request: rpc_pb2.RangeRequest) -> bool:
-    return request.sort_target != rpc_pb2.RangeRequest.KEY or request.sort_order == rpc_pb2.RangeRequest.DESCEND
-
-
-def _passes(kv: kv_pb2.KeyValue, request: rpc_pb2.RangeRequest) -> bool:
-    mod, create = kv.mod_revision, kv.create_revision
-    return request.min_mod_revision <= mod <= (
-        request.max_mod_revision or mod
-    ) and request.min_create_revision <= create <= (request.max_create_revision or create)
+def _filter(encoded_kvs: list[bytes], request: rpc_pb2.RangeRequest) -> list[bytes]:
+    """Return the keys that pass the revision filters."""
+    min_mod, max_mod = request.min_mod_revision, request.max_mod_revision or _NO_MAXIMUM
+    min_create, max_create = request.min_create_revision, request.max_create_revision or _NO_MAXIMUM
+    passed = []
+    for encoded_kv in encoded_kvs:
+        kv = enc.decode_kv(encoded_kv)
+        if min_mod <= kv.mod_revision <= max_mod and min_create <= kv.create_revision <= max_create:
+            passed.append(encoded_kv)
+    return passed

@@ -7,18 +7,23 @@ therefore spread their keys over many dicts, which grow one by one.
 
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import compress, islice
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import compress
 from typing import Final, Generic, TypeVar
 
-from sortedcontainers import SortedDict, SortedList
+from sortedcontainers import SortedList
 
-from raftkv.mvcc.interval import Interval, contains
+from raftkv.mvcc.interval import Interval
+from raftkv.steps import SLICE_ITEMS, Steps
 
 V = TypeVar("V")
+Position = tuple[int, int]
+"""Main and sub revision of a change. A read before a position sees all earlier changes, and no others."""
 
 SHARDS: Final = 256
 _MASK: Final = SHARDS - 1
+_CHANGES_PER_UNIT: Final = 8
+"""Number of creations and deletions that cost one unit to count."""
 
 
 class ShardedDict(Generic[V]):
@@ -34,6 +39,10 @@ class ShardedDict(Generic[V]):
 
     def __setitem__(self, key: bytes, value: V) -> None:
         self._shards[hash(key) & _MASK][key] = value
+
+    def get(self, key: bytes, default: V) -> V:
+        """Return the value of a key; `default` if it is missing."""
+        return self._shards[hash(key) & _MASK].get(key, default)
 
     def pop(self, key: bytes, default: V) -> V:
         """Remove a key and return its value; `default` if it is missing."""
@@ -80,10 +89,10 @@ class SortedTable(Generic[V]):
         self._order.remove(key)
         return value
 
-    def keys(self, span: Interval) -> Iterator[bytes]:
-        """Iterate over the keys of an interval, in order."""
+    def keys(self, span: Interval, reverse: bool = False) -> Iterator[bytes]:
+        """Iterate over the keys of an interval, in order or in reverse order."""
         first, end = span
-        return iter(self.irange(first, end, inclusive=(True, False)))
+        return iter(self.irange(first, end, (True, False), reverse))
 
     def positions(self, span: Interval) -> tuple[int, int]:
         """Return the positions of an interval's first key and of the first key after it."""
@@ -91,10 +100,10 @@ class SortedTable(Generic[V]):
         low = self.bisect_left(first)
         return low, max(low, len(self._order) if end is None else self.bisect_left(end))
 
-    def values_between(self, low: int, high: int) -> list[V]:
-        """Return the values of the keys at positions `low` to `high` (exclusive), in order."""
+    def values(self, keys: Iterable[bytes]) -> list[V]:
+        """Return the values of keys. Raises: KeyError."""
         shards = self._shards
-        return [shards[hash(key) & _MASK][key] for key in self._order.islice(low, high)]
+        return [shards[hash(key) & _MASK][key] for key in keys]
 
     def update(self, values: Mapping[bytes, V]) -> None:
         """Add many keys, none of which may be present. Only for the start: it blocks."""
@@ -104,111 +113,74 @@ class SortedTable(Generic[V]):
         self._order.update(values)
 
 
-class ConsistentScan:
-    """Reads an interval of a table in slices, as it was when the scan began, while the table changes.
-
-    The table's owner reports each change beforehand, and the scan keeps the previous value of keys it has yet to reach.
-    So nothing is copied in advance, and the scan needs no history that a compaction could remove.
-
-    Invariants:
-    1. All keys before `_first` have been read.
-    2. `_previous` maps each later key that has changed to its value at the beginning; None if it did not exist.
-    """
-
-    __slots__ = ("_end", "_first", "_previous", "_table", "count")
-
-    def __init__(self, table: SortedTable[bytes], span: Interval) -> None:
-        self._table = table
-        self._first: bytes | None
-        self._first, self._end = span
-        self._previous: SortedDict[bytes, bytes | None] = SortedDict()
-        low, high = table.positions(span)
-        self.count = high - low
-        """Number of keys in the interval at the beginning."""
-
-    def before_change(self, key: bytes, value: bytes | None) -> None:
-        """Keep the value of a key that is about to change; None if it does not exist."""
-        if self._first is not None and contains((self._first, self._end), key):
-            self._previous.setdefault(key, value)
-
-    @property
-    def finished(self) -> bool:
-        """Whether all keys have been read."""
-        return self._first is None
-
-    def read(self, max_keys: int) -> list[bytes]:
-        """Return the values of the next keys, in order.
-
-        The slice covers up to `max_keys` present keys and as many changed ones. It can be empty before the end, if none
-        of these existed at the beginning.
-        """
-        if self._first is None:
-            return []
-        low, high = self._table.positions((self._first, self._end))
-        stop = min(low + max_keys, high)
-        self._first = next(self._table.islice(stop, stop + 1)) if stop < high else None
-        changed = list(islice(self._previous.irange(maximum=self._first, inclusive=(True, False)), max_keys + 1))
-        if len(changed) > max_keys:
-            self._first = changed.pop()
-            stop = self._table.bisect_left(self._first)
-        values = self._table.values_between(low, stop)
-        if not changed:
-            return values
-        found: dict[bytes, bytes | None] = dict(zip(self._table.islice(low, stop), values, strict=True))
-        for key in changed:
-            found[key] = self._previous.pop(key)
-        return [value for _, value in sorted(found.items()) if value is not None]
-
-
 class KeyLifetimes:
     """Creations and deletions of keys since the compacted revision, in order of revision.
 
     The number of keys at an old revision is the current number minus the difference since then. Puts of existing keys
     are not recorded.
 
-    Invariant: `_marks[i]` is revision * 2, plus 1 for a creation, of `_keys[i]`; `_marks` never decreases.
+    Invariant: `_marks[i]` is the main revision * 2, plus 1 for a creation, of `_keys[i]`, and `_subs[i]` is its sub
+    revision. These positions ascend.
     """
 
-    __slots__ = ("_keys", "_marks")
+    __slots__ = ("_forgotten", "_keys", "_marks", "_subs")
 
     def __init__(self) -> None:
         self._marks = array("Q")
+        self._subs = array("I")
         self._keys: list[bytes] = []
+        self._forgotten = 0
+        """Number of changes dropped from the front."""
 
-    def add(self, revision: int, key: bytes, *, created: bool) -> None:
-        """Record a creation or a deletion. Revisions must not decrease."""
-        self._marks.append(revision * 2 + created)
+    def add(self, main: int, sub: int, key: bytes, *, created: bool) -> None:
+        """Record a creation or a deletion."""
+        self._marks.append(main * 2 + created)
+        self._subs.append(sub)
         self._keys.append(key)
 
-    def add_deletions(self, revision: int, keys: Sequence[bytes]) -> None:
-        """Record deletions at one revision."""
-        self._marks.extend([revision * 2] * len(keys))
+    def add_deletions(self, main: int, first_sub: int, keys: Sequence[bytes]) -> None:
+        """Record consecutive deletions at one main revision."""
+        self._marks.extend([main * 2] * len(keys))
+        self._subs.extend(range(first_sub, first_sub + len(keys)))
         self._keys += keys
 
     def forget(self, revision: int) -> None:
-        """Drop everything up to and including a revision."""
-        position = self._position_after(revision)
-        del self._marks[:position]
-        del self._keys[:position]
+        """Drop everything up to and including a main revision."""
+        index = self._index((revision + 1, 0))
+        del self._marks[:index]
+        del self._subs[:index]
+        del self._keys[:index]
+        self._forgotten += index
 
-    def count_since(self, revision: int) -> int:
-        """Return the number of creations and deletions after a revision."""
-        return len(self._marks) - self._position_after(revision)
+    def created_since(self, position: Position, max_changes: int) -> set[bytes] | None:
+        """Return the keys created at or after a position, including keys deleted since; None if that takes looking at
+        more than `max_changes` changes."""
+        index = self._index(position)
+        if len(self._keys) - index > max_changes:
+            return None
+        return set(compress(self._keys[index:], [mark & 1 for mark in self._marks[index:]]))
 
-    def created_since(self, revision: int) -> set[bytes]:
-        """Return the keys created after a revision, including keys deleted since."""
-        position = self._position_after(revision)
-        return set(compress(self._keys[position:], [mark & 1 for mark in self._marks[position:]]))
-
-    def growth_since(self, revision: int, span: Interval) -> int:
-        """Return how many more keys the interval holds now than at a revision."""
-        first, end = span
-        position = self._position_after(revision)
+    def growth_since(self, position: Position, span: Interval) -> Steps[int]:
+        """Return how many more keys the interval holds at the first step than before a position."""
+        start, stop = self._forgotten + self._index(position), self._forgotten + len(self._keys)
         growth = 0
-        for mark, key in zip(self._marks[position:], self._keys[position:], strict=True):
+        while start < stop:
+            size = min(stop - start, SLICE_ITEMS * _CHANGES_PER_UNIT)
+            growth += self._growth(start - self._forgotten, size, span)
+            start += size
+            yield 1 + size // _CHANGES_PER_UNIT
+        return growth
+
+    def _growth(self, index: int, size: int, span: Interval) -> int:
+        first, end = span
+        growth = 0
+        for mark, key in zip(self._marks[index : index + size], self._keys[index : index + size], strict=True):
             if first <= key and (end is None or key < end):
                 growth += 1 if mark & 1 else -1
         return growth
 
-    def _position_after(self, revision: int) -> int:
-        return bisect_left(self._marks, max(0, revision + 1) * 2)
+    def _index(self, position: Position) -> int:
+        """Return the index of the first change at or after a position."""
+        main, sub = position
+        index = bisect_left(self._marks, main * 2)
+        return bisect_left(self._subs, sub, index, bisect_left(self._marks, main * 2 + 2)) if sub else index

@@ -1,13 +1,13 @@
 """Stateless checks of requests before they are proposed, as in etcd's v3rpc package."""
 
-from collections.abc import Sequence
-from itertools import chain
+import sys
 from typing import Final
 
 from raftkv import errors
-from raftkv.mvcc.interval import Interval, contains, interval
+from raftkv.mvcc.duplicates import Writes, check_duplicates
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code, StatusError
+from raftkv.steps import OPERATION_COST, Steps, finish
 
 _SORT_ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
 _SORT_TARGETS: Final = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
@@ -16,6 +16,8 @@ _EQUAL: Final = rpc_pb2.Compare.EQUAL
 
 PUT_OVERHEAD_BYTES: Final = 256
 LEASE_BYTES = 64
+MANY_OPERATIONS: Final = 512
+"""Number of compares and operations above which checking a transaction takes more than a millisecond."""
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:
@@ -46,6 +48,13 @@ def has_revision_filter(request: rpc_pb2.RangeRequest) -> bool:
     )
 
 
+def is_plain_get(request: rpc_pb2.RangeRequest) -> bool:
+    """Return whether the request wants the newest version of one key, as it is stored."""
+    return not (
+        request.range_end or request.revision or request.keys_only or request.count_only or has_revision_filter(request)
+    )
+
+
 def check_put(request: rpc_pb2.PutRequest) -> None:
     """Raises: EmptyKey, ValueProvided, LeaseProvided."""
     if not request.key:
@@ -62,17 +71,56 @@ def check_delete_range(request: rpc_pb2.DeleteRangeRequest) -> None:
         raise errors.EmptyKey
 
 
-def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
-    """Raises: TooManyOps, EmptyKey, DuplicateKey, and the errors of the operations.
+class TxnSummary:
+    """What the checks of a transaction have found out about it, in all its branches."""
+
+    __slots__ = ("compares_ranges", "operations", "put_cost", "read_only", "serializable")
+
+    def __init__(self) -> None:
+        self.put_cost = 0
+        """Size of the larger branch's puts for the quota: as in etcd, key, value and 256 bytes each."""
+        self.read_only = True
+        self.serializable = True
+        """Whether all operations are serializable ranges."""
+        self.compares_ranges = False
+        self.operations = 0
+        """Number of compares and operations."""
+
+    @property
+    def long_checks(self) -> bool:
+        """Whether it may take long to evaluate the compares and to check the operations, when they are applied."""
+        return self.compares_ranges or self.operations > MANY_OPERATIONS
+
+
+def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[TxnSummary]:
+    """Check a transaction. Raises: TooManyOps, EmptyKey, DuplicateKey, and the errors of the operations.
 
     As in etcd, a transaction uses as many of `max_ops` as its longest list (compares, success or failure) has elements.
-    Each nested transaction may use the rest, so the total can exceed `max_ops`.
+    Each nested transaction may use the rest, so the total is only limited by the size of the request.
     """
-    _check_operations(request, max_ops)
+    summary = TxnSummary()
+    success, failure = yield from _check_operations(request, max_ops, summary)
+    summary.put_cost = max(success.put_cost, failure.put_cost)
+    summary.read_only = not (success.count or failure.count)
+    for branch in (success, failure):
+        if branch.put_cost and branch.count > 1:
+            yield from check_duplicates(branch)
+    return summary
+
+
+def put_cost(request: rpc_pb2.TxnRequest) -> int:
+    """Return `TxnSummary.put_cost` of a small, valid transaction."""
+    return finish(check_txn(request, sys.maxsize)).put_cost
+
+
+def has_put(request: rpc_pb2.TxnRequest) -> Steps[bool]:
+    """Return whether any branch of a transaction contains a put."""
     for branch in (request.success, request.failure):
-        # A single operation cannot write a key twice, unless it is a transaction.
-        if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
-            _check_writes(branch)
+        for op in branch:
+            yield OPERATION_COST
+            if op.HasField("request_put") or (op.HasField("request_txn") and (yield from has_put(op.request_txn))):
+                return True
+    return False
 
 
 class CompareAndPut:
@@ -90,18 +138,21 @@ class CompareAndPut:
         self.mod_revision = mod_revision
         self.put = put
 
+    def is_plain(self) -> bool:
+        """Return whether the failure branch is empty, or a single range that needs no checks."""
+        failure = self.txn.failure
+        if not failure:
+            return True
+        get = failure[0].request_range
+        return len(failure) == 1 and bool(get.key) and not get.sort_order and not get.sort_target
+
     def check(self, max_ops: int) -> int:
-        """Check the transaction like `check_txn`, and return its `put_cost`."""
-        failure, put = self.txn.failure, self.put
-        if max_ops < 1 or (failure and not (len(failure) == 1 and _is_plain_get(failure[0].request_range))):
-            check_txn(self.txn, max_ops)
-            return put_cost(self.txn)
+        """Check a plain transaction like `check_txn`, and return its `put_cost`."""
+        if max_ops < 1:
+            raise errors.TooManyOps
+        put = self.put
         check_put(put)
         return PUT_OVERHEAD_BYTES + len(put.key) + len(put.value)
-
-
-def _is_plain_get(request: rpc_pb2.RangeRequest) -> bool:
-    return bool(request.key) and not request.sort_order and not request.sort_target
 
 
 def as_compare_and_put(request: rpc_pb2.TxnRequest) -> CompareAndPut | None:
@@ -116,88 +167,43 @@ def as_compare_and_put(request: rpc_pb2.TxnRequest) -> CompareAndPut | None:
     return CompareAndPut(request, key, compare.mod_revision, put)
 
 
-def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
-    left = max_ops - max(len(request.compare), len(request.success), len(request.failure))
+def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int, summary: TxnSummary) -> Steps[tuple[Writes, Writes]]:
+    """Check each compare and operation by itself, and return the writes of both branches."""
+    compares, success, failure = request.compare, request.success, request.failure
+    left = max_ops - max(len(compares), len(success), len(failure))
     if left < 0:
         raise errors.TooManyOps
-    for compare in request.compare:
+    summary.operations += len(compares) + len(success) + len(failure)
+    for compare in compares:
         if not compare.key:
             raise errors.EmptyKey
-    for op in chain(request.success, request.failure):
-        kind = op.WhichOneof("request")
-        if kind == "request_range":
-            check_range(op.request_range)
-        elif kind == "request_put":
-            check_put(op.request_put)
-        elif kind == "request_delete_range":
-            check_delete_range(op.request_delete_range)
-        elif kind == "request_txn":
-            _check_operations(op.request_txn, left)
-        else:
-            # An empty operation: the same error as in etcd.
-            raise errors.KeyNotFound
-
-
-def _check_writes(ops: Sequence[rpc_pb2.RequestOp]) -> tuple[set[bytes], list[Interval]]:
-    """Return the keys and intervals that a branch puts and deletes.
-
-    The checks follow etcd's order: the deletions of this level, then nested transactions, then the puts of this level.
-    Each is compared with everything before it. Only one branch of a nested transaction runs, so its two branches may
-    write the same keys.
-
-    Raises:
-        DuplicateKey: the branch writes a key twice.
-    """
-    deletes = [_literal_interval(op.request_delete_range) for op in ops if op.HasField("request_delete_range")]
-    puts: set[bytes] = set()
-    for op in ops:
-        if op.HasField("request_txn"):
-            then_puts, then_deletes = _check_writes(op.request_txn.success)
-            else_puts, else_deletes = _check_writes(op.request_txn.failure)
-            _add_puts(then_puts | else_puts, puts, deletes)
-            deletes += then_deletes + else_deletes
-    for op in ops:
-        if op.HasField("request_put"):
-            _add_puts({op.request_put.key}, puts, deletes)
-    return puts, deletes
-
-
-def _add_puts(keys: set[bytes], puts: set[bytes], deletes: list[Interval]) -> None:
-    if keys & puts or any(contains(span, key) for span in deletes for key in keys):
-        raise errors.DuplicateKey
-    puts |= keys
-
-
-def _literal_interval(request: rpc_pb2.DeleteRangeRequest) -> Interval:
-    # etcd compares range_end literally here, so a deletion without an end (range_end "\0") overlaps with nothing.
-    return (request.key, request.range_end) if request.range_end else interval(request.key, b"")
-
-
-def put_cost(request: rpc_pb2.TxnRequest) -> int:
-    """Return the size of the larger branch's puts for the quota: as in etcd, key, value and 256 bytes each."""
-    return max(_branch_cost(request.success), _branch_cost(request.failure))
-
-
-def _branch_cost(ops: Sequence[rpc_pb2.RequestOp]) -> int:
-    cost = 0
-    for op in ops:
-        if op.HasField("request_put"):
-            cost += PUT_OVERHEAD_BYTES + len(op.request_put.key) + len(op.request_put.value)
-        elif op.HasField("request_txn"):
-            cost += put_cost(op.request_txn)
-    return cost
-
-
-def txn_is_read_only(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether neither branch can write."""
-    return all(
-        op.HasField("request_range") or (op.HasField("request_txn") and txn_is_read_only(op.request_txn))
-        for op in chain(request.success, request.failure)
-    )
-
-
-def txn_is_serializable(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether all operations are serializable ranges."""
-    return all(
-        op.HasField("request_range") and op.request_range.serializable for op in chain(request.success, request.failure)
-    )
+        if compare.range_end:
+            summary.compares_ranges = True
+        yield OPERATION_COST
+    branches = Writes(), Writes()
+    for ops, writes in ((success, branches[0]), (failure, branches[1])):
+        for op in ops:
+            kind = op.WhichOneof("request")
+            serializable = False
+            if kind == "request_range":
+                get = op.request_range
+                check_range(get)
+                serializable = get.serializable
+            elif kind == "request_put":
+                put = op.request_put
+                check_put(put)
+                key = put.key
+                writes.add_put(key, PUT_OVERHEAD_BYTES + len(key) + len(put.value))
+            elif kind == "request_delete_range":
+                delete = op.request_delete_range
+                check_delete_range(delete)
+                writes.add_delete(delete.key, delete.range_end)
+            elif kind == "request_txn":
+                then, otherwise = yield from _check_operations(op.request_txn, left, summary)
+                writes.add_txn(then, otherwise)
+            else:
+                # An empty operation: the same error as in etcd.
+                raise errors.KeyNotFound
+            summary.serializable = summary.serializable and serializable
+            yield OPERATION_COST
+    return branches

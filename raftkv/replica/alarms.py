@@ -8,9 +8,10 @@ from collections.abc import Sequence
 
 from raftkv import errors
 from raftkv.mvcc import META, Store, Tables
-from raftkv.mvcc.validate import put_cost
+from raftkv.mvcc.validate import has_put
 from raftkv.observe.enum_names import enum_name
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.steps import Steps, finish
 
 _ALARMS = b"alarms"
 
@@ -83,10 +84,15 @@ class Alarms:
         Raises:
             NoSpace, Corrupt
         """
-        if not self._on:
-            return
+        if self._on:
+            finish(self.check_in_steps(name, proposal))
+
+    def check_in_steps(self, name: str, proposal: log_pb2.Proposal) -> Steps[None]:
+        """Like `check`, for a transaction that may be large."""
         kinds = {alarm for alarm, _ in self._on}
         if CORRUPT in kinds and name in _WRITES:
             raise errors.Corrupt
-        if NOSPACE in kinds and (name in ("put", "lease_grant") or (name == "txn" and put_cost(proposal.txn) > 0)):
+        if NOSPACE in kinds and name in ("put", "lease_grant"):
+            raise errors.NoSpace
+        if NOSPACE in kinds and name == "txn" and (yield from has_put(proposal.txn)):
             raise errors.NoSpace

@@ -3,33 +3,47 @@
 Everything here is a function of the log alone, so all members agree. An operation that fails does so on every member
 and changes nothing. The applied index is stored in the same flush as the effects of the entry, so a crash can neither
 skip an entry nor apply it twice.
+
+A transaction may compare a million keys. Applying therefore pauses during the checks of an entry's first proposal,
+while nothing of the entry has taken effect. Flushes, snapshots and reads never see part of an entry.
 """
 
 import math
 import struct
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
+from raftkv import errors
 from raftkv.auth import AuthStore
 from raftkv.auth.authorizer import Authorizer
 from raftkv.auth.passwords import decode_hash
+from raftkv.chunked import ChunkedMessage
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import META, Store, Tables
+from raftkv.mvcc import META, Store, StoreReplacedError, Tables, Txn
 from raftkv.mvcc.encoding import int_field, varint
 from raftkv.mvcc.interval import interval
+from raftkv.mvcc.validate import CompareAndPut, as_compare_and_put
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.alarms import Alarms
 from raftkv.replica.membership import Membership
 from raftkv.replica.proposals import Proposal, Proposals, decode_proposals
+from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.timings import Timings
 from raftkv.status import StatusError
+from raftkv.steps import BYTES_PER_UNIT, Steps, finish
 
 _APPLIED = b"applied"
 LONG_KEYS = 5000
 """Number of keys whose deletion in one revision, and so in one event loop iteration, takes tens of milliseconds."""
 _APPLIED_FORMAT = struct.Struct(">QQ")
+COST_PER_OPERATION = 8
+"""Cost of steps (`raftkv.steps`) that takes about as long as applying one operation."""
+
+Checked = Txn | StatusError | None
+"""The result of checking a transaction: it is prepared, or refused. None if it has not been checked."""
 
 
 def applied_position(tables: Tables) -> tuple[int, int]:
@@ -72,6 +86,7 @@ class Applier:
     Invariants:
     1. `index` and `term` are those of the last applied entry, in memory and in what the store will flush.
     2. Entries are applied in index order without gaps.
+    3. `_checking` belongs to the entry after `index`, and the state has not changed since its first step.
     """
 
     def __init__(
@@ -83,13 +98,14 @@ class Applier:
         proposals: Proposals,
         headers: HeaderEncoder,
         *,
+        scheduler: ReadScheduler | None = None,
         timings: Timings | None = None,
         clock: Callable[[], float] = time.perf_counter,
         log_in: Callable[[log_pb2.LogIn, int], str] = lambda request, index: "",
         on_conf_change: Callable[[log_pb2.ConfChange, int, StatusError | None], None] = lambda *_: None,
     ) -> None:
         """`log_in` returns the token for a login. `on_conf_change` gets each membership change with its index, and with
-        its error if it was refused."""
+        its error if it was refused. `scheduler` reads the ranges for the responses of transactions."""
         self._store = store
         self._leases = leases
         self._membership = membership
@@ -101,11 +117,16 @@ class Applier:
         self._clock = clock
         self._timings = timings or Timings()
         self._on_conf_change = on_conf_change
+        self._scheduler = scheduler or ReadScheduler()
+        self._checking: tuple[list[Proposal], Steps[Checked]] | None = None
+        """The proposals of the next entry, and the unfinished checks of the first one."""
+        self.paused = False
+        """Whether the last call of `apply` spent its budget on those checks."""
         self.load()
-        self._operations: dict[str, Callable[[Any], bytes | None]] = {
+        self._operations: dict[str, Callable[[Any], bytes | Txn | None]] = {
             "put": store.put,
             "delete_range": store.delete_range,
-            "txn": store.txn,
+            "txn": store.start_txn,
             "compaction": lambda request: store.compact(request.revision),
             "lease_grant": self._grant_lease,
             "lease_revoke": lambda request: leases.revoke(request.ID),
@@ -130,10 +151,14 @@ class Applier:
                 request.role, request.key, request.range_end
             ),
         }
-        """Applies each operation. The functions return the encoded response without its header."""
+        """Applies each operation. The functions return the encoded response without its header, or a prepared
+        transaction."""
 
     def load(self) -> None:
         """Load the state that the store holds now."""
+        if self._checking is not None:
+            self._checking[1].close()
+            self._checking = None
         self.index, self.term = applied_position(self._store.backend)
         self.alarms.load()
         self.auth.load()
@@ -142,12 +167,13 @@ class Applier:
         """Apply committed entries in order, until the budget `work` is spent. Return how many were applied.
 
         Work is counted in operations and changed keys. With `until_long`, stop before the first entry that deletes
-        `LONG_KEYS` or more at once.
+        `LONG_KEYS` or more at once. If `paused` is set afterwards, the next call continues with the same entry.
 
         Raises:
             RuntimeError, UnknownEntry: an entry is out of order, or holds an unknown operation; the member must stop.
         """
         applied = operations = 0
+        self.paused = False
         counts = self._store.counts
         changed = counts.puts + counts.deletes
         for entry in entries:
@@ -156,17 +182,29 @@ class Applier:
             if entry.index != self.index + 1:
                 raise RuntimeError(f"entry {entry.index} to apply after {self.index}")
             changes_members = entry.kind is EntryKind.CONF_CHANGE
-            data = b"" if changes_members else entry.data
-            proposals = self._proposals.take_decoded(data) or decode_proposals(data)
-            if until_long and self._are_long(proposals):
-                break
+            if self._checking is None:
+                data = b"" if changes_members else entry.data
+                proposals = self._proposals.take_decoded(data) or decode_proposals(data)
+                if until_long and self._are_long(proposals):
+                    break
+                if proposals and _may_take_long(proposals[0]):
+                    self._checking = proposals, self._check_txn(proposals[0].message)
+            checked: Checked = None
+            if self._checking is not None:
+                proposals, steps = self._checking
+                checked, spent = _advance(steps, work - (operations + counts.puts + counts.deletes - changed))
+                operations += spent
+                if checked is None:
+                    self.paused = True
+                    break
+                self._checking = None
             if entry.term > self.term:
                 self._proposals.term_applied(entry.term)
             self.index, self.term = entry.index, entry.term
             if changes_members:
                 self._change_members(entry)
             else:
-                self._apply_batch(proposals)
+                self._apply_batch(proposals, checked)
             applied += 1
             operations += len(proposals)
         if applied:
@@ -184,27 +222,63 @@ class Applier:
                 size += sum(len(self._leases.keys_of(lease_id)) for lease_id in ended)
         return size >= LONG_KEYS
 
-    def _apply_batch(self, proposals: Sequence[Proposal]) -> None:
+    def _check_txn(self, proposal: log_pb2.Proposal) -> Steps[Checked]:
+        """Do everything for a transaction that comes before its writes."""
+        txn = Txn(self._store)
+        try:
+            if self.auth.enabled:
+                yield from self.authorizer.check_proposed_txn(proposal)
+            yield from self.alarms.check_in_steps("txn", proposal)
+            yield from txn.prepare(proposal.txn)
+        except StatusError as error:
+            return error.with_traceback(None)
+        return txn
+
+    def _apply_batch(self, proposals: Sequence[Proposal], checked: Checked) -> None:
+        """Apply the proposals of an entry. `checked` belongs to the first one."""
         operations, waiting, store, headers = self._operations, self._proposals, self._store, self._headers
         clock, times = self._clock, self._timings.applied
         started = clock()
         for proposal in proposals:
             name = proposal.operation
-            try:
-                if self.auth.enabled:
-                    self.authorizer.check_proposal(name, proposal.message)
-                self.alarms.check(name, proposal.message)
-                body = operations[name](proposal.request)
-            except StatusError as error:
-                ok = False
-                waiting.reject(proposal.id, error)
-            else:
-                ok = True
+            result: bytes | Txn | StatusError | None = checked
+            checked = None
+            if result is None:
+                try:
+                    if self.auth.enabled:
+                        self.authorizer.check_proposal(name, proposal.message)
+                    self.alarms.check(name, proposal.message)
+                    result = operations[name](proposal.request)
+                except StatusError as error:
+                    result = error.with_traceback(None)
+            ok = True
+            if result is None or isinstance(result, bytes):
                 if waiting.awaits(proposal.id):
-                    waiting.resolve(proposal.id, [headers.encode(store.revision, self.term), body or b""])
+                    waiting.resolve(proposal.id, [headers.encode(store.revision, self.term), result or b""])
+            elif isinstance(result, Txn):
+                self._commit(result, proposal.id)
+            else:
+                ok = False
+                waiting.reject(proposal.id, result)
             ended = clock()
             times[name, ok].observe(ended - started)
             started = ended
+
+    def _commit(self, txn: Txn, proposal_id: int) -> None:
+        """Apply the writes of a transaction. Its ranges are only read if a call waits here, and delay no entry."""
+        response = ChunkedMessage()
+        steps = txn.commit(response)
+        next(steps)
+        future = self._proposals.take_applied(proposal_id)
+        if future is None:
+            steps.close()
+            return
+        header = self._headers.encode(self._store.revision, self.term)
+        if txn.brief:
+            finish(steps)
+            future.set_result([header, *response])
+        else:
+            self._scheduler.start(partial(_response, header, steps, response), future)
 
     def _change_members(self, entry: Entry) -> None:
         # An entry without data leaves a joint configuration.
@@ -228,3 +302,39 @@ class Applier:
     def _checkpoint_leases(self, request: log_pb2.LeaseCheckpoints) -> None:
         if request.term == self.term:
             self._leases.checkpoint(request.checkpoints, request.grants)
+
+
+def _may_take_long(proposal: Proposal) -> bool:
+    """Return whether a proposal is a transaction other than those of Kubernetes, which have a faster path."""
+    if proposal.operation != "txn" or isinstance(proposal.request, CompareAndPut):
+        return False
+    simple = as_compare_and_put(proposal.request)
+    if simple is None or not simple.is_plain():
+        return True
+    proposal.request = simple
+    return False
+
+
+def _advance(steps: Steps[Checked], work: float) -> tuple[Checked, int]:
+    """Run steps for as long as `work` operations take. Return the result, if any, and the work done."""
+    cost = 0
+    try:
+        while cost < work * COST_PER_OPERATION:
+            cost += next(steps)
+    except StopIteration as end:
+        return end.value, cost // COST_PER_OPERATION
+    return None, cost // COST_PER_OPERATION
+
+
+def _response(header: bytes, steps: Steps[None], body: ChunkedMessage) -> Steps[list[bytes]]:
+    """Return the pieces of the response to a transaction that has been applied."""
+    try:
+        yield from steps
+    except StoreReplacedError:
+        # Unlike a read, it cannot start again.
+        raise errors.Timeout from None
+    pieces = [header]
+    for piece in body.pieces():
+        pieces.append(piece)
+        yield len(piece) // (BYTES_PER_UNIT // 16)
+    return pieces

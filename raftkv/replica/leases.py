@@ -12,13 +12,16 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from raftkv import errors
 from raftkv.lease import LeaseStore, Lessor
+from raftkv.mvcc.encoding import bytes_field
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import NodeId, Role
 from raftkv.status import StatusError
+from raftkv.steps import SORT_COST, Ranking, Steps, slices
 
 if TYPE_CHECKING:
     from raftkv.replica.replica import Replica
@@ -160,9 +163,9 @@ class LeaseManager:
         if lease is not None:
             response.TTL = int(self.lessor.remaining(lease))
             response.grantedTTL = lease.ttl
-            if request.keys:
-                response.keys.extend(sorted(lease.keys or ()))
-        return response.SerializeToString()
+        if lease is None or not request.keys:
+            return response.SerializeToString()
+        return await self._replica.scheduler.run(partial(_with_keys, response, list(lease.keys or ())))
 
     async def _primary_term(self) -> int:
         if not self.lessor.term and self._node.role is Role.LEADER:
@@ -306,3 +309,16 @@ class LeaseManager:
         checkpoints = [rpc_pb2.LeaseCheckpoint(ID=lease_id, remaining_TTL=left) for lease_id, left in marks]
         message = log_pb2.LeaseCheckpoints(term=self.lessor.term, grants=self.store.grants, checkpoints=checkpoints)
         return self._replica.propose("lease_checkpoints", message.SerializeToString())
+
+
+def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, keys: list[bytes]) -> Steps[bytes]:
+    """Encode a response with the keys of its lease, in key order."""
+    ranking = Ranking[bytes]()
+    for some in slices(keys):
+        yield SORT_COST * len(some)
+        ranking.add(some)
+    pieces = [response.SerializeToString()]
+    while some := ranking.take():
+        pieces.append(b"".join([bytes_field(b"\x2a", key) for key in some]))
+        yield 2 * len(some)
+    return b"".join(pieces)

@@ -13,6 +13,7 @@ from raftkv.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.peer.addresses import AddressBook
 from raftkv.raft import InstallSnapshot, Message, NodeId
 from raftkv.replica.background import Blocking
+from raftkv.replica.read_scheduler import READ_BUDGET
 from raftkv.replica.snapshot_files import StoreCopy
 
 APPLY_BUDGET = 500
@@ -78,6 +79,7 @@ class ReplicaOptions:
     catch_up_entries: int = 5_000
     """Entries that stay in the log for slow followers."""
     apply_budget: int = APPLY_BUDGET
+    read_budget: int = READ_BUDGET
     strict_reconfig_check: bool = True
     """Refuse membership changes that could cost the quorum."""
     max_learners: int = 1

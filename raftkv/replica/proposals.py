@@ -48,7 +48,7 @@ def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Ca
 class Proposal:
     """A decoded operation of a log entry."""
 
-    __slots__ = ("framed", "id", "message", "operation", "request")
+    __slots__ = ("framed", "id", "long_checks", "message", "operation", "request")
 
     def __init__(self, id: int, operation: str, message: log_pb2.Proposal, framed: bytes = b"") -> None:
         self.id = id
@@ -59,6 +59,8 @@ class Proposal:
         """The request, or an equivalent form of it that the store accepts."""
         self.framed = framed
         """The encoded proposal, if this member made it."""
+        self.long_checks = False
+        """Whether it must be the first one of its entry: only there can applying pause (`Applier.apply`)."""
 
 
 def decode_proposals(data: bytes) -> list[Proposal]:
@@ -196,7 +198,7 @@ class Proposals:
                 self._remove(call.proposal.id, answered=False)
             else:
                 size += len(call.proposal.framed)
-                if batch and size > max_bytes:
+                if batch and (size > max_bytes or call.proposal.long_checks):
                     break
                 batch.append(call)
             self._queued.popleft()
@@ -218,12 +220,18 @@ class Proposals:
 
     def resolve(self, proposal_id: int, response: list[bytes]) -> None:
         """Answer the call that waits for this proposal, if there is one."""
+        future = self.take_applied(proposal_id)
+        if future is not None:
+            future.set_result(response)
+
+    def take_applied(self, proposal_id: int) -> asyncio.Future[list[bytes]] | None:
+        """Record that a proposal has been applied. Return the future for its response, if a call still waits for it."""
         call = self._remove(proposal_id)
-        if call is not None:
-            if self._oldest is None or call.deadline < self._oldest.deadline:
-                self._oldest = call
-            if not call.future.done():
-                call.future.set_result(response)
+        if call is None:
+            return None
+        if self._oldest is None or call.deadline < self._oldest.deadline:
+            self._oldest = call
+        return None if call.future.done() else call.future
 
     def reject(self, proposal_id: int, error: StatusError, *, answered: bool = True) -> None:
         """End the call that waits for this proposal with an error, if there is one."""

@@ -41,6 +41,7 @@ from raftkv.replica.membership import Membership, encode_conf_state
 from raftkv.replica.ports import Ports, ReplicaOptions
 from raftkv.replica.proposals import Proposal, Proposals
 from raftkv.replica.quota import Quota
+from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.snapshot_files import LoadedStore
 from raftkv.replica.snapshot_transfer import SnapshotTransfers
@@ -133,6 +134,8 @@ class Replica:
             max_pending_bytes=options.max_pending_bytes,
         )
         self.reads = LinearizableReads(node, ports.rng, self.slow_requests, self.timings, options.request_seconds)
+        self.scheduler = ReadScheduler(options.read_budget)
+        store.slice_keys = min(store.slice_keys, options.read_budget)
         self.member_changes = MemberChanges(self)
 
         # The replicated state
@@ -147,6 +150,7 @@ class Replica:
             membership,
             self.proposals,
             headers,
+            scheduler=self.scheduler,
             timings=self.timings,
             clock=ports.clock,
             log_in=self.authenticator.logged_in,
@@ -364,6 +368,7 @@ class Replica:
     def _end_requests(self) -> None:
         self.proposals.fail_all(errors.Stopped)
         self.reads.fail_all(errors.Stopped())
+        self.scheduler.fail_all(errors.Stopped)
         self.leases.close()
 
     def _end_installation(self) -> None:
@@ -468,7 +473,7 @@ class Replica:
         applied = self._apply_now(self._committed, until_long=followed)
         if not self._committed:
             return
-        if applied:
+        if applied or self.applier.paused:
             self._apply_due = self._loop.call_soon(self._continue_applying, False)
         else:
             self._apply_due = self._loop.call_later(LONG_PAUSE_SECONDS, self._continue_applying, True)

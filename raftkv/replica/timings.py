@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import partial
 
+from raftkv.chunked import ChunkedMessage
 from raftkv.observe.histogram import Histogram, doubling
 from raftkv.pb import log_pb2, rpc_pb2
 
@@ -58,7 +59,8 @@ class SlowRequestLog:
     def ranged(self, request: rpc_pb2.RangeRequest, took: float, pieces: Iterable[bytes]) -> None:
         """Check the time it took to read a range (seconds)."""
         if took > self.threshold_seconds:
-            self._log("a range took too long", took, {"key": _key(request.key), "bytes": sum(map(len, pieces))})
+            size = len(pieces) if isinstance(pieces, ChunkedMessage) else sum(map(len, pieces))
+            self._log("a range took too long", took, {"key": _key(request.key), "bytes": size})
 
     def _log(self, text: str, took: float, fields: Fields) -> None:
         told: Fields = {"took": _ms(took), "expected-duration": _ms(self.threshold_seconds), **fields}

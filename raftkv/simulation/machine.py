@@ -294,7 +294,10 @@ class Process:
         self._identity = identity
         self.wal = ObservedWal(wal, contents)
         options = replace(
-            replica_options(config), apply_budget=drawn.apply_budget, max_pending_bytes=drawn.pending_bytes
+            replica_options(config),
+            apply_budget=drawn.apply_budget,
+            read_budget=drawn.large_keys,
+            max_pending_bytes=drawn.pending_bytes,
         )
         raft_config = RaftConfig(
             id=identity.member_id,
@@ -309,7 +312,7 @@ class Process:
         replica = self.replica = assemble(
             identity, self.wal, contents, store, Membership(store), self._ports(), options, raft_config
         )
-        self.apps["client"] = App(client_methods(config, replica, large_keys=drawn.large_keys))
+        self.apps["client"] = App(client_methods(config, replica))
         calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica)
         self.apps["peer"] = App({SNAPSHOT: Method.client_stream(self._receive_snapshot), **calls})
         replica.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result())))

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from raftkv.api.large_reads import LARGE_KEYS
 from raftkv.replica.ports import APPLY_BUDGET
+from raftkv.replica.read_scheduler import READ_BUDGET
 from raftkv.simulation.network import LinkConditions
 
 T = TypeVar("T")
@@ -59,7 +59,7 @@ class Options:
     segment_bytes: int = 32 << 10
     apply_budget: int = APPLY_BUDGET
     """Operations that a member applies in one event loop iteration."""
-    large_keys: int = LARGE_KEYS
+    large_keys: int = READ_BUDGET
     """Keys that a member reads in one event loop iteration."""
     on_wire: bool = False
     """Whether messages between members are encoded and decoded."""
@@ -103,7 +103,7 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "catch_up_entries": (0, 1, 5),
     "segment_bytes": (4 << 10, 16 << 10, 64 << 10),
     "apply_budget": (1, 10, APPLY_BUDGET),
-    "large_keys": (1, 3, LARGE_KEYS, LARGE_KEYS),
+    "large_keys": (1, 3, READ_BUDGET, READ_BUDGET),
     "message_bytes": (1, 2000, 1 << 20),
     "on_wire": (True, *[False] * 9),
     "fault_interval": (0.7, 2.0, 5.0),

@@ -13,9 +13,9 @@ from typing import Any
 import grpc
 import pytest
 
-from raftkv.api.large_reads import LARGE_KEYS
 from raftkv.client import Client, ClientError, access
 from raftkv.client.tls import ClientTls
+from raftkv.mvcc.ranges import LARGE_KEYS
 from raftkv.pb import rpc_pb2 as pb
 from tests.cluster.test_auth import CHEAP, PASSWORD, call, client_of, set_up, token_of
 from tests.support.certificates import Authority

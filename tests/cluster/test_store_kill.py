@@ -6,9 +6,11 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from typing import Any
 
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.mvcc.encoding import decode_kv
+from raftkv.pb import rpc_pb2 as pb
 from tests.support.store_writer import KEYS, MAP_BYTES, applied, key
 
 ROOT = Path(__file__).parents[2]
@@ -57,6 +59,10 @@ def check_contents(store: Store, count: int) -> None:
     assert {kv.key: int(kv.value.split()[0]) for kv in kvs} == newest
     for revision in range(2, count + 2, 97):
         number = revision - 2
-        assert store.count_at((b"", None), revision) == min(number + 1, KEYS)
-        [encoded_kv] = store.select_at((key(number), key(number) + b"\0"), revision)
-        assert decode_kv(encoded_kv).mod_revision == revision
+        assert read(store, key=b"\0", range_end=b"\0", revision=revision).count == min(number + 1, KEYS)
+        [kv] = read(store, key=key(number), revision=revision).kvs
+        assert kv.mod_revision == revision
+
+
+def read(store: Store, **fields: Any) -> pb.RangeResponse:
+    return pb.RangeResponse.FromString(b"".join(store.range(pb.RangeRequest(limit=1, **fields))))

@@ -26,6 +26,7 @@ from raftkv.raft import (
     SnapshotMetadata,
 )
 from raftkv.status import StatusError
+from raftkv.steps import finish
 from tests.fuzz.bytestream import Choices
 from tests.fuzz.files import file_of
 from tests.fuzz.target import Target
@@ -45,7 +46,7 @@ class Checked(NamedTuple):
 OPERATIONS = (
     Checked("put", pb.PutRequest, validate.check_put),
     Checked("delete_range", pb.DeleteRangeRequest, validate.check_delete_range),
-    Checked("txn", pb.TxnRequest, lambda request: validate.check_txn(request, MAX_OPERATIONS)),
+    Checked("txn", pb.TxnRequest, lambda request: finish(validate.check_txn(request, MAX_OPERATIONS))),
     Checked("compaction", pb.CompactionRequest),
     Checked("lease_grant", pb.LeaseGrantRequest, lambda request: validate_grant(request)),
     Checked("lease_revoke", pb.LeaseRevokeRequest),

@@ -2,7 +2,6 @@
 
 import contextlib
 import random
-import shutil
 import subprocess
 import time
 from collections.abc import Iterator
@@ -18,10 +17,12 @@ from raftkv.client import requests as rpc
 from raftkv.mvcc import LmdbBackend, Store, validate
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import StatusError
+from raftkv.steps import finish
+from tests.support.etcd_programs import find, required
 from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
 from tests.unit.mvcc.requests import ENDS, Requests
 
-pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+pytestmark = required
 
 STEPS = 500
 
@@ -42,7 +43,7 @@ def started_etcd(tmp_path: Path, *flags: str) -> Iterator[Client]:
 def started_etcd_endpoint(tmp_path: Path, *flags: str) -> Iterator[str]:
     client_port, peer_port = free_ports(2)
     client_url, peer_url = f"http://127.0.0.1:{client_port}", f"http://127.0.0.1:{peer_port}"
-    command = ["etcd", "--data-dir", str(tmp_path / "etcd"), "--listen-client-urls", client_url]
+    command = [find("etcd"), "--data-dir", str(tmp_path / "etcd"), "--listen-client-urls", client_url]
     command += ["--advertise-client-urls", client_url, "--listen-peer-urls", peer_url]
     command += ["--initial-advertise-peer-urls", peer_url, "--initial-cluster", f"default={peer_url}", *flags]
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -65,7 +66,7 @@ def started_etcd_endpoint(tmp_path: Path, *flags: str) -> Iterator[str]:
 def test_responses_match_etcd(seed: int, etcd: Client, tmp_path: Path) -> None:
     backend = LmdbBackend(str(tmp_path / "store"), map_bytes=1 << 30)
     store = Store(backend)
-    # A put and a deletion with an open range end in one transaction can crash etcd 3.4.
+    # etcd does not notice if a put overlaps with a deletion that has an open range end.
     requests = Requests(seed, delete_ends=[end for end in ENDS if end != b"\0"])
     for _ in range(STEPS):
         requests.revision = store.revision
@@ -91,7 +92,7 @@ def test_the_limit_of_operations_in_nested_transactions_matches_etcd(tmp_path: P
             request = shape(rng, depth=rng.randint(0, 4))
             expected = ask_etcd(etcd, request)
             try:
-                validate.check_txn(request, limit)
+                finish(validate.check_txn(request, limit))
                 found = None
             except StatusError as error:
                 found = error.message
@@ -133,7 +134,7 @@ def ask_store(store: Store, request: Message) -> Message | str:
             validate.check_range(request)
             response = pb.RangeResponse.FromString(b"".join(store.range(request)))
         elif isinstance(request, pb.TxnRequest):
-            validate.check_txn(request, 128)
+            finish(validate.check_txn(request, 128))
             response = pb.TxnResponse.FromString(store.txn(request))
         else:
             assert isinstance(request, pb.CompactionRequest)

@@ -8,8 +8,10 @@ import pytest
 from raftkv.mvcc import LmdbBackend, RangePart, Store, validate
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import StatusError
+from raftkv.steps import finish
 from tests.unit.mvcc.model import Model, ModelError
 from tests.unit.mvcc.requests import Requests
+from tests.unit.mvcc.streams import stream_parts
 
 SEEDS = range(40)
 STEPS = 120
@@ -51,8 +53,7 @@ class Pair:
             found: pb.TxnResponse | str | None = self.write(request)
         except StatusError as error:
             found = type(error).__name__
-        # If a request has several errors, store and model may report different ones. A test against etcd covers this.
-        assert found == expected or (isinstance(found, str) and isinstance(expected, str))
+        assert found == expected
         assert self.store.revision == self.model.revision
 
     def read(self, request: pb.RangeRequest) -> None:
@@ -74,7 +75,7 @@ class Pair:
             expected = self.model.range(request)
         except ModelError:
             return
-        self.streams.append((expected, revision or self.model.revision, [], self.store.range_stream(request, 20)))
+        self.streams.append((expected, revision or self.model.revision, [], stream_parts(self.store, request, 20)))
 
     def advance_stream(self) -> None:
         """Take one part of the oldest stream. It ends complete, or because its revision was compacted."""
@@ -151,7 +152,7 @@ class Pair:
     def _write(self) -> None:
         request = self.requests.txn() if self.requests.chance(0.5) else pb.TxnRequest(success=[self.requests.op(9)])
         try:
-            validate.check_txn(request, 128)
+            finish(validate.check_txn(request, 128))
         except StatusError:
             return
         self.txn(request)

@@ -16,8 +16,9 @@ from unittest.mock import patch
 from raftkv.api.lock_queue import QueuePlace
 from raftkv.lease import Lessor
 from raftkv.mvcc import META, LmdbBackend
-from raftkv.mvcc.store import Store, Txn
-from raftkv.mvcc.table import ConsistentScan
+from raftkv.mvcc.keyspace import Keyspace
+from raftkv.mvcc.store import Store
+from raftkv.mvcc.txn import Txn
 from raftkv.pb import log_pb2
 from raftkv.peer.addresses import AddressBook
 from raftkv.raft import ConfState, Entry, EntryKind, RaftNode, RequestVoteResponse
@@ -396,16 +397,21 @@ def proposes_twice(original: Any) -> Any:
     return handle
 
 
-@_replaces(Txn, "_check_ranges")
+@_replaces(Txn, "_check_range")
 def unchecked_txn_ranges(original: Any) -> Any:
     """A transaction writes before it finds that a revision it reads is compacted (etcd #18667)."""
-    return lambda self: None
+
+    def check_range(self: Any, view: Any, request: Any) -> Any:
+        original(self, view, type(request)(key=request.key, range_end=request.range_end))
+        return request
+
+    return check_range
 
 
-@_replaces(ConsistentScan, "before_change")
+@_replaces(Keyspace, "changed_since")
 def inconsistent_range_slices(original: Any) -> Any:
     """A range that is read in slices includes writes made after its first slice."""
-    return lambda *_: None
+    return lambda self, position: not self._readers and original(self, position)
 
 
 # Snapshots and defragmentation

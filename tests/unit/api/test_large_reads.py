@@ -1,204 +1,193 @@
-"""Large reads run in slices. However many there are, lease renewals and messages of peers only wait for one slice."""
+"""Large reads share the event loop with each other, with small reads and with writes."""
 
 import asyncio
-import random
-from collections.abc import Callable, Coroutine, Iterator
-from itertools import pairwise
-from types import SimpleNamespace
-from typing import Any, cast
+from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import pytest
 
-from raftkv.api import large_reads
-from raftkv.api.kv import MAX_CONCURRENT_SCANS, KVService
-from raftkv.api.large_reads import ReadScheduler
+from raftkv import errors
+from raftkv.api.kv import KVService
 from raftkv.api.messages import RequestLimits
 from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
-from raftkv.mvcc.ranges import RangePart
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.replica.proposals import Proposals
+from raftkv.replica.read_scheduler import MAX_LARGE_READS, ReadScheduler
 from raftkv.replica.replica import Replica
-from raftkv.replica.timings import Timings
-from raftkv.rpc import ChunkedMessage, Context
+from raftkv.rpc import Context
+from raftkv.steps import LARGE, Steps
+from tests.support import virtual
+from tests.unit.replica.idle import leading_replica
 
-pytestmark = pytest.mark.plain_python("replaces the store to count its slices")
+KEYS = 6000
+ALL = pb.RangeRequest(key=b"k", range_end=b"l")
+NEWEST = pb.RangeRequest(key=b"k", range_end=b"l", limit=1, sort_target="MOD", sort_order="DESCEND")
+UNCHANGED = pb.Compare(key=b"k", range_end=b"l", target="VERSION", version=1)
+CONTEXT = Context([], None, None)
 
-KEYS = 3000
-SLICE_BYTES = 1 << 14
-ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")
+
+def filled(value: bytes = b"v") -> Store:
+    store = Store(MemoryBackend())
+    for number in range(KEYS):
+        store.put(pb.PutRequest(key=b"k%06d" % number, value=value))
+    return store
+
+
+def put(key: bytes) -> pb.RequestOp:
+    return pb.RequestOp(request_put=pb.PutRequest(key=key))
 
 
 class World:
-    """A KV service whose store counts the slices read."""
+    """The KV service of a cluster of one."""
 
-    def __init__(self) -> None:
-        store = Store(MemoryBackend())
-        for number in range(KEYS):
-            store.put(pb.PutRequest(key=b"k%06d" % number, value=b"v" * 100))
-        self._store = store
-        self.pieces = 0
-        self.most = 0
-        slow = SimpleNamespace(clock=lambda: 0.0, ranged=lambda *_: None)
-        counting: Any = SimpleNamespace(
-            revision=store.revision,
-            scan_range=self._scan_range,
-            range_stream=self._range_stream,
-            txn=self._read_txn,
-            count=store.count,
-        )
-        replica: Any = SimpleNamespace(
-            store=counting,
-            auth=SimpleNamespace(enabled=False),
-            linearizable=self._linearizable,
-            header=lambda: b"\x0a\x00",
-            slow_requests=slow,
-            timings=Timings(),
-            proposals=Proposals(cast(Any, None), 1, random.Random(1), timeout_seconds=1.0),
-        )
-        self.service = KVService(cast(Replica, replica), RequestLimits(max_request_bytes=SLICE_BYTES))
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.service = KVService(replica, RequestLimits())
 
-    async def _linearizable(self) -> None:
-        """Return immediately."""
+    def range(self, request: pb.RangeRequest) -> "asyncio.Task[pb.RangeResponse]":
+        async def call() -> pb.RangeResponse:
+            return pb.RangeResponse.FromString(joined(await self.service.range(request.SerializeToString(), CONTEXT)))
 
-    def _scan_range(self, request: pb.RangeRequest, max_keys: int) -> Iterator[tuple[list[bytes], bool]]:
-        for found in self._store.scan_range(request, max_keys):
-            self.pieces += 1
-            yield found
+        return asyncio.create_task(call())
 
-    def _range_stream(self, request: pb.RangeRequest, max_bytes: int) -> Iterator[RangePart]:
-        for part in self._store.range_stream(request, max_bytes):
-            self.pieces += 1
-            yield part
+    def txn(self, request: pb.TxnRequest) -> "asyncio.Task[pb.TxnResponse]":
+        async def call() -> pb.TxnResponse:
+            return pb.TxnResponse.FromString(joined(await self.service.txn(request.SerializeToString(), CONTEXT)))
 
-    def _read_txn(self, request: pb.TxnRequest) -> bytes:
-        self.pieces += 1
-        return self._store.txn(request)
-
-    async def stream(self) -> int:
-        return len([part async for part in self.service.range_stream(ALL.SerializeToString(), context())])
-
-    async def whole(self) -> int:
-        answer = await self.service.range(ALL.SerializeToString(), context())
-        assert isinstance(answer, ChunkedMessage)
-        body = b"".join(answer)
-        assert len(body) == answer.bytes
-        return len(pb.RangeResponse.FromString(body).kvs)
-
-    async def in_a_transaction(self) -> int:
-        nested = pb.TxnRequest(success=[pb.RequestOp(request_range=ALL)])
-        request = pb.TxnRequest(failure=[pb.RequestOp(request_txn=nested)])
-        return len(await self.service.txn(request.SerializeToString(), context()))
-
-    async def slices_during(self, work: "asyncio.Future[Any]") -> list[int]:
-        """Return the number of slices read before each event loop iteration. Other requests are served in between."""
-        seen = [self.pieces]
-        while not work.done():
-            await asyncio.sleep(0)
-            seen.append(self.pieces)
-        return seen
+        return asyncio.create_task(call())
 
 
-def context() -> Context:
-    return Context([], None, None)
+def joined(response: object) -> bytes:
+    return b"".join(response)  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("readers", [1, 20])
-def test_streamed_ranges_read_at_most_one_slice_per_iteration(readers: int) -> None:
-    async def scenario() -> None:
-        world = World()
-        work = asyncio.gather(*[world.stream() for _ in range(readers)])
-        seen = await world.slices_during(work)
-        parts = (await work)[0]
-        assert parts > 10, "the range must take several slices"
-        assert world.pieces == readers * parts
-        assert max(after - before for before, after in pairwise(seen)) == 1
+def scenario(test: Callable[[World], Awaitable[None]]) -> Callable[[Path], None]:
+    def run(tmp_path: Path) -> None:
+        async def main() -> None:
+            replica = await leading_replica(tmp_path, filled(), read_budget=100, apply_budget=10)
+            await test(World(replica))
+            assert not replica.store._readers
 
-    asyncio.run(scenario())
+        virtual.run(main())
+
+    return run
 
 
-@pytest.mark.parametrize(("ask", "pieces"), [(World.whole, 2), (World.in_a_transaction, 1)])
-def test_concurrent_large_reads_run_at_most_one_slice_per_iteration(
-    ask: Callable[[World], Coroutine[Any, Any, int]], pieces: int
-) -> None:
-    async def scenario() -> None:
-        world = World()
-        work = asyncio.gather(*[ask(world) for _ in range(20)])
-        seen = await world.slices_during(work)
-        assert world.pieces == 20 * pieces
-        assert max(after - before for before, after in pairwise(seen)) == 1
-
-    asyncio.run(scenario())
+@scenario
+async def test_small_reads_do_not_wait_for_large_ones(world: World) -> None:
+    large = [world.range(request) for request in [ALL, NEWEST] * 5]
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    small = world.range(pb.RangeRequest(key=b"k", range_end=b"l", limit=10))
+    await asyncio.sleep(0)
+    assert small.done()
+    assert not any(read.done() for read in large)
+    assert [len(response.kvs) for response in await asyncio.gather(*large)] == [KEYS, 1] * 5
 
 
-def test_the_number_of_concurrent_scans_is_limited() -> None:
-    """Incomplete scans do not count as in-flight bytes, and every write notifies all of them."""
+@scenario
+async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(world: World) -> None:
+    store = world.replica.store
+    revision, expected = store.revision, pb.RangeResponse.FromString(b"".join(store.range(ALL)))
+    reads = [world.range(ALL) for _ in range(2 * MAX_LARGE_READS)]
+    await asyncio.sleep(0)
+    store.delete_range(pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    store.put(pb.PutRequest(key=b"k-later"))
+    await world.service.compact(pb.CompactionRequest(revision=store.revision).SerializeToString(), CONTEXT)
+    for response in await asyncio.gather(*reads):
+        assert (response.header.revision, response.kvs, response.count) == (revision, expected.kvs, KEYS)
+    await world.replica.compaction.wait()
+    assert store.counts.compacted == 2 * KEYS
 
-    async def scenario() -> None:
-        world = World()
-        work = asyncio.gather(*[world.whole() for _ in range(20)])
-        concurrent = []
-        while not work.done():
-            await asyncio.sleep(0)
-            concurrent.append(len(world._store._scans))
-        assert max(concurrent) == MAX_CONCURRENT_SCANS
-        assert await work == [KEYS] * 20
 
-    asyncio.run(scenario())
+@scenario
+async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
+    read = world.range(ALL)
+    await asyncio.sleep(0)
+    other = filled(b"other")
+    other.put(pb.PutRequest(key=b"z"))
+    world.replica.store.replace(other)
+    response = await read
+    assert response.header.revision == other.revision
+    assert [kv.value for kv in response.kvs] == [b"other"] * KEYS
 
 
-def test_a_waiting_read_returns_its_revision_after_later_writes() -> None:
-    async def scenario() -> None:
-        world = World()
-        store = world._store
-        world.service._store = store
-        request = pb.RangeRequest(key=b"\0", range_end=b"\0", revision=store.revision)
-        expected = pb.RangeResponse.FromString(b"".join(store.range(request)))
-        before = [asyncio.create_task(world.whole()) for _ in range(2 * MAX_CONCURRENT_SCANS)]
-        waiting = asyncio.ensure_future(world.service.range(request.SerializeToString(), context()))
+@scenario
+async def test_cancelled_reads_end(world: World) -> None:
+    reads = [world.range(ALL) for _ in range(5)]
+    while not world.replica.scheduler._waiting:
         await asyncio.sleep(0)
-        store.put(pb.PutRequest(key=b"later"))
-        store.delete_range(pb.DeleteRangeRequest(key=b"k000000"))
-        answer = pb.RangeResponse.FromString(b"".join(await waiting))
-        assert (answer.kvs, answer.count) == (expected.kvs, expected.count)
-        await asyncio.gather(*before)
-
-    asyncio.run(scenario())
+    for read in reads[:-1]:
+        read.cancel()
+    assert len((await reads[-1]).kvs) == KEYS
 
 
-def test_small_ranges_do_not_wait_for_large_ones() -> None:
-    world = World()
-    for request, large in (
-        (ALL, True),
-        (pb.RangeRequest(key=b"\0", range_end=b"\0", limit=large_reads.LARGE_KEYS + 1), True),
-        (pb.RangeRequest(key=b"\0", range_end=b"\0", limit=10), False),
-        (pb.RangeRequest(key=b"\0", range_end=b"\0", count_only=True), False),
-        (pb.RangeRequest(key=b"k000001", range_end=b"k000099"), False),
-        (pb.RangeRequest(key=b"k000001", range_end=b"k000099", revision=2), True),
-        (pb.RangeRequest(key=b"k000001", range_end=b"k000099", revision=2, limit=500), False),
-        (pb.RangeRequest(key=b"k000001", revision=2), False),
-    ):
-        assert world.service._is_large(request) == large
-    page = pb.RangeRequest(key=b"\0", range_end=b"\0", limit=500)
-    assert world.service._is_large(*[page] * 5)
-    assert not world.service._is_large(*[page] * 4)
+@scenario
+async def test_reads_end_when_the_member_fails(world: World) -> None:
+    read = world.range(ALL)
+    await asyncio.sleep(0)
+    world.replica.fail(OSError("the log cannot be written"))
+    with pytest.raises(errors.Stopped):
+        await read
 
 
-def test_cancelled_reads_use_no_slot() -> None:
-    async def scenario() -> None:
-        scheduler = ReadScheduler()
-        order: list[int] = []
-
-        async def worker(number: int) -> None:
-            await scheduler.slot()
-            order.append(number)
-
-        workers = [asyncio.create_task(worker(number)) for number in range(5)]
+@scenario
+async def test_no_part_of_an_entry_is_applied_while_a_compare_pauses(world: World) -> None:
+    """A flush at that moment would store writes of an entry that is applied again after a crash."""
+    applier, store = world.replica.applier, world.replica.store
+    requests = [[put(b"before")], [put(b"guarded")], [put(b"k000001")]]
+    calls = [world.txn(pb.TxnRequest(compare=[UNCHANGED] * (n == 1), success=ops)) for n, ops in enumerate(requests)]
+    revisions, pauses = {applier.index: store.revision}, 0
+    while not all(call.done() for call in calls):
         await asyncio.sleep(0)
-        for number in (0, 2, 4):
-            workers[number].cancel()
-        await asyncio.gather(*workers, return_exceptions=True)
-        assert order == [1, 3]
-        await scheduler.slot()
+        pauses += applier.paused
+        assert revisions.setdefault(applier.index, store.revision) == store.revision
+    assert pauses > 10
+    assert [(call.result().succeeded, call.result().header.revision - KEYS) for call in calls] == [
+        (True, 2),
+        (True, 3),
+        (True, 4),
+    ]
 
-    asyncio.run(asyncio.wait_for(scenario(), 90))
+
+@scenario
+async def test_a_snapshot_discards_a_paused_compare(world: World) -> None:
+    applier = world.replica.applier
+    call = world.txn(pb.TxnRequest(compare=[UNCHANGED], success=[put(b"guarded")]))
+    while not applier.paused:
+        await asyncio.sleep(0)
+    world.replica.store.put(pb.PutRequest(key=b"k000000"))
+    applier.load()
+    assert not (await call).succeeded
+
+
+@scenario
+async def test_the_ranges_of_a_write_do_not_delay_later_writes(world: World) -> None:
+    listing = pb.RequestOp(request_range=ALL)
+    call = world.txn(pb.TxnRequest(success=[listing, put(b"k-first"), listing, put(b"k-second")]))
+    await asyncio.sleep(0)
+    await world.txn(pb.TxnRequest(success=[put(b"k-later")]))
+    assert not call.done()
+    assert not world.replica.proposals, "an applied proposal must not be proposed again in a later term"
+    before, _, between, _ = (await call).responses
+    assert (len(before.response_range.kvs), len(between.response_range.kvs)) == (KEYS, KEYS + 1)
+
+
+def test_the_number_of_large_responses_in_progress_is_limited() -> None:
+    """They do not count as in-flight bytes yet."""
+    collecting = most = 0
+
+    def read() -> Steps[None]:
+        nonlocal collecting, most
+        yield LARGE
+        collecting += 1
+        most = max(most, collecting)
+        yield from [10] * 5
+        collecting -= 1
+
+    async def main() -> None:
+        scheduler = ReadScheduler(10)
+        await asyncio.gather(*[scheduler.run(read) for _ in range(20)])
+
+    virtual.run(main())
+    assert most == MAX_LARGE_READS

@@ -24,6 +24,7 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.replica import proposals as p
 from raftkv.replica.apply import Applier, HeaderEncoder
 from raftkv.replica.membership import Membership
+from raftkv.replica.read_scheduler import READ_BUDGET, ReadScheduler
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context
 from raftkv.status import StatusError
@@ -53,6 +54,7 @@ class Member:
         self.auth = self.applier.auth
         self.proposed = asyncio.Event()
         self.quota = 1 << 30
+        self.scheduler = ReadScheduler()
         self.leases = SimpleNamespace(min_ttl_seconds=2, store=SimpleNamespace(exists=lambda lease_id: False))
 
     def _applier(self, store: Store) -> Applier:
@@ -261,7 +263,7 @@ async def test_a_leader_key_without_a_key_is_refused(member: Member) -> None:
 @scenario
 async def test_a_long_queue_is_read_over_several_iterations(member: Member) -> None:
     """The name of a lock may also be the prefix of many other keys."""
-    for number in range(5 * lock_queue.KEYS_PER_ITERATION):
+    for number in range(3 * READ_BUDGET):
         member.store.put(rpc_pb2.PutRequest(key=b"n/%05d" % (number * 7919 % 99991)))
     counted = 0
 
@@ -272,7 +274,7 @@ async def test_a_long_queue_is_read_over_several_iterations(member: Member) -> N
             await asyncio.sleep(0)
 
     counting = asyncio.ensure_future(count())
-    found = await lock_queue.oldest_key(member.replica(), b"n/")
+    found, _ = await lock_queue.oldest_key(member.replica(), b"n/")
     assert found is not None
     assert found.create_revision == 2
     assert counted >= 4
@@ -284,7 +286,7 @@ async def test_a_key_created_again_during_the_search_comes_later(member: Member)
     """Waiting for its deletion would be a deadlock."""
     _, second = await two_participants(member)
     member.commit()
-    for number in range(5 * lock_queue.KEYS_PER_ITERATION):
+    for number in range(3 * READ_BUDGET):
         member.store.put(rpc_pb2.PutRequest(key=b"n/%05d" % number))
     # The second participant has begun to search, and has found the key of the first.
     for _ in range(3):

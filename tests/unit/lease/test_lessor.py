@@ -6,6 +6,7 @@ import pytest
 
 from raftkv.lease import checkpoint_interval
 from raftkv.lease.lessor import LOOK_LEASES
+from raftkv.steps import Ranking, Steps, finish
 from tests.unit.lease.world import SLACK, World
 
 
@@ -323,18 +324,23 @@ def test_the_remaining_time_is_never_negative(world: World) -> None:
         assert world.leader.lessor.remaining(lease) >= 0
 
 
+def listed(steps: Steps[Ranking[tuple[float, int]]]) -> list[int]:
+    return [lease_id for _, lease_id in finish(steps).take()]
+
+
 def test_leases_are_listed_soonest_first_at_the_leader(world: World) -> None:
     for lease_id, ttl in ((1, 30), (2, 10), (3, 20)):
         world.grant(lease_id, ttl)
-    soonest_first = world.leader.lessor.soonest_first()
+    started = world.leader.lessor.soonest_first()
+    next(started)
     world.revoke(3)
     world.grant(4, 15)
-    assert soonest_first() == [2, 3, 1]
-    assert world.leader.lessor.soonest_first()() == [2, 4, 1]
+    assert listed(started) == [2, 3, 1]
+    assert listed(world.leader.lessor.soonest_first()) == [2, 4, 1]
     world.renew(2)
     follower = world.members[1]
     world.catch_up(follower)
-    assert follower.lessor.soonest_first()() == [1, 2, 4]
+    assert listed(follower.lessor.soonest_first()) == [1, 2, 4]
 
 
 @pytest.mark.parametrize(("known", "seconds"), [(2, 0), (9, 0), (10, 5), (60, 30), (120, 60), (9_000_000_000, 60)])

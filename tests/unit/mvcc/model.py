@@ -89,10 +89,10 @@ class Model:
 
     def _put(self, request: rpc_pb2.PutRequest, before: Space, space: Space) -> rpc_pb2.PutResponse:
         old = space.get(request.key)
-        if request.key not in before and (request.ignore_value or request.ignore_lease):
-            raise ModelError("KeyNotFound")
         if request.lease:
             raise ModelError("LeaseNotFound")
+        if request.key not in before and (request.ignore_value or request.ignore_lease):
+            raise ModelError("KeyNotFound")
         response = rpc_pb2.PutResponse()
         if request.prev_kv and old is not None:
             response.prev_kv.CopyFrom(old)

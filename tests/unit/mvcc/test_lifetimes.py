@@ -48,4 +48,5 @@ def check(store: Store, lived: list[set[bytes]]) -> None:
     for revision in range(store.compacted_revision, store.revision + 1):
         for first, end in SPANS:
             expected = [key for key in lived[revision] if first <= key and (end is None or key < end)]
-            assert store.count_at((first, end), revision) == len(expected)
+            request = pb.RangeRequest(key=first or b"\0", range_end=end or b"\0", revision=revision, count_only=True)
+            assert pb.RangeResponse.FromString(b"".join(store.range(request))).count == len(expected)

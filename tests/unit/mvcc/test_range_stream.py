@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.mvcc import LmdbBackend, Store, validate
+from raftkv.mvcc import LmdbBackend, RangeStream, Store, validate
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import Code, StatusError
+from tests.unit.mvcc.streams import stream_parts
 
 MAX_BYTES = 4096
 ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")
@@ -27,7 +28,7 @@ def fill(store: Store, count: int, *, size: int = 10, value: bytes = b"v") -> No
 
 
 def key_values(store: Store, request: pb.RangeRequest) -> pb.RangeResponse:
-    return merge(part.body for part in store.range_stream(request, MAX_BYTES))
+    return merge(part.body for part in stream_parts(store, request, MAX_BYTES))
 
 
 def merge(bodies: Iterator[bytes]) -> pb.RangeResponse:
@@ -46,7 +47,7 @@ def test_the_parts_match_the_unary_response(store: Store, count: int, limit: int
 
 def test_only_the_last_part_has_count_and_more(store: Store) -> None:
     fill(store, 300)
-    *parts, last = store.range_stream(pb.RangeRequest(key=b"\0", range_end=b"\0", limit=200), MAX_BYTES)
+    *parts, last = stream_parts(store, pb.RangeRequest(key=b"\0", range_end=b"\0", limit=200), MAX_BYTES)
     assert parts
     for part in parts:
         response = pb.RangeResponse.FromString(part.body)
@@ -59,27 +60,27 @@ def test_only_the_last_part_has_count_and_more(store: Store) -> None:
 
 def test_count_only_returns_one_part(store: Store) -> None:
     fill(store, 300)
-    [part] = store.range_stream(pb.RangeRequest(key=b"\0", range_end=b"\0", limit=2, count_only=True), MAX_BYTES)
+    [part] = stream_parts(store, pb.RangeRequest(key=b"\0", range_end=b"\0", limit=2, count_only=True), MAX_BYTES)
     assert pb.RangeResponse.FromString(part.body) == pb.RangeResponse(count=300)
 
 
 def test_parts_grow_up_to_the_limit(store: Store) -> None:
     fill(store, 2000, size=100)
-    sizes = [len(part.body) for part in store.range_stream(ALL, MAX_BYTES)]
+    sizes = [len(part.body) for part in stream_parts(store, ALL, MAX_BYTES)]
     assert sizes[0] < MAX_BYTES // 2 <= max(sizes)
     assert max(sizes[:-1]) <= MAX_BYTES
 
 
 def test_a_large_value_gets_its_own_part(store: Store) -> None:
     fill(store, 5, size=3 * MAX_BYTES)
-    parts = [pb.RangeResponse.FromString(part.body) for part in store.range_stream(ALL, MAX_BYTES)]
+    parts = [pb.RangeResponse.FromString(part.body) for part in stream_parts(store, ALL, MAX_BYTES)]
     assert [len(part.kvs) for part in parts] == [1] * 5
 
 
 def test_a_stream_does_not_show_writes_between_parts(store: Store) -> None:
     fill(store, 500)
     expected = pb.RangeResponse.FromString(b"".join(store.range(ALL)))
-    stream = store.range_stream(ALL, MAX_BYTES)
+    stream = stream_parts(store, ALL, MAX_BYTES)
     bodies = [next(stream).body]
     for number in range(0, 500, 3):
         store.delete_range(pb.DeleteRangeRequest(key=b"k%05d" % number))
@@ -94,7 +95,7 @@ def test_a_stream_does_not_show_writes_between_parts(store: Store) -> None:
 def test_a_stream_survives_compaction_up_to_its_revision(store: Store) -> None:
     fill(store, 500)
     expected = pb.RangeResponse.FromString(b"".join(store.range(ALL)))
-    stream = store.range_stream(ALL, MAX_BYTES)
+    stream = stream_parts(store, ALL, MAX_BYTES)
     bodies = [next(stream).body]
     pinned = store.revision
     fill(store, 500, value=b"later")
@@ -107,7 +108,7 @@ def test_a_stream_survives_compaction_up_to_its_revision(store: Store) -> None:
 
 def test_compaction_beyond_its_revision_ends_a_stream(store: Store) -> None:
     fill(store, 500)
-    stream = store.range_stream(ALL, MAX_BYTES)
+    stream = stream_parts(store, ALL, MAX_BYTES)
     next(stream)
     store.put(pb.PutRequest(key=b"k", value=b"v"))
     store.compact(store.revision)
@@ -116,14 +117,13 @@ def test_compaction_beyond_its_revision_ends_a_stream(store: Store) -> None:
 
 
 def test_deleted_keys_count_towards_the_slice_limit(store: Store) -> None:
-    """With thousands of deleted keys, some parts are empty."""
     fill(store, 3000)
     store.delete_range(pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
     store.put(pb.PutRequest(key=b"z", value=b"v"))
-    pinned = store.revision
-    parts = list(store.range_stream(pb.RangeRequest(key=b"\0", range_end=b"\0", revision=pinned), MAX_BYTES))
-    assert len(parts) > 10
-    [kv] = merge(part.body for part in parts).kvs
+    request = pb.RangeRequest(key=b"\0", range_end=b"\0", revision=store.revision)
+    store.put(pb.PutRequest(key=b"later"))
+    assert len(list(RangeStream(store, request, MAX_BYTES).next_part())) > 10
+    [kv] = key_values(store, request).kvs
     assert kv.key == b"z"
 
 

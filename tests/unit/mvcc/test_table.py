@@ -50,6 +50,6 @@ def test_a_sorted_table_matches_a_dict(steps: list[tuple[str, bytes, int]], load
     ordered = sorted(model)
     assert list(table.irange()) == ordered
     assert table.positions((b"", None)) == (0, len(model))
-    assert table.values_between(1, 3) == [model[key] for key in ordered[1:3]]
+    assert table.values(table.islice(1, 3)) == [model[key] for key in ordered[1:3]]
     assert [table[key] for key in table.islice(0, 2)] == [model[key] for key in ordered[:2]]
     assert [table.bisect_left(key) for key in ordered] == list(range(len(ordered)))

@@ -4,12 +4,16 @@ from collections.abc import Callable
 
 import pytest
 
+from raftkv import errors
 from raftkv.backup.memory import MemoryBackend
+from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import validate
 from raftkv.mvcc.encoding import kv_mod_revision
-from raftkv.mvcc.store import Store, Txn, satisfies
+from raftkv.mvcc.store import Store
+from raftkv.mvcc.txn import Txn, satisfies
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.status import StatusError
+from raftkv.steps import finish
 from tests.unit.mvcc.requests import Requests
 
 
@@ -30,8 +34,14 @@ def outcome(function: Callable[..., object], *arguments: object) -> object:
 
 
 def checked_cost(request: rpc_pb2.TxnRequest, max_ops: int) -> int:
-    validate.check_txn(request, max_ops)
-    return validate.put_cost(request)
+    return finish(validate.check_txn(request, max_ops)).put_cost
+
+
+def run_in_general(store: Store, request: rpc_pb2.TxnRequest) -> bytes:
+    txn, response = Txn(store), ChunkedMessage()
+    finish(txn.prepare(request))
+    finish(txn.commit(response))
+    return b"".join(response)
 
 
 @pytest.mark.parametrize("revision", [1, (1 << 14) - 50, (1 << 28) - 50, (1 << 56) - 50])
@@ -52,10 +62,25 @@ def test_compare_and_put_is_checked_and_applied_like_any_transaction(revision: i
             request.failure[0].request_range.sort_order = 9  # type: ignore[assignment]
         max_ops = 128 if requests.chance(0.9) else 0
         cost = outcome(checked_cost, request, max_ops)
-        if simple := validate.as_compare_and_put(request):
+        if (simple := validate.as_compare_and_put(request)) and simple.is_plain():
             assert outcome(simple.check, max_ops) == cost
         if isinstance(cost, int):
-            assert outcome(fast.txn, request) == outcome(Txn(general).run, request)
+            assert outcome(fast.txn, request) == outcome(run_in_general, general, request)
             assert fast.counts == general.counts
             assert fast.select((b"", None)) == general.select((b"", None))
     assert fast.revision > revision + 200
+
+
+FUTURE = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k", revision=9))
+UNKNOWN_LEASE = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k", lease=7, ignore_value=True))
+
+
+@pytest.mark.parametrize(
+    ("ops", "error"), [([FUTURE, UNKNOWN_LEASE], errors.FutureRev), ([UNKNOWN_LEASE, FUTURE], errors.LeaseNotFound)]
+)
+def test_the_first_operation_that_cannot_run_decides_the_error(
+    ops: list[rpc_pb2.RequestOp], error: type[Exception]
+) -> None:
+    """As in etcd 3.7.4, which also checks the lease of a put before its key."""
+    with pytest.raises(error):
+        Store(MemoryBackend()).txn(rpc_pb2.TxnRequest(success=ops))

@@ -1,7 +1,10 @@
-"""Real parts of a member for tests that need them only as arguments. Compiled code accepts no imitations."""
+"""Real parts of a member, for tests without a network. Compiled code accepts no imitations."""
 
 import asyncio
 import random
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 from raftkv.backup.memory import MemoryBackend
@@ -13,6 +16,8 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
 from raftkv.replica.replica import Replica
+from raftkv.wal import Wal
+from raftkv.wal.disk import OsDisk
 from tests.unit.replica.ports import make_ports
 
 
@@ -37,3 +42,26 @@ async def idle_replica() -> Replica:
         ports=make_ports(rng),
         options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
     )
+
+
+async def leading_replica(directory: Path, store: Store, **options: Any) -> Replica:
+    """Return the started replica of a cluster of one. Its log is written without a thread, and it never ticks."""
+
+    def run_wal(work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
+        work()
+        asyncio.get_running_loop().call_soon(done, None)
+
+    membership, rng = Membership(store), random.Random(1)
+    membership.bootstrap([rpc_pb2.Member(ID=1)])
+    replica = Replica(
+        node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+        wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
+        store=store,
+        membership=membership,
+        headers=HeaderEncoder(1, 1),
+        ports=make_ports(rng, wal_thread=run_wal),
+        options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, **options),
+    )
+    replica.start()
+    await replica.linearizable()
+    return replica

@@ -23,6 +23,7 @@ from raftkv.replica.leases import PEER_RENEW, SLICE_KEYS, LeaseManager
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
+from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.replica import Replica
 from tests.support import virtual
 from tests.unit.replica.ports import make_ports
@@ -55,6 +56,7 @@ class Member:
         )
         self.reads: list[asyncio.Future[None]] = []
         self.options = OPTIONS
+        self.scheduler = ReadScheduler()
         self.ports = make_ports(
             random.Random(1),
             call_peer=group.call_peer,

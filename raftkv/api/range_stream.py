@@ -1,0 +1,28 @@
+"""KV.RangeStream. It is apart from `raftkv.api.kv` because mypyc cannot compile asynchronous generators."""
+
+from collections.abc import AsyncIterator
+
+from raftkv.api.access import caller
+from raftkv.mvcc import RangeStream
+from raftkv.mvcc.encoding import bytes_field
+from raftkv.pb import rpc_pb2
+from raftkv.replica.replica import Replica
+from raftkv.rpc import Context
+
+
+async def range_stream(
+    replica: Replica, wanted: rpc_pb2.RangeRequest, context: Context, *, max_bytes: int
+) -> AsyncIterator[bytes]:
+    """Yield the encoded RangeStreamResponses for a range, all at the same revision.
+
+    Each response has up to `max_bytes` of keys and values.
+    """
+    if not wanted.serializable:
+        await replica.linearizable()
+    if replica.auth.enabled:
+        replica.authorizer.check_range(caller(context), wanted)
+    header = replica.header()
+    stream = RangeStream(replica.store, wanted, max_bytes)
+    while not (part := await replica.scheduler.run(stream.next_part)).last:
+        yield bytes_field(b"\x0a", part.body)
+    yield bytes_field(b"\x0a", header + part.body)

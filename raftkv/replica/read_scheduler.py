@@ -1,0 +1,145 @@
+"""Runs reads, and other work in steps (`raftkv.steps`), within a budget for each event loop iteration.
+
+Heartbeats, lease renewals and writes are served between two iterations, however large and however many the reads are.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from raftkv.mvcc import StoreReplacedError
+from raftkv.status import StatusError
+from raftkv.steps import LARGE, Steps
+
+T = TypeVar("T")
+
+READ_BUDGET = 2_000
+"""Cost of the steps in one event loop iteration, once for new reads and once for continued ones: one or two
+milliseconds each."""
+MAX_LARGE_READS = 2
+"""Maximum number of large responses assembled concurrently. They do not count as in flight until they are complete."""
+
+
+class _Read:
+    __slots__ = ("begin", "future", "steps")
+
+    def __init__(self, begin: Callable[[], Steps[Any]], future: "asyncio.Future[Any]") -> None:
+        self.begin = begin
+        self.future = future
+        self.steps = begin()
+
+
+class ReadScheduler:
+    """Starts each read at once, and continues the unfinished ones round-robin.
+
+    New reads have a budget of their own, so a small read does not wait for large ones.
+
+    Invariants:
+    1. An unfinished read is either in `_running` or in `_waiting`.
+    2. `_large` holds the running reads that have yielded `LARGE`. `_waiting` is empty unless there are
+       `MAX_LARGE_READS` of them.
+    """
+
+    def __init__(self, budget: int = READ_BUDGET) -> None:
+        self._budget = budget
+        self._left_for_new = budget
+        self._running: deque[_Read] = deque()
+        self._large: set[_Read] = set()
+        self._waiting: deque[_Read] = deque()
+        self._scheduled = False
+
+    def run(self, begin: Callable[[], Steps[T]], *, after: "asyncio.Future[None] | None" = None) -> "asyncio.Future[T]":
+        """Run the steps that `begin` returns, as soon as `after` is done. Return a future for their result or error.
+
+        The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
+        snapshot replaces the store during the read.
+        """
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        if after is None:
+            self.start(begin, future)
+        elif after.done():
+            self._start_after(begin, future, after)
+        else:
+            after.add_done_callback(partial(self._start_after, begin, future))
+        return future
+
+    def _start_after(
+        self, begin: Callable[[], Steps[Any]], future: "asyncio.Future[Any]", after: "asyncio.Future[None]"
+    ) -> None:
+        error = after.exception()
+        if future.done():
+            return
+        if error is None:
+            self.start(begin, future)
+        else:
+            future.set_exception(error)
+
+    def start(self, begin: Callable[[], Steps[Any]], future: "asyncio.Future[Any]") -> None:
+        """Like `run`, for an existing future. The first step always runs now, so it should be a cheap one."""
+        self._left_for_new = self._advance(_Read(begin, future), self._left_for_new)
+        self._schedule()
+
+    def fail_all(self, error: Callable[[], Exception]) -> None:
+        """End every unfinished read when the member stops."""
+        for read in (*self._running, *self._waiting):
+            read.steps.close()
+            if not read.future.done():
+                read.future.set_exception(error())
+        self._running.clear()
+        self._waiting.clear()
+        self._large.clear()
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            asyncio.get_running_loop().call_soon(self._continue)
+
+    def _continue(self) -> None:
+        self._scheduled = False
+        self._left_for_new = left = self._budget
+        while self._running and left > 0:
+            read = self._running.popleft()
+            if read.future.done():
+                read.steps.close()
+                self._ended(read)
+            else:
+                left = self._advance(read, left)
+        if self._running:
+            self._schedule()
+
+    def _advance(self, read: _Read, left: int) -> int:
+        """Run at least one step, and more until the budget is spent. Return what is left of it."""
+        try:
+            while True:
+                cost = next(read.steps)
+                if cost != LARGE:
+                    left -= cost
+                elif read in self._large or len(self._large) < MAX_LARGE_READS:
+                    self._large.add(read)
+                else:
+                    self._waiting.append(read)
+                    return left
+                if left <= 0:
+                    self._running.append(read)
+                    return left
+        except StopIteration as end:
+            read.future.set_result(end.value)
+        except StoreReplacedError:
+            read.steps = read.begin()
+            self._running.append(read)
+            return left
+        except Exception as error:
+            # The traceback refers to the future, so keeping it would create a reference cycle.
+            read.future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
+        self._ended(read)
+        return left
+
+    def _ended(self, read: _Read) -> None:
+        if read in self._large:
+            self._large.remove(read)
+            if self._waiting:
+                following = self._waiting.popleft()
+                self._large.add(following)
+                self._running.append(following)

@@ -1,0 +1,81 @@
+"""Work that may be too long for one event loop iteration, written as a generator.
+
+The generator does a small step, yields what that step cost, and finally returns its result. It does not know the event
+loop: whoever runs it adds up the costs and decides when to pause. The same code therefore serves a small request at
+once and a large one over many iterations (docs/decisions/0003).
+
+Costs are counted, not measured, so that tests and simulations are deterministic. One unit is the work for one small
+key, about a microsecond.
+"""
+
+from collections.abc import Generator, Iterator, Sequence
+from typing import Any, Final, Generic, TypeVar
+
+from sortedcontainers import SortedList
+
+T = TypeVar("T")
+
+Steps = Generator[int, None, T]
+"""Yields the cost of each step, and returns the result. Steps that are not run to their end must be closed."""
+
+LARGE: Final = -1
+"""Yielded instead of a cost before a large result is collected. Only a few such results may be in progress."""
+SLICE_ITEMS: Final = 256
+"""Maximum number of keys, or similar items, per step."""
+OPERATION_COST: Final = 8
+"""Cost of handling one message of a request, such as a compare or an operation of a transaction."""
+SORT_COST: Final = 3
+"""Cost of sorting one item."""
+BYTES_PER_UNIT: Final = 4096
+"""Number of bytes that cost one unit to copy."""
+
+
+def finish(steps: Steps[T]) -> T:
+    """Run all steps now, and return the result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+
+
+def slices(items: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Split items into the slices for one step each."""
+    for start in range(0, len(items), SLICE_ITEMS):
+        yield items[start : start + SLICE_ITEMS]
+
+
+class Ranking(Generic[T]):
+    """Sorts items slice by slice. A single sort of a million items would block the event loop, also from a thread.
+
+    >>> ranking = Ranking[int](limit=3, descending=True)
+    >>> ranking.add([2, 9, 4]), ranking.add([7, 1])
+    (3, 0)
+    >>> ranking.take(), ranking.take()
+    ([9, 7, 4], [])
+    """
+
+    def __init__(self, *, limit: int = 0, descending: bool = False) -> None:
+        """Keep only the first `limit` items of the order; 0: all."""
+        self._items: SortedList[Any] = SortedList()
+        self._limit = limit
+        self._descending = descending
+        self._first, self._last = (-1, 0) if descending else (0, -1)
+
+    def add(self, items: Sequence[Any]) -> int:
+        """Add a slice of items. Return by how many items the ranking has grown."""
+        kept, limit = self._items, self._limit
+        before = len(kept)
+        if limit and before == limit:
+            last = kept[self._last]
+            items = [item for item in items if (item > last) == self._descending]
+        kept.update(sorted(items, reverse=self._descending)[: limit or None])
+        while limit and len(kept) > limit:
+            kept.pop(self._last)
+        return len(kept) - before
+
+    def take(self, max_items: int = SLICE_ITEMS) -> list[T]:
+        """Remove and return the first slice of items; empty if none are left."""
+        kept = self._items
+        return [kept.pop(self._first) for _ in range(min(max_items, len(kept)))]
