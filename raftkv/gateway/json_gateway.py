@@ -5,20 +5,22 @@ The call goes to the gRPC application of the same process.
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import unquote
 
 from google.protobuf.message import Message
 
+from raftkv.chunked import PIECE_BYTES
 from raftkv.gateway import websocket
-from raftkv.gateway.json_messages import decode, encode
+from raftkv.gateway.json_messages import decode, encode, transcode
 from raftkv.gateway.json_paths import Route, json_routes
 from raftkv.gateway.json_text import InvalidJson, JsonSplitter, dumps
 from raftkv.http.asgi import BODY_COMPLETE, ASGIApp, Receive, Scope, Send, respond
 from raftkv.http.limits import IterationBudget, ServerLoad
 from raftkv.pb import rpc_pb2
-from raftkv.rpc.framing import Deframer, frame, parse_timeout
+from raftkv.rpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout
 from raftkv.rpc.inflight import ByteReservation, body_deadline, drain, in_time
 from raftkv.status import Code, StatusError
 
@@ -191,17 +193,17 @@ class _Responses:
         self._budget = budget
         self._send = send
         self._frames = Deframer(b"", _MAX_FRAME_BYTES)
-        self._body = b""
-        """The only response, unless responses are streamed."""
+        self._pieces: list[bytes] = []
+        """The only response with its prefix, unless responses are streamed."""
         self._started = False
 
     async def handle(self, event: Any) -> None:
         """Handle an event sent by the gRPC application."""
-        if event["type"] == "http.response.body":
+        if event["type"] == "http.response.body" and not self._route.response_streams:
+            self._pieces.append(event["body"])
+        elif event["type"] == "http.response.body":
             for message in self._frames.feed(event["body"]):
-                self._body = await self._encode(message)
-                if self._route.response_streams:
-                    await self._send_line(200, b'{"result":' + self._body + b"}\n", more=True)
+                await self._send_line(200, b'{"result":' + await self._encode(message) + b"}\n", more=True)
         elif event["type"] == "http.response.trailers":
             trailers = dict(event["headers"])
             code = Code(int(trailers[b"grpc-status"]))
@@ -210,7 +212,7 @@ class _Responses:
                 line = b"" if code is Code.OK else dumps({"error": {"code": int(code), "message": text}}) + b"\n"
                 await self._send_line(_STATUS.get(code, 500), line, more=False)
             elif code is Code.OK:
-                await respond(self._send, 200, self._body, [_JSON, _GRPC_RESPONSE])
+                await self._respond(await _convert(sum(map(len, self._pieces)), self._to_json))
             else:
                 await _send_error(self._send, code, text)
 
@@ -227,7 +229,24 @@ class _Responses:
             if work <= self._budget.left:
                 self._budget.spend(work)
                 return encode(response)
-        return await _convert(len(message), partial(_to_json, kind, message))
+        return await _convert(len(message), partial(transcode, kind, message))
+
+    def _to_json(self) -> bytes:
+        # Unlike most copies, a large join releases the interpreter lock.
+        framed, self._pieces = b"".join(self._pieces), []
+        return transcode(self._route.response, memoryview(framed)[PREFIX_BYTES:])
+
+    async def _respond(self, body: bytes) -> None:
+        """Send the only response, a large one in pieces."""
+        headers = [_JSON, _GRPC_RESPONSE, (b"content-length", b"%d" % len(body))]
+        with suppress(OSError):
+            await self._send({"type": "http.response.start", "status": 200, "headers": headers})
+            for start in range(0, len(body), PIECE_BYTES):
+                if start:
+                    # Sending to a fast client does not suspend this task.
+                    await asyncio.sleep(0)
+                end = start + PIECE_BYTES
+                await self._send({"type": "http.response.body", "body": body[start:end], "more_body": end < len(body)})
 
     async def _send_line(self, status: int, line: bytes, *, more: bool) -> None:
         if not self._started:
@@ -236,10 +255,6 @@ class _Responses:
             headers = [_JSON, _GRPC_RESPONSE] if status == 200 else [_JSON]
             await self._send({"type": "http.response.start", "status": status, "headers": headers})
         await self._send({"type": "http.response.body", "body": line, "more_body": more})
-
-
-def _to_json(kind: type[Message], message: bytes) -> bytes:
-    return encode(kind.FromString(message))
 
 
 async def _convert(size: int, conversion: Callable[[], T]) -> T:

@@ -11,14 +11,17 @@ select another key.
 
 import base64
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from decimal import Decimal
 from functools import cache
-from typing import Any, TypeVar
+from itertools import groupby
+from typing import Any, TypeVar, cast
 
 from google.protobuf import json_format
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.gateway.json_text import InvalidJson, Number, dumps, parse_first_value
 
@@ -26,7 +29,10 @@ M = TypeVar("M", bound=Message)
 
 MAX_DEPTH = 100
 """Maximum depth of nested messages, the same as protobuf's."""
+PIECE_BYTES = 32 << 10
+"""Size of the encoded fields that are converted to JSON at once."""
 
+_LENGTH_DELIMITED = 2
 _INTEGERS = {
     "enum": (-(1 << 31), 1 << 31),
     "int32": (-(1 << 31), 1 << 31),
@@ -42,6 +48,70 @@ _TO_STANDARD = str.maketrans("-_", "+/", "\r\n")
 def encode(message: Message) -> bytes:
     """Encode a message as a JSON object."""
     return dumps(json_format.MessageToDict(message, preserving_proto_field_name=True))
+
+
+def transcode(kind: type[Message], encoded: bytes | memoryview) -> bytes:
+    """Convert an encoded response to a JSON object.
+
+    A large one is converted in pieces, because the JSON encoder does not release the interpreter lock. Even in a
+    thread, it would stop the event loop for seconds.
+    """
+    return b"".join(_pieces(kind, memoryview(encoded)))
+
+
+def _pieces(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
+    """Yield the JSON object of a message in which the elements of each field are adjacent, as in all responses."""
+    if len(encoded) <= PIECE_BYTES:
+        yield encode(kind.FromString(bytes(encoded)))
+        return
+    yield b"{"
+    separator = b""
+    for number, runs in groupby(_runs(encoded), key=lambda run: run[0]):
+        field = kind.DESCRIPTOR.fields_by_number[number]
+        name = b'"%b":%b' % (field.name.encode(), b"[" if field.is_repeated else b"")
+        for index, (_, run) in enumerate(runs):
+            if len(run) > PIECE_BYTES and field.message_type is not None:
+                value = _pieces(GetMessageClass(cast(Descriptor, field.message_type)), run[_field(run, 0)[1] :])
+            elif (whole := encode(kind.FromString(bytes(run)))) != b"{}":
+                value = iter([whole[1 + len(name) : -2 if field.is_repeated else -1]])
+            else:
+                # The field has its default value.
+                continue
+            yield separator if index else separator + name
+            yield from value
+            separator = b","
+        if field.is_repeated:
+            yield b"]"
+    yield b"}"
+
+
+def _runs(encoded: memoryview) -> Iterator[tuple[int, memoryview]]:
+    """Split a message into runs of one field, of up to `PIECE_BYTES` or one larger element. Yield them with the number
+    of the field."""
+    current = start = offset = 0
+    while offset < len(encoded):
+        number, _, end = _field(encoded, offset)
+        if offset > start and (number != current or end - start > PIECE_BYTES):
+            yield current, encoded[start:offset]
+            start = offset
+        current, offset = number, end
+    yield current, encoded[start:]
+
+
+def _field(encoded: memoryview, offset: int) -> tuple[int, int, int]:
+    """Return the number of the field at an offset, and start and end of its value. etcd's API has no fixed-size
+    fields."""
+    tag, start = _varint(encoded, offset)
+    value, end = _varint(encoded, start)
+    return (tag >> 3, end, end + value) if tag & 7 == _LENGTH_DELIMITED else (tag >> 3, start, end)
+
+
+def _varint(encoded: memoryview, offset: int) -> tuple[int, int]:
+    value = shift = 0
+    while encoded[offset] > 127:
+        value |= (encoded[offset] & 127) << shift
+        offset, shift = offset + 1, shift + 7
+    return value | encoded[offset] << shift, offset + 1
 
 
 def decode(kind: type[M], body: bytes) -> M:

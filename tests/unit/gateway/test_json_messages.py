@@ -4,11 +4,13 @@ position in the body."""
 import json
 
 import pytest
+from google.protobuf.message import Message
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from raftkv.gateway import json_messages
 from raftkv.gateway import json_text as text_module
-from raftkv.gateway.json_messages import decode, encode
+from raftkv.gateway.json_messages import PIECE_BYTES, decode, encode, transcode
 from raftkv.gateway.json_paths import json_routes
 from raftkv.gateway.json_text import InvalidJson, JsonSplitter, dumps
 from raftkv.pb import kv_pb2, rpc_pb2
@@ -245,3 +247,37 @@ def test_large_incomplete_values_are_not_checked_repeatedly(monkeypatch: pytest.
     for piece in (b'{"a":"', *[bytes(500)] * 100):
         assert not list(splitter.feed(piece))
     assert max(read) < 5000
+
+
+def _large_responses() -> list[Message]:
+    header = rpc_pb2.ResponseHeader(revision=5)
+    kvs = [kv_pb2.KeyValue(key=b"k%d" % number, value=b"v" * (number % 50), version=1) for number in range(10_000)]
+    keys = rpc_pb2.RangeResponse(header=header, kvs=kvs, more=True, count=300_000)
+    ops = [rpc_pb2.ResponseOp(response_put=rpc_pb2.PutResponse()), rpc_pb2.ResponseOp(response_range=keys)]
+    nested = rpc_pb2.ResponseOp(response_txn=rpc_pb2.TxnResponse(header=rpc_pb2.ResponseHeader(), responses=ops))
+    return [
+        keys,
+        rpc_pb2.TxnResponse(header=header, succeeded=True, responses=[*ops, nested, *ops]),
+        rpc_pb2.LeaseTimeToLiveResponse(header=header, ID=-1, TTL=-1, keys=[kv.key for kv in kvs]),
+    ]
+
+
+@pytest.mark.parametrize("number", range(3), ids=["range", "txn", "lease"])
+def test_a_large_response_is_converted_in_pieces(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The JSON encoder holds the interpreter lock, so each call stops the event loop."""
+    response, sizes = _large_responses()[number], []
+
+    def counting(message: Message) -> bytes:
+        sizes.append(message.ByteSize())
+        return encode(message)
+
+    monkeypatch.setattr(json_messages, "encode", counting)
+    assert transcode(type(response), response.SerializeToString()) == encode(response)
+    assert max(sizes) <= PIECE_BYTES
+
+
+def test_a_value_larger_than_a_piece_is_converted() -> None:
+    kvs = [kv_pb2.KeyValue(key=b"k", value=bytes(size), lease=7) for size in (1, 3 * PIECE_BYTES, 1)]
+    response = rpc_pb2.RangeResponse(kvs=kvs, count=3)
+    more_is_false = b"\x18\x00"
+    assert transcode(rpc_pb2.RangeResponse, response.SerializeToString() + more_is_false) == encode(response)
