@@ -1,8 +1,6 @@
-"""Permissions compared with etcd 3.4: both servers have the same users and roles, and get the same random requests.
+"""Permissions compared with etcd: both servers have the same users and roles, and get the same random requests.
 
-etcd 3.4 does not check nested transactions, nor the previous values and leases of puts in a transaction
-(CVE-2026-33343, CVE-2026-44283). If the model says that this makes a difference, only raftkv gets the request, and must
-reject it. For all other requests, the responses and errors must be equal.
+The responses and errors must be equal.
 """
 
 from collections import Counter
@@ -17,7 +15,7 @@ from raftkv.client import access
 from raftkv.client import requests as rpc
 from raftkv.pb import rpc_pb2 as pb
 from tests.cli.servers import serve
-from tests.support.auth_cases import ETCD_34, KEYS, Cases, Permission, Request, allowed
+from tests.support.auth_cases import KEYS, Cases, Permission, Request, allowed
 from tests.support.etcd_programs import required
 
 pytestmark = required
@@ -137,11 +135,6 @@ class Pair:
         expected = allowed(self.granted[user], request, attached)
         path = PATHS[type(request)]
         ours = self.servers[1].call(user, path, request)
-        if expected is not allowed(self.granted[user], request, attached, ETCD_34):
-            # An invalid request is also rejected, because it is validated before its permissions are checked.
-            assert isinstance(ours, str), (user, request)
-            self.outcomes["not checked by etcd 3.4"] += 1
-            return
         theirs = self.servers[0].call(user, path, request)
         for answer in (theirs, ours):
             if not isinstance(answer, str):
@@ -173,7 +166,6 @@ def run(tmp_path: Path, cases: int, seed: int) -> Counter[str]:
     assert sum(pair.outcomes.values()) == cases
     assert pair.outcomes["allowed"] > cases // 10
     assert pair.outcomes[errors.PermissionDenied.TEXT] > cases // 10
-    assert pair.outcomes["not checked by etcd 3.4"] < cases // 4
     return pair.outcomes
 
 

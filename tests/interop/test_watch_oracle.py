@@ -6,7 +6,6 @@ one revision.
 """
 
 import random
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,11 +16,12 @@ from raftkv.mvcc.interval import interval
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from tests.interop.test_mvcc_oracle import started_etcd_endpoint
+from tests.support.etcd_programs import required
 from tests.support.processes import cluster
 from tests.support.watching import Stream
 from tests.unit.watch.world import History
 
-pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+pytestmark = required
 
 KEYS = [b"a", b"a1", b"a2", b"b", b"c/x", b"c/y", b"\xff"]
 SPANS = [
@@ -126,12 +126,8 @@ class Pair:
             assert self.theirs.streams[stream].next().canceled
 
     def start(self) -> int:
-        start = self.random.choice(
-            (0, 0, self.revision + self.random.randint(1, 4), self.random.randint(1, self.revision))
-        )
-        deleted = {past.revision for past in self.history.events if past.event.type == kv_pb2.Event.DELETE}
-        # etcd 3.4.23 loses a deletion at the compacted revision.
-        return 0 if start == self.compacted and start in deleted else start
+        future, past = self.revision + self.random.randint(1, 4), self.random.randint(1, self.revision)
+        return self.random.choice((0, 0, future, past))
 
     def _created(self, stream: int, request: pb.WatchCreateRequest) -> int:
         """Record a watcher, and return the number of responses after the first one."""

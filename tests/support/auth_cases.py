@@ -1,13 +1,10 @@
 """Random users, permissions and requests, and a simple model of which requests are allowed.
 
-The model has no merged intervals and no caches: a range is allowed if every key in it is covered by a permission. It
-can also leave out the checks that etcd 3.4 does not make (`ETCD_34`), so that the two servers can be compared on
-everything else.
+The model has no merged intervals and no caches: a range is allowed if every key in it is covered by a permission.
 """
 
 import random
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -21,44 +18,32 @@ Granted = Sequence[Permission]
 Attached = Mapping[int, Iterable[bytes]]
 
 
-@dataclass(frozen=True)
-class MissingChecks:
-    """Permission checks that a server does not make."""
-
-    nested: bool = False
-    txn_puts: bool = False
-
-
-NONE, ETCD_34 = MissingChecks(), MissingChecks(nested=True, txn_puts=True)
-
-
-def allowed(granted: Granted, request: Request, attached: Attached, missing: MissingChecks = NONE) -> bool:
+def allowed(granted: Granted, request: Request, attached: Attached) -> bool:
     """Return whether a user with these permissions may make a request."""
-    return all(_covered(granted, *need) for need in _needs(request, attached, missing))
+    return all(_covered(granted, *need) for need in _needs(request, attached))
 
 
 Need = tuple[str, bytes, bytes]
 
 
-def _needs(request: Request, attached: Attached, missing: MissingChecks, *, in_txn: bool = False) -> Iterator[Need]:
+def _needs(request: Request, attached: Attached) -> Iterator[Need]:
     if isinstance(request, pb.RangeRequest):
         yield "read", request.key, request.range_end
     elif isinstance(request, pb.PutRequest):
         yield "write", request.key, b""
-        if not (in_txn and missing.txn_puts):
-            if request.prev_kv:
-                yield "read", request.key, b""
-            yield from (("write", key, b"") for key in attached.get(request.lease, ()))
+        if request.prev_kv:
+            yield "read", request.key, b""
+        yield from (("write", key, b"") for key in attached.get(request.lease, ()))
     elif isinstance(request, pb.DeleteRangeRequest):
         yield "write", request.key, request.range_end
         if request.prev_kv:
             yield "read", request.key, request.range_end
     elif isinstance(request, pb.LeaseRevokeRequest):
         yield from (("write", key, b"") for key in attached.get(request.ID, ()))
-    elif not (in_txn and missing.nested):
+    else:
         yield from (("read", compare.key, compare.range_end) for compare in request.compare)
         for op in (*request.success, *request.failure):
-            yield from _needs(getattr(op, op.WhichOneof("request") or ""), attached, missing, in_txn=True)
+            yield from _needs(getattr(op, op.WhichOneof("request") or ""), attached)
 
 
 def _covered(granted: Granted, kind: str, key: bytes, range_end: bytes) -> bool:
