@@ -1,6 +1,8 @@
 """What `raftkv --help` and `raftkv --version` print."""
 
+import os
 import platform
+import sys
 
 from click import HelpFormatter
 
@@ -42,8 +44,12 @@ Examples:
 
 
 def versions() -> str:
-    """Return the versions of raftkv, of the etcd API and of Python. Installers search for etcd's line."""
-    return f"raftkv {VERSION}\netcd Version: {ETCD_API_VERSION}\nPython {platform.python_version()}"
+    """Return the versions of raftkv, of the etcd API and of Python."""
+    lines = [f"raftkv {VERSION}", f"etcd Version: {ETCD_API_VERSION}"]
+    # Installers search for etcd's line, or take the first one.
+    if os.path.basename(sys.argv[0]) == "etcd":
+        lines.reverse()
+    return "\n".join([*lines, f"Python {platform.python_version()}"])
 
 
 def shown_default(flag: str) -> str:

@@ -2,12 +2,15 @@
 
 import json
 import shutil
+import sys
 import urllib.request
 from pathlib import Path
 
+from raftkv import ETCD_API_VERSION
 from raftkv.client.requests import DEFRAGMENT, MEMBER_REMOVE
 from raftkv.pb import rpc_pb2
 from raftkv.testing import until
+from tests.cli.raftctl import run
 from tests.support.etcd_programs import required, serving
 from tests.support.processes import CALL_SECONDS, START_SECONDS, Cluster, Process, cluster, wait_log
 
@@ -19,6 +22,11 @@ READY = "ready to serve client requests"
 def members_page(member: Process) -> tuple[bytes, str, str]:
     with urllib.request.urlopen(f"{member.flag('--listen-peer-urls')}/members", timeout=CALL_SECONDS) as response:
         return response.read(), response.headers["content-type"], response.headers["x-etcd-cluster-id"]
+
+
+def test_a_link_named_etcd_prints_etcds_version_line_first(tmp_path: Path) -> None:
+    (tmp_path / "etcd").symlink_to(Path(sys.executable).with_name("raftkv"))
+    assert run([str(tmp_path / "etcd"), "--version"]).stdout.startswith(f"etcd Version: {ETCD_API_VERSION}\n".encode())
 
 
 @required
