@@ -120,6 +120,7 @@ class Metrics:
         yield gauge("etcd_server_proposals_pending", "Proposals in progress.", len(replica.proposals))
         yield counter("etcd_server_proposals_failed_total", "Proposals that timed out.", replica.proposals.failed)
         yield counter("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", replica.late_heartbeats)
+        yield gauge("raftkv_disk_stalled", "Whether the disk is stalled.", int(replica.node.disk.stalled))
         yield counter("etcd_server_slow_apply_total", "Slow batches of proposals.", replica.slow_requests.applies)
         yield counter("etcd_server_slow_read_indexes_total", "Repeated ReadIndex rounds.", replica.reads.slow_rounds)
         yield counter("etcd_server_read_indexes_failed_total", "Reads that timed out.", replica.reads.failed)

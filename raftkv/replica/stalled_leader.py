@@ -24,7 +24,7 @@ MAX_RETRY_ELECTIONS = 16
 class StallHandover:
     """Transfers leadership away from a stalled disk.
 
-    Invariant: the attributes describe one stall of one term's leader, and are reset between stalls.
+    Invariant: the probe, the attempts and the pause belong to one late write of one term's leader.
     """
 
     def __init__(self, node: RaftNode) -> None:
@@ -40,7 +40,9 @@ class StallHandover:
         """Take the next step if this member leads and a write has been late for `blocked_ticks`."""
         node = self._node
         if node.role is not Role.LEADER or blocked_ticks < self._election_ticks:
-            self._probe_index, self._attempts, self._pause_ticks, self._explained = 0, [], 0, False
+            self._probe_index, self._attempts, self._pause_ticks = 0, [], 0
+            # A series of slow writes is explained once.
+            self._explained = self._explained and node.disk.stalled_recently
             return
         if self._pause_ticks:
             self._pause_ticks -= 1
@@ -82,7 +84,7 @@ class StallHandover:
         return min(ranked)[-1] if ranked else 0
 
     def _explain(self, blocked_ticks: int) -> None:
-        # Only in a long stall. Otherwise there would be a line for every write while all disks are slow.
+        # Not earlier, because followers with somewhat slow disks become fast enough as the stall continues.
         if not self._explained and blocked_ticks >= RELAPSE_ELECTIONS * self._election_ticks:
             self._explained = True
             logger.warning("keeping leadership despite the stalled disk: no quorum of other voters has faster disks")

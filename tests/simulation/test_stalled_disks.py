@@ -122,12 +122,15 @@ def test_a_leader_whose_store_alone_is_stalled_hands_over_later(start: Start) ->
 
 @pytest.mark.parametrize("seconds", [0.7, 1.0, 1.5, 3.0])
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_leadership_stays_where_it_is_when_all_disks_are_slow(start: Start, nodes: int, seconds: float) -> None:
+def test_leadership_stays_where_it_is_when_all_disks_are_slow(
+    start: Start, nodes: int, seconds: float, caplog: pytest.LogCaptureFixture
+) -> None:
     stage = start(nodes)
     for machine in stage.cluster.machines:
         machine.sync_seconds = seconds
     stage.serve(stage.others, 40.0)
     assert stage.elections() == 0
+    assert caplog.text.count("keeping leadership") <= 1
 
 
 def test_leadership_stays_where_it_is_when_all_disks_stall_during_a_write_without_entries(start: Start) -> None:
