@@ -443,6 +443,8 @@ class Replica:
         if ready.leader is not None:
             self.leadership.changed(ready.leader)
             self.reads.leader_changed()
+            if ready.leader != self.node.id:
+                self.transfers.stop_sending()
         if ready.messages:
             self.ports.send(ready.messages)
         group = self._encode(ready) if ready.must_sync else None

@@ -80,6 +80,16 @@ class SnapshotTransfers:
         if message.to not in self._sending:
             self._sending[message.to] = self._loop.create_task(self._transfer(message))
 
+    def stop_sending(self) -> None:
+        """Cancel all transfers to peers, because this member no longer leads.
+
+        A peer receives one snapshot at a time. Ours would be refused in the end, and until then it keeps out that of
+        the new leader: for as long as our disk is stalled, if that is why we handed over.
+        """
+        for task in self._sending.values():
+            # A task that is cancelled before its first step would not clean up.
+            self._loop.call_soon(task.cancel)
+
     async def _transfer(self, message: InstallSnapshot) -> None:
         peer, started, ok = message.to, self._loop.time(), False
         pause = min(RETRY_SECONDS[0] * 2.0 ** min(self._failures[peer], 10), RETRY_SECONDS[1])

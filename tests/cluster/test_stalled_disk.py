@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftkv.client import AsyncClient
+from raftkv.client import AsyncClient, ClientError
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
 
@@ -43,6 +43,7 @@ def test_sessions_survive_a_stall_of_the_leaders_disk(cluster: Cluster, seconds:
                 await asyncio.to_thread(until, lambda: "the disk is stalled" in leader.log(), "the stall is logged")
                 status, body = await asyncio.to_thread(page, leader, "/readyz")
                 assert (status, "the disk is stalled: a sync of the log has taken" in body) == (503, True)
+                assert "raftkv_disk_stalled 1" in (await asyncio.to_thread(page, leader, "/metrics"))[1]
                 assert await asyncio.to_thread(page, leader, "/livez") == (200, "ok\n")
                 while asyncio.get_running_loop().time() < end - 1.0:
                     await writer.put("key", "the stall continues")
@@ -67,3 +68,29 @@ def test_leadership_stays_where_it_is_when_all_disks_are_slow(cluster: Cluster) 
             client.put("key", str(number))
     assert "the disk is stalled" in leader.log()
     assert not any("transferring leadership" in member.log() for member in cluster.members)
+
+
+def test_a_stalled_leader_gives_up_the_snapshot_that_its_successor_must_send() -> None:
+    """A member receives one snapshot at a time, and the successor cannot commit without that member."""
+    with Cluster(3, flags=["--snapshot-count", "5", "--snapshot-catchup-entries", "1"]) as cluster:
+        leader = cluster.leader()
+        successor, lagging = cluster.others(leader)
+        lagging.kill()
+        with successor.client() as client:
+            for number in range(20):
+                client.put("key", str(number))
+
+            def compacted() -> bool:
+                client.put("key", "more")
+                return all("compacted the log" in member.log() for member in (leader, successor))
+
+            until(compacted, "the logs are compacted")
+        cluster.failpoint(leader, "snapshot-sending", "delay(600)")
+        lagging.start()
+        until(lambda: "receiving a snapshot" in lagging.log(), "the transfer begins")
+        cluster.slow_disk(leader, 600.0)
+        with successor.client() as client, contextlib.suppress(ClientError):
+            client.put("key", "the stall begins")
+        until(lambda: "continues from a snapshot" in lagging.log(), "the successor's snapshot is installed")
+        with successor.client() as client:
+            client.put("key", "the stall continues")
