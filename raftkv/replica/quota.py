@@ -29,18 +29,28 @@ class Quota:
         self._replica = replica
         self._store = replica.store
         self._free_bytes: int | None = None
+        """Result of the last measurement, which any thread may replace."""
         self._measured_at = float("-inf")
+        self._measuring = False
         self._alarm: asyncio.Future[list[bytes]] | None = None
         self.bytes = replica.options.quota_bytes or DEFAULT_BYTES
         """Maximum size of the store; less than 0: no limit."""
 
     def tick(self, now: float) -> None:
-        """Measure the free disk space periodically, and raise the alarm if the disk is nearly full."""
-        if now - self._measured_at >= MEASURE_SECONDS:
-            self._measured_at = now
-            self._measure()
-            if self.disk_full:
-                self.raise_alarm()
+        """Measure the free disk space periodically, and raise the alarm if the disk is nearly full.
+
+        The log's thread measures it. On a stalled network file system the query blocks, and it then delays the next
+        write of the log instead of the event loop.
+        """
+        replica = self._replica
+        if replica.ports.free_bytes is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
+            self._measuring, self._measured_at = True, now
+            replica.jobs.run(replica.ports.wal_thread, self._measure, self._measured)
+
+    def _measured(self) -> None:
+        self._measuring = False
+        if self.disk_full and not self._replica.stopped:
+            self.raise_alarm()
 
     def _measure(self) -> None:
         if self._replica.ports.free_bytes is not None:

@@ -38,7 +38,8 @@ def test_sessions_survive_a_stall_of_the_leaders_disk(cluster: Cluster, seconds:
             leases = [await stack.enter_async_context(client.lease(TTL_SECONDS)) for client in clients * 3]
             writer = clients[cluster.members.index(healthy[0])]
             end = asyncio.get_running_loop().time() + seconds
-            with cluster.slow_disk(leader, seconds):
+            # On a network file system, even the query for free space blocks.
+            with cluster.slow_disk(leader, seconds), cluster.failpoint(leader, "free-space", f"delay({seconds})"):
                 await writer.put("key", "the stall begins")
                 await asyncio.to_thread(until, lambda: "the disk is stalled" in leader.log(), "the stall is logged")
                 status, body = await asyncio.to_thread(page, leader, "/readyz")
