@@ -122,7 +122,7 @@ HTTPS = "https://"
 def target(endpoint: str, *, tls: bool = False) -> str:
     """Return an endpoint as host:port, https://host:port or unix:path. With `tls`, host:port means https.
 
-    As in etcd's client, an empty host is the local machine, and only the scheme, host and port of a URL count.
+    As in etcd's client, an empty host and `[::]` are the local machine, and only a URL's scheme, host and port count.
 
     Raises:
         ValueError: it has no port, or asks for TLS on a Unix socket.
@@ -143,7 +143,9 @@ def target(endpoint: str, *, tls: bool = False) -> str:
     host, colon, port = address.rpartition(":")
     if not colon or not port.isdecimal():
         raise ValueError(f"endpoint {endpoint} has no port: write host:port or http://host:port")
-    return f"{HTTPS if scheme.lower() == 'https' else ''}{'localhost' if host in ('', '[]') else host}:{port}"
+    if host in ("", "[]", "[::]"):
+        host = "localhost"
+    return f"{HTTPS if scheme.lower() == 'https' else ''}{host}:{port}"
 
 
 def targets(endpoints: str | Iterable[str], *, tls: bool = False) -> list[str]:

@@ -34,6 +34,7 @@ def test_key_range() -> None:
     [
         (":2379", "localhost:2379"),
         ("[]:2379", "localhost:2379"),
+        ("[::]:2379", "localhost:2379"),
         ("http://:2379", "localhost:2379"),
         ("https://:2379", "https://localhost:2379"),
         ("HTTPS://a:1", "https://a:1"),
