@@ -14,7 +14,8 @@ from google.protobuf.message import Message
 
 from raftkv.chunked import PIECE_BYTES
 from raftkv.gateway import websocket
-from raftkv.gateway.json_messages import decode, encode, transcode
+from raftkv.gateway.json_events import encode_watch_response
+from raftkv.gateway.json_messages import decode, transcode
 from raftkv.gateway.json_paths import Route, json_routes
 from raftkv.gateway.json_text import InvalidJson, JsonSplitter, dumps
 from raftkv.http.asgi import BODY_COMPLETE, ASGIApp, Receive, Scope, Send, respond
@@ -47,9 +48,9 @@ _GRPC_RESPONSE = (b"grpc-metadata-content-type", b"application/grpc")
 _GRPC_REQUEST = [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
 _METADATA = b"grpc-metadata-"
 _LARGE_BYTES = 4 << 10
-_INLINE_WATCH_BYTES = 4 << 20
-"""Size of the watch responses that all streams together convert in one event loop iteration; about 25 ms."""
-_EVENT_BYTES = 8 << 10
+_INLINE_WATCH_BYTES = 6 << 20
+"""Size of the watch responses that all streams together convert in one event loop iteration; about 35 ms."""
+_EVENT_BYTES = 2 << 10
 """Number of bytes whose conversion takes as long as that of a small event."""
 _MAX_FRAME_BYTES = (1 << 32) - 1
 
@@ -220,15 +221,17 @@ class _Responses:
         """Convert a response to JSON.
 
         A thread returns its result two event loop iterations later. On a busy member, watch responses arrive faster
-        than that, so they are converted here while the budget lasts.
+        than that, so they are converted here, except for very large ones.
         """
         kind = self._route.response
-        if kind is rpc_pb2.WatchResponse and len(message) <= self._budget.left:
+        if kind is rpc_pb2.WatchResponse and len(message) <= _INLINE_WATCH_BYTES:
             response = rpc_pb2.WatchResponse.FromString(message)
             work = len(message) + len(response.events) * _EVENT_BYTES
-            if work <= self._budget.left:
+            if work <= _INLINE_WATCH_BYTES:
+                while self._budget.left <= 0:
+                    await asyncio.sleep(0)
                 self._budget.spend(work)
-                return encode(response)
+                return encode_watch_response(response)
         return await _convert(len(message), partial(transcode, kind, message))
 
     def _to_json(self) -> bytes:

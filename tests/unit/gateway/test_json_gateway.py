@@ -323,7 +323,7 @@ def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.MonkeyPatc
 
         return recorded
 
-    for name in ("decode", "encode", "transcode"):
+    for name in ("decode", "encode_watch_response", "transcode"):
         monkeypatch.setattr(app_module, name, recording(getattr(app_module, name)))
     monkeypatch.setattr(Service, "limit", 1 << 20)
 
