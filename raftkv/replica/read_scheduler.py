@@ -18,6 +18,9 @@ T = TypeVar("T")
 READ_BUDGET = 2_000
 """Cost of the steps in one event loop iteration, once for new reads and once for continued ones: one or two
 milliseconds each."""
+PUTS_PER_BUDGET = 32
+"""Number of puts that give continued reads one more budget. They take at least as long as it does."""
+MAX_EXTRA_BUDGETS = 4
 MAX_LARGE_READS = 2
 """Maximum number of large responses assembled concurrently. They do not count as in flight until they are complete."""
 
@@ -45,6 +48,7 @@ class ReadScheduler:
     def __init__(self, budget: int = READ_BUDGET) -> None:
         self._budget = budget
         self._left_for_new = budget
+        self._puts = 0
         self._running: deque[_Read] = deque()
         self._large: set[_Read] = set()
         self._waiting: deque[_Read] = deque()
@@ -81,6 +85,11 @@ class ReadScheduler:
         self._left_for_new = self._advance(_Read(begin, future), self._left_for_new)
         self._schedule()
 
+    def wrote(self, puts: int) -> None:
+        """Give unfinished reads a larger share of the next iteration, because writes have made this one longer."""
+        if self._running:
+            self._puts = min(self._puts + puts, MAX_EXTRA_BUDGETS * PUTS_PER_BUDGET)
+
     def fail_all(self, error: Callable[[], Exception]) -> None:
         """End every unfinished read when the member stops."""
         for read in (*self._running, *self._waiting):
@@ -98,7 +107,8 @@ class ReadScheduler:
 
     def _continue(self) -> None:
         self._scheduled = False
-        self._left_for_new = left = self._budget
+        self._left_for_new = self._budget
+        left, self._puts = self._budget * (1 + self._puts // PUTS_PER_BUDGET), 0
         while self._running and left > 0:
             read = self._running.popleft()
             if read.future.done():

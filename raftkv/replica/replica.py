@@ -493,13 +493,14 @@ class Replica:
         """Apply the first committed entries, and return how many."""
         started = self.ports.clock()
         counts, leases = self.store.counts, self.leases.store
-        additions = counts.puts + leases.granted_here
+        puts, additions = counts.puts, counts.puts + leases.granted_here
         applied = self.applier.apply(entries, work=self.apply_budget, until_long=until_long)
         del self._committed[:applied]
         if self.quota.used_up and counts.puts + leases.granted_here > additions:
             self.quota.raise_alarm()
         self.compaction.start()
         self.hub.notify()
+        self.scheduler.wrote(counts.puts - puts)
         self.node.applied_to(self.applier.index)
         self.reads.applied(self.applier.index)
         self.proposals.report(self.slow_requests, started)

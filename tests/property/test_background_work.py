@@ -26,9 +26,11 @@ from raftkv.replica.apply import HeaderEncoder
 from raftkv.replica.leases import MAX_SLICE_KEYS
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
+from raftkv.replica.read_scheduler import READ_BUDGET
 from raftkv.replica.replica import Replica
 from raftkv.rpc import App, Method
 from raftkv.rpc.framing import Deframer, frame
+from raftkv.steps import Steps
 from raftkv.wal import Wal
 from raftkv.wal.disk import OsDisk
 from raftkv.watch.queue import QUEUE_BYTES
@@ -252,7 +254,7 @@ def test_watchers_far_apart_do_not_starve_each_other(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("load", [LOADS["kubernetes"], LOADS["small values"]], ids=str)
+@pytest.mark.parametrize("load", LOADS.values(), ids=LOADS)
 def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(load: Load, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, load) as member:
@@ -309,3 +311,24 @@ def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
                 assert len(leases) <= 50
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("puts", "budgets"), [(0, 1), (64, 3), (400, 5)])
+def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets: int, tmp_path: Path) -> None:
+    steps = count()
+
+    def endless() -> Steps[None]:
+        for _ in steps:
+            yield READ_BUDGET
+
+    async def scenario() -> None:
+        async with running(tmp_path, Load(0, 0, 0)) as member:
+            read = member.replica.scheduler.run(endless)
+            for _ in range(40):
+                for _ in range(puts):
+                    member.replica.propose("put", pb.PutRequest(key=b"k").SerializeToString())
+                await asyncio.sleep(0)
+            read.cancel()
+
+    asyncio.run(scenario())
+    assert budgets / 2 < next(steps) / 40 <= budgets + 0.1
