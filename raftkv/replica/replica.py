@@ -61,6 +61,8 @@ logger = logging.getLogger(__name__)
 BATCH_BYTES = 1 << 20
 LONG_PAUSE_SECONDS = 0.02
 """Long enough for a message to leave this member."""
+OVERLOADED_SECONDS = 0.5
+"""Time that committed entries may wait to be applied before watchers lose their share for catching up."""
 TOKEN_TTL_SECONDS = 300.0
 
 
@@ -171,6 +173,8 @@ class Replica:
         self._catching_up = False
         self._committed: list[Entry] = []
         """Committed entries that are not applied yet."""
+        self._backlog = (0, 0.0)
+        """Index of the last entry that waited to be applied at some time, and that time (seconds)."""
         self.apply_budget = options.apply_budget
         """Work of one event loop iteration (see `Applier.apply`); 0 stops applying."""
         self._apply_due: asyncio.Handle | None = None
@@ -499,12 +503,18 @@ class Replica:
         if self.quota.used_up and counts.puts + leases.granted_here > additions:
             self.quota.raise_alarm()
         self.compaction.start()
-        self.hub.notify()
+        self.hub.notify(overloaded=self._overloaded(started))
         self.scheduler.wrote(counts.puts - puts)
         self.node.applied_to(self.applier.index)
         self.reads.applied(self.applier.index)
         self.proposals.report(self.slow_requests, started)
         return applied
+
+    def _overloaded(self, now: float) -> bool:
+        """Return whether applying falls behind. The other members keep committing, so its own writes would wait."""
+        if self.applier.index >= self._backlog[0]:
+            self._backlog = (self._committed[-1].index if self._committed else 0, now)
+        return now - self._backlog[1] > OVERLOADED_SECONDS
 
     def _conf_change_applied(self, change: log_pb2.ConfChange, index: int, error: StatusError | None) -> None:
         if error is None:

@@ -34,10 +34,10 @@ class CatchUpShare:
         self._written = _written(store)
         self._earned = 0
 
-    def update(self, store: Store, *, needed: bool) -> None:
-        """Account for the puts since the last call. `needed` is whether any watcher is unsynced."""
+    def update(self, store: Store, *, wanted: bool) -> None:
+        """Account for the puts since the last call. Unless a share is `wanted`, nothing is kept."""
         before, self._written = self._written, _written(store)
-        if not needed:
+        if not wanted:
             self._earned = 0
         elif self._earned < SAVED_BYTES:
             self._earned += SHARE_FACTOR * max(0, self._written - before)

@@ -322,8 +322,9 @@ class Hub:
         if self._unsynced_with_previous:
             self.previous_values.add(events)
 
-    def notify(self) -> None:
-        """Send everything committed since the last call to the synced watchers."""
+    def notify(self, *, overloaded: bool = False) -> None:
+        """Send everything committed since the last call to the synced watchers. The slices of unsynced ones grow with
+        it, unless the member is `overloaded`."""
         self.revision = self._store.revision
         if self._committed:
             by_group: defaultdict[WatcherGroup[Watcher], list[Event]] = defaultdict(list)
@@ -337,7 +338,7 @@ class Hub:
                     batches = batch_events(events, options, 0, self._header)
                     for watcher in tuple(watchers) if batches else ():
                         self._send(watcher, events, batches)
-        self._share.update(self._store, needed=self._unsynced > 0)
+        self._share.update(self._store, wanted=self._unsynced > 0 and not overloaded)
         self._answer_all_progress()
 
     def _send(self, watcher: Watcher, events: Sequence[Event], batches: Sequence[EventBatch]) -> None:

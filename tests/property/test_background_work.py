@@ -20,14 +20,15 @@ from raftkv.api.watch import WatchService
 from raftkv.gateway import Gateway
 from raftkv.http import ServerLoad, frames
 from raftkv.mvcc import LmdbBackend, Store
+from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.raft import Config, HardState, RaftNode
+from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, RaftNode
 from raftkv.replica.apply import HeaderEncoder
 from raftkv.replica.leases import MAX_SLICE_KEYS
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.read_scheduler import READ_BUDGET
-from raftkv.replica.replica import Replica
+from raftkv.replica.replica import OVERLOADED_SECONDS, Replica
 from raftkv.rpc import App, Method
 from raftkv.rpc.framing import Deframer, frame
 from raftkv.steps import Steps
@@ -68,16 +69,16 @@ LOADS = {
 
 
 class Member:
-    """The only member of a cluster, with a disk that takes no time. Its clock advances only with its writes."""
+    """A member with a disk that takes no time. Its clock advances only with its writes."""
 
-    def __init__(self, directory: Path, load: Load, rng: random.Random) -> None:
+    def __init__(self, directory: Path, load: Load, rng: random.Random, voters: int) -> None:
         self.load, self.rng = load, rng
         self.iterations = 0
         loop: Any = asyncio.get_running_loop()
         loop.time = lambda: self.iterations * ITERATION_SECONDS
         self.store = Store(LmdbBackend(str(directory / "store"), map_bytes=1 << 30))
         membership = Membership(self.store)
-        membership.bootstrap([pb.Member(ID=1)])
+        membership.bootstrap([pb.Member(ID=number + 1) for number in range(voters)])
         self.replica = Replica(
             node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
             wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
@@ -110,8 +111,8 @@ class Member:
 
 
 @asynccontextmanager
-async def running(directory: Path, load: Load, seed: int = 0) -> AsyncIterator[Member]:
-    member = Member(directory, load, random.Random(seed))
+async def running(directory: Path, load: Load, seed: int = 0, voters: int = 1) -> AsyncIterator[Member]:
+    member = Member(directory, load, random.Random(seed), voters)
     member.replica.start()
     await run_iterations(10)
     try:
@@ -332,3 +333,30 @@ def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets: int,
 
     asyncio.run(scenario())
     assert budgets / 2 < next(steps) / 40 <= budgets + 0.1
+
+
+def test_a_follower_that_falls_behind_applies_before_its_watchers_catch_up(tmp_path: Path) -> None:
+    load = Load(500, 1, 1000)
+    put = log_pb2.Proposal(put=pb.PutRequest(key=b"k1", value=bytes(load.value_bytes)))
+    batch = log_pb2.Batch(proposals=[put] * load.requests).SerializeToString()
+
+    async def scenario() -> None:
+        async with running(tmp_path, load, voters=3) as member:
+            await member.iterate(20)
+            replica = member.replica
+            stream = replica.hub.open(lambda: None)
+            stream.create(pb.WatchCreateRequest(key=b"other", start_revision=2))
+            entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in range(1, 21)]
+            replica.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
+
+            async def revisions_per_iteration() -> float:
+                await run_iterations(2)
+                before = stream.watchers[0].next_revision
+                await run_iterations(3)
+                return (stream.watchers[0].next_revision - before) / 3
+
+            assert await revisions_per_iteration() > 2 * load.events
+            member.iterations += round(OVERLOADED_SECONDS / ITERATION_SECONDS) + 1
+            assert 0 < await revisions_per_iteration() < load.events / 10
+
+    asyncio.run(scenario())
