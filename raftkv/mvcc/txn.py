@@ -152,7 +152,9 @@ class Txn:
                 self._writes.append((_DELETE, op.request_delete_range))
             else:
                 self.brief = False
-                operations.append((_TXN, (yield from self._decide(view, op.request_txn))))
+                # Not inside the call, where mypyc 2.4 cannot compile it.
+                nested = yield from self._decide(view, op.request_txn)
+                operations.append((_TXN, nested))
             yield OPERATION_COST
         return succeeded, operations
 

@@ -56,7 +56,8 @@ class ReadView:
         self._check_store()
         count = self.keyspace.count(span)
         if self.keyspace.changed_since(position):
-            count -= yield from self.keyspace.lifetimes.growth_since(position, span)
+            growth = yield from self.keyspace.lifetimes.growth_since(position, span)
+            count -= growth
         return count
 
     def slice(self, span: Interval, position: Position, max_keys: int, reverse: bool = False) -> Slice:
