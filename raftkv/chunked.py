@@ -73,4 +73,5 @@ class ChunkedMessage:
                 if len(piece) <= 2 * PIECE_BYTES:
                     yield piece
                 else:
-                    yield from (piece[at : at + PIECE_BYTES] for at in range(0, len(piece), PIECE_BYTES))
+                    for at in range(0, len(piece), PIECE_BYTES):
+                        yield piece[at : at + PIECE_BYTES]

@@ -8,7 +8,7 @@ differs.
 from collections.abc import Iterable
 from typing import Final
 
-from raftkv.pb import kv_pb2
+from raftkv.pb import kv_pb2, rpc_pb2
 
 FIELD_2: Final = b"\x12"
 FIELD_3: Final = b"\x1a"
@@ -86,6 +86,11 @@ def decode_varint(data: bytes, offset: int) -> tuple[int, int]:
 def decode_kv(encoded_kv: bytes) -> kv_pb2.KeyValue:
     """Decode a KeyValue."""
     return kv_pb2.KeyValue.FromString(encoded_kv[_after_varint(encoded_kv, 1) :])
+
+
+def decode_kvs(encoded_kvs: list[bytes]) -> list[kv_pb2.KeyValue]:
+    """Decode KeyValues together, which is several times faster than one by one."""
+    return rpc_pb2.RangeResponse.FromString(b"".join(encoded_kvs)).kvs[:]
 
 
 def kv_key(encoded_kv: bytes) -> bytes:

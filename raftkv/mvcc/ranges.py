@@ -4,7 +4,9 @@ Ranges are read in steps (`raftkv.steps`), whatever their size. Keys are only de
 than by key.
 """
 
+import itertools
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, Final
 
 from raftkv.chunked import ChunkedMessage
@@ -88,10 +90,8 @@ def read_range(
 def _sort_items(encoded_kvs: list[bytes], field: str, before: int, descending: bool) -> list[tuple[Any, int, bytes]]:
     """Return the items to sort for keys that follow `before` others. Ties keep key order, in both directions."""
     sign = -1 if descending else 1
-    return [
-        (getattr(enc.decode_kv(encoded_kv), field), sign * number, encoded_kv)
-        for number, encoded_kv in enumerate(encoded_kvs, before)
-    ]
+    values = map(attrgetter(field), enc.decode_kvs(encoded_kvs))
+    return list(zip(values, itertools.count(sign * before, sign), encoded_kvs, strict=False))
 
 
 def _append(response: ChunkedMessage, encoded_kvs: list[bytes], size: int, keys_only: bool) -> int:
@@ -183,9 +183,8 @@ def _filter(encoded_kvs: list[bytes], request: rpc_pb2.RangeRequest) -> list[byt
     """Return the keys that pass the revision filters."""
     min_mod, max_mod = request.min_mod_revision, request.max_mod_revision or _NO_MAXIMUM
     min_create, max_create = request.min_create_revision, request.max_create_revision or _NO_MAXIMUM
-    passed = []
-    for encoded_kv in encoded_kvs:
-        kv = enc.decode_kv(encoded_kv)
-        if min_mod <= kv.mod_revision <= max_mod and min_create <= kv.create_revision <= max_create:
-            passed.append(encoded_kv)
-    return passed
+    return [
+        encoded_kv
+        for encoded_kv, kv in zip(encoded_kvs, enc.decode_kvs(encoded_kvs), strict=True)
+        if min_mod <= kv.mod_revision <= max_mod and min_create <= kv.create_revision <= max_create
+    ]

@@ -10,6 +10,7 @@ A transaction has three phases:
 
 import operator
 from collections.abc import Callable
+from itertools import repeat
 from typing import Any, Final
 
 from raftkv.chunked import ChunkedMessage
@@ -239,9 +240,8 @@ def _all_satisfy(encoded_kvs: list[bytes], compare: rpc_pb2.Compare) -> bool:
     field, holds = _FIELDS.get(compare.target), _RESULTS.get(compare.result)
     if field is None or holds is None:
         return not encoded_kvs or satisfies(_MISSING, compare)
-    # Each access to the field of the compare would copy its value.
-    wanted = getattr(compare, field)
-    return all(holds(getattr(enc.decode_kv(encoded_kv), field), wanted) for encoded_kv in encoded_kvs)
+    found = map(operator.attrgetter(field), enc.decode_kvs(encoded_kvs))
+    return all(map(holds, found, repeat(getattr(compare, field))))
 
 
 def satisfies(kv: kv_pb2.KeyValue, compare: rpc_pb2.Compare) -> bool:

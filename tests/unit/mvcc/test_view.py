@@ -127,13 +127,15 @@ def test_sorting_by_key_decodes_at_most_one_key_more_than_the_limit(
     store: Store, order: str, limit: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(store, 5000)
-    decoded, decode = [], encoding.decode_kv
+    decoded: list[bytes] = []
+    decode = encoding.decode_kvs
 
-    def counting(encoded_kv: bytes) -> kv_pb2.KeyValue:
-        decoded.append(encoded_kv)
-        return decode(encoded_kv)
+    def counting(encoded_kvs: list[bytes]) -> list[kv_pb2.KeyValue]:
+        decoded.extend(encoded_kvs)
+        return decode(encoded_kvs)
 
-    monkeypatch.setattr(encoding, "decode_kv", counting)
+    monkeypatch.setattr(encoding, "decode_kvs", counting)
+    monkeypatch.setattr(encoding, "decode_kv", lambda encoded_kv: counting([encoded_kv])[0])
     response = ChunkedMessage()
     request = pb.RangeRequest(key=b"k", range_end=b"l", limit=limit, sort_order=order)
     assert sum(store.read_range(request, response)) < limit + 100, "the other keys are not even looked at"
