@@ -40,6 +40,16 @@ class Stage(StallTrial):
         assert process is not None
         process.loop.run_in(lambda: (call(process.replica), process.replica.wake()))
 
+    def stall_during_membership_change(self, seconds: float) -> None:
+        """Add a learner, and stall the leader when it writes the commit index of that change."""
+        change = log_pb2.ConfChange(add=rpc_pb2.Member(ID=9, peerURLs=["http://m9:2380"], isLearner=True))
+        self.in_member(self.first, lambda replica: replica.node.propose_conf_change(change.SerializeToString()))
+        log = self.replica(self.first).node.log
+        assert self.cluster.run_until(lambda: log.writing == log.last_index > log.durable, 1.0, step=0.00001)
+        self.stall(self.first, seconds)
+        self.run_for(0.1)
+        assert log.durable == log.decided > log.commit
+
     def elections(self) -> int:
         """Return the number of terms that any member has begun since the start of the test."""
         return max(process.replica.node.term for process in self.cluster.processes()) - self._term
@@ -136,15 +146,22 @@ def test_leadership_stays_where_it_is_when_all_disks_are_slow(
 def test_leadership_stays_where_it_is_when_all_disks_stall_during_a_write_without_entries(start: Start) -> None:
     """The followers write nothing, so they report fast disks until the leader makes them write."""
     stage = start()
-    stage.serve(stage.others, 0.1)
-    for number in range(3):
-        stage.in_member(number, lambda replica: replica.flusher.begin() if replica.node.role is not Role.LEADER else 0)
-    stage.run_for(0.01)
-    for number in range(3):
-        stage.stall(number, 20.0)
-    stage.in_member(stage.first, lambda replica: replica.flusher.begin())
+    stage.stall_during_membership_change(20.0)
+    for number in stage.others:
+        stage.stall(number, 19.0)
     stage.run_for(25.0)
     assert stage.elections() == 0
+
+
+def test_a_stall_is_noticed_without_any_write_of_a_client(start: Start) -> None:
+    """Even an idle member flushes its store every two seconds."""
+    stage = start()
+    renewers = stage.renewers(stage.others)
+    stage.stall(stage.first, 30.0)
+    stage.run_for(8.5)
+    assert stage.replica(stage.first).disk.problem
+    assert stage.leader().number != stage.first
+    assert max(probe.stop() for probe in renewers) < 0.8
 
 
 def test_leadership_does_not_follow_short_stalls_from_member_to_member(start: Start) -> None:
@@ -235,13 +252,7 @@ def test_transfers_that_keep_failing_become_rare(start: Start) -> None:
 def test_a_stall_while_a_membership_change_is_being_committed_delays_it_only_until_the_handover(start: Start) -> None:
     """The leader commits a change only after it has written the commit index."""
     stage = start()
-    change = log_pb2.ConfChange(add=rpc_pb2.Member(ID=9, peerURLs=["http://m9:2380"], isLearner=True))
-    stage.in_member(stage.first, lambda replica: replica.node.propose_conf_change(change.SerializeToString()))
-    log = stage.replica(stage.first).node.log
-    assert stage.cluster.run_until(lambda: log.writing == log.last_index > log.durable, 1.0, step=0.00001)
-    stage.stall(stage.first, 20.0)
-    stage.run_for(0.1)
-    assert log.durable == log.decided > log.commit
+    stage.stall_during_membership_change(20.0)
     assert stage.serve(stage.others, 10.0) < HANDOVER_SECONDS
     assert stage.leader().replica.node.conf_state.learners == (9,)
 
