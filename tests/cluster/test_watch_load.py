@@ -1,4 +1,7 @@
-"""Watchers of real members keep up with 64 writers that never pause."""
+"""Watchers of real members keep up with writers that never pause.
+
+The writers use transactions, because with single puts a Python client could not keep the members busy.
+"""
 
 import asyncio
 import random
@@ -12,11 +15,13 @@ from tests.support.processes import cluster
 from tests.support.watching import PATH
 
 KEYS = 2000
-WRITERS = 64
+WRITERS = 8
+PUTS = 16
 VALUE = bytes(8000)
 MAX_LAG = 500
-PAUSED_WRITES = 3000
-WRITES = 20_000
+"""Maximum number of acknowledged events that a watcher has not received."""
+PAUSED_WRITES = 200
+WRITES = 2000
 OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.use_local_subchannel_pool", 1)]
 
 
@@ -28,9 +33,10 @@ class Workload:
         self.pause_ended = asyncio.Event()
 
     async def write(self, channel: grpc.aio.Channel, rng: random.Random) -> None:
-        put = channel.unary_unary("/etcdserverpb.KV/Put", pb.PutRequest.SerializeToString, pb.PutResponse.FromString)
+        txn = channel.unary_unary("/etcdserverpb.KV/Txn", pb.TxnRequest.SerializeToString, pb.TxnResponse.FromString)
         while self.revision < WRITES:
-            response = await put(pb.PutRequest(key=b"k%d" % rng.randrange(KEYS), value=VALUE))
+            puts = [pb.PutRequest(key=b"k%d" % number, value=VALUE) for number in rng.sample(range(KEYS), PUTS)]
+            response = await txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts]))
             self.revision = max(self.revision, response.header.revision)
             if self.revision > PAUSED_WRITES:
                 self.pause_ended.set()
@@ -43,12 +49,12 @@ class Workload:
             await call.write(pb.WatchRequest(create_request=create))
             if paused:
                 await self.pause_ended.wait()
-            lags, received = [], 1
+            lags, received = [], 0
             while self.revision < WRITES:
                 for event in (await call.read()).events:
+                    assert event.kv.mod_revision == 2 + received // PUTS
                     received += 1
-                    assert event.kv.mod_revision == received
-                lags.append(self.revision - received)
+                lags.append((self.revision - 1) * PUTS - received)
             return lags
 
 

@@ -131,7 +131,9 @@ class Reader:
         self._member = member
         self.paused = paused
         self.client = Client(
-            member.app, settings=[(frames.INITIAL_WINDOW_SIZE, 0 if paused else WINDOW_BYTES)], load=member.server_load
+            member.app,
+            settings=[(frames.INITIAL_WINDOW_SIZE, 1000 if paused else WINDOW_BYTES)],
+            load=member.server_load,
         )
         self.client.send(
             frames.number_frame(frames.WINDOW_UPDATE, 0, 1 << 30), self.client.headers(1, HEADERS, end=False)
