@@ -60,7 +60,7 @@ def test_a_starved_process_gets_only_a_part_of_the_cpu_time(
         try:
             outcomes.append(starving.starve(busy, done))
         except NotPermitted as error:
-            outcomes.append(f"not permitted: {error}")
+            outcomes.append(f"not permitted here: {error}")
 
     thread = threading.Thread(target=work)
     before, began = busy.used(), time.monotonic()

@@ -12,7 +12,7 @@ ACCEPTED = (
     "etcd supports RangeStream since 3.7",
     # The machine does not allow it, although all programs are installed.
     "a private one fails: ",
-    "not permitted",
+    "not permitted here: ",
     "is not allowed here",
     "namespaces need root",
     "not a git repository",

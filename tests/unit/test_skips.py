@@ -25,6 +25,9 @@ def test_go():
 def test_fault():
     pytest.skip("slow-disk: not permitted here: no strace")
 
+def test_build():
+    pytest.skip("etcd cannot be built: open /var/cache/go: operation not permitted")
+
 def test_permission():
     pytest.skip("slow-disk: not permitted here: strace: Operation not permitted")
 """
@@ -45,7 +48,7 @@ def test_a_test_without_its_program(tmp_path: Path, ci: str) -> None:
     done = run_without_programs(tmp_path, ci, "pytest", *flags, "--junit-xml", report, tmp_path)
     cases = list(ElementTree.parse(report).iter("testcase"))
     skipped = [case.get("name") for case in cases if case.find("skipped") is not None]
-    assert (len(cases), done.returncode) == (6, 1 if ci else 0), done.stdout
+    assert (len(cases), done.returncode) == (7, 1 if ci else 0), done.stdout
     assert skipped == (["test_permission"] if ci else [case.get("name") for case in cases])
 
 
