@@ -137,6 +137,8 @@ def _print_summary(found: Summary) -> None:
     help="Distinguishes clusters with the same URLs.  [default: etcd-cluster]",
 )
 @click.option("--wal-dir", default="", metavar="DIR", help="No effect: the WAL is in the data directory.")
+@click.option("--initial-memory-map-size", type=UINT, hidden=True, expose_value=False)
+@lock_timeout
 @switch("--from-etcd", help="Fail if FILE is not in etcd's format.")
 @switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
 @click.option("--bump-revision", type=UINT, default=0, metavar="N", help="Increase the revision by N.")

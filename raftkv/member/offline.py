@@ -81,6 +81,8 @@ def _stopped_member(path: str) -> Iterator[tuple[DataDir, LmdbBackend]]:
     """Lock a data directory and open its store. Errors, also those of the block, are raised as OfflineError."""
     data_dir = DataDir(path)
     try:
+        if os.path.isdir(os.path.join(data_dir.path, "snap")):
+            raise OfflineError(f"{path} holds etcd's data: use etcd's own etcdutl, or import it (docs/backup.md)")
         if not path or not data_dir.has_log():
             raise OfflineError(f"{path!r} is not a data directory of raftkv: give the --data-dir of a stopped member")
         data_dir.lock()

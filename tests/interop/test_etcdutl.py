@@ -136,6 +136,8 @@ def test_other_directories_are_not_defragmented(tmp_path: Path) -> None:
         done = raftctl("defrag", "--data-dir", str(path))
         assert (done.status, "is not a data directory of raftkv" in done.stderr) == (1, True)
     assert list(tmp_path.iterdir()) == []
+    (tmp_path / "member/snap").mkdir(parents=True)
+    assert "use etcd's own etcdutl" in raftctl("defrag", "--data-dir", str(tmp_path)).stderr
 
 
 def test_a_link_named_etcdutl_runs_the_commands_of_scripts(backup: Path, tmp_path: Path) -> None:
@@ -143,6 +145,7 @@ def test_a_link_named_etcdutl_runs_the_commands_of_scripts(backup: Path, tmp_pat
     etcdutl.symlink_to(Path(sys.executable).with_name("raftctl"))
     assert run_program([str(etcdutl), "version"]).stdout.startswith(f"etcdutl version: {ETCD_API_VERSION}\n".encode())
     restore = ("snapshot", "restore", str(backup), "--data-dir", data, "--wal-dir", f"{data}/wal")
-    for command in (restore, ("defrag", "--data-dir", data)):
+    tuning = ("--initial-memory-map-size", "1000000", "--timeout", "5s")
+    for command in ((*restore, *tuning), ("defrag", "--data-dir", data)):
         assert run_program([str(etcdutl), *command]).status == 0
     assert "--data-dir is required" in run_program([str(etcdutl), "defrag"]).stderr
