@@ -54,7 +54,12 @@ class Writer:
         """Delete an interval and return the body of the DeleteRangeResponse."""
         self._keyspace.counts.delete_ranges += 1
         self._keyspace.counts.ranges += request.prev_kv
-        keys = self._keyspace.keys(interval(request.key, request.range_end))
+        key, range_end = request.key, request.range_end
+        if range_end:
+            keys = self._keyspace.keys(interval(key, range_end))
+        else:
+            # Faster than an interval, and a transaction may delete thousands of single keys.
+            keys = [] if self._keyspace.newest(key) is None else [key]
         deleted = self.delete(keys) if keys else []
         body = enc.int_field(b"\x10", len(deleted))
         if request.prev_kv:
