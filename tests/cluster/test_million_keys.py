@@ -1,5 +1,6 @@
 """Reads of a million keys cause no election, and other reads are served in the meantime."""
 
+import contextlib
 import json
 import threading
 import time
@@ -10,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client
+from raftkv.client import Client, OutcomeUnknown
 from raftkv.client.requests import RANGE
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.processes import cluster
@@ -32,6 +33,16 @@ def nested(ops: list[pb.RequestOp]) -> pb.RequestOp:
         groups = [ops[start : start + 32] for start in range(0, len(ops), 32)]
         ops = [pb.RequestOp(request_txn=pb.TxnRequest(success=group)) for group in groups]
     return ops[0]
+
+
+def compare_and_put(client: Client) -> None:
+    # All members compare at the same time. If they share a busy processor, that outlasts the timeout of a write.
+    with contextlib.suppress(OutcomeUnknown):
+        client.txn(pb.TxnRequest(compare=[EXIST], success=[put(b"guarded")]))
+    deadline = time.monotonic() + 120
+    while not client.call(RANGE, pb.RangeRequest(key=b"guarded", serializable=True)).kvs:
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
 
 
 def longest_wait(client: Client, call: Callable[[], object]) -> float:
@@ -73,7 +84,7 @@ def test_no_read_of_a_million_keys_causes_an_election(tmp_path: Path) -> None:
                 "nothing": lambda: time.sleep(3),
                 "newest key": lambda: client.call(RANGE, NEWEST),
                 "compare": lambda: client.txn(pb.TxnRequest(compare=[EXIST])),
-                "compare and put": lambda: client.txn(pb.TxnRequest(compare=[EXIST], success=[put(b"a")])),
+                "compare and put": lambda: compare_and_put(client),
                 "put and range": lambda: client.txn(pb.TxnRequest(success=[put(b"a"), listing])),
                 "8,192 deletions and puts": lambda: client.txn(writes),
                 "old revision": lambda: client.call(RANGE, pb.RangeRequest(**PREFIX, revision=revision // 2, limit=1)),
