@@ -16,9 +16,9 @@ from unittest.mock import patch
 from raftkv.api.lock_queue import QueuePlace
 from raftkv.lease import Lessor
 from raftkv.mvcc import META, LmdbBackend
-from raftkv.mvcc.keyspace import Keyspace
 from raftkv.mvcc.store import Store
 from raftkv.mvcc.txn import Txn
+from raftkv.mvcc.view import ReadView
 from raftkv.pb import log_pb2
 from raftkv.peer.addresses import AddressBook
 from raftkv.raft import ConfState, Entry, EntryKind, RaftNode, RequestVoteResponse
@@ -367,14 +367,14 @@ def applied_index_ahead(original: Any) -> Any:
     def apply(self: Any, entries: Sequence[Entry], **options: Any) -> None:
         store = self._store
         if len(entries) > 1:
-            original(self, entries[:-1], **options)
+            original(self, entries[:-1])
             store.set_meta(_APPLIED, _APPLIED_FORMAT.pack(entries[-1].index, entries[-1].term))
             flush = store.begin_flush() if not store.backend._frozen[b"meta"] else None
             if flush is not None:
                 flush.write()
                 store.backend.end_flush(flush)
             entries = entries[-1:]
-        original(self, entries, **options)
+        original(self, entries)
 
     return apply
 
@@ -408,10 +408,14 @@ def unchecked_txn_ranges(original: Any) -> Any:
     return check_range
 
 
-@_replaces(Keyspace, "changed_since")
+@_replaces(ReadView, "slice")
 def inconsistent_range_slices(original: Any) -> Any:
     """A range that is read in slices includes writes made after its first slice."""
-    return lambda self, position: not self._readers and original(self, position)
+
+    def read_slice(self: Any, span: Any, position: Any, *arguments: Any) -> Any:
+        return original(self, span, (self.keyspace.revision + 1, 0) if position == self.now else position, *arguments)
+
+    return read_slice
 
 
 # Snapshots and defragmentation
