@@ -370,7 +370,8 @@ class RaftNode:
     @property
     def times_out_next(self) -> bool:
         """Whether the election timeout ends with the next tick, unless a message resets it."""
-        return self._leading is None and self._election_elapsed + 1 == self._randomized_timeout
+        timeout = self._randomized_timeout + self._slow_disk_ticks()
+        return self._leading is None and self._election_elapsed + 1 >= timeout
 
     @property
     def may_change_conf(self) -> bool:

@@ -9,6 +9,7 @@ from raftkv.raft import (
     AppendEntriesResponse,
     Config,
     ConfState,
+    DiskStatus,
     Entry,
     EntryKind,
     HardState,
@@ -641,3 +642,15 @@ def test_a_broken_invariant_poisons_the_node() -> None:
         group.nodes[1].step(AppendEntries(2, 1, 1, 0, 0, [], 0))
     with pytest.raises(InvariantViolation):
         group.nodes[1].tick()
+
+
+@pytest.mark.parametrize("disk_ticks", [0, 3])
+def test_the_last_tick_of_an_election_timeout_is_known_in_advance(disk_ticks: int) -> None:
+    """The caller delays that tick by a random fraction, which makes split votes rare."""
+    follower = node([])
+    follower.disk = DiskStatus(ticks=disk_ticks)
+    while not follower.times_out_next:
+        follower.tick()
+    roles = [follower.role]
+    follower.tick()
+    assert [*roles, follower.role] == [Role.FOLLOWER, Role.PRE_CANDIDATE]
