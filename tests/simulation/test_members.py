@@ -28,6 +28,8 @@ def cluster() -> Iterator[SimulatedCluster]:
     for number in range(30):
         put(cluster, 0, b"k%d" % number, b"v")
     yield cluster
+    # An unfinished snapshot transfer would raise when it is garbage collected, and fail whichever test runs then.
+    cluster.run_for(5.0)
     cluster.close()
 
 
