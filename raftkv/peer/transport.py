@@ -137,6 +137,8 @@ class PeerTransport:
 
         Messages queued for a removed member are still sent for a short time.
         """
+        if self._closed:
+            return
         peers, moved = addresses.urls, addresses.own.urls != self._addresses.own.urls
         self._addresses = addresses
         for peer in sorted(self._streams):

@@ -493,3 +493,16 @@ def test_a_member_that_moves_announces_its_new_address_without_a_restart() -> No
             await leader.until(lambda: bool(leader.received))
 
     run(scenario())
+
+
+def test_a_closed_transport_opens_no_streams() -> None:
+    """A member without a leader updates its addresses at every tick, also while it stops."""
+
+    async def scenario() -> None:
+        async with hosts(1, 2) as (a, b):
+            assert a.transport is not None
+            await a.transport.close()
+            a.transport.update(AddressBook({2: [b.url]}))
+            assert a.transport.connected == {}
+
+    run(scenario())
