@@ -22,6 +22,12 @@ class Announcement(NamedTuple):
     as_of: int = 0
     """Log index of that change."""
 
+    @property
+    def recency(self) -> tuple[int, int]:
+        """Sort key. A caller that has not applied its move yet announces the old URLs too, and ranks below one that
+        has: it may be a copy that was left at the old address."""
+        return self.as_of, -len(self.urls)
+
 
 @dataclass(frozen=True, slots=True)
 class AddressBook:

@@ -157,7 +157,7 @@ class PeerTransport:
 
     def _route_responses(self) -> None:
         """Keep a stream to the announced address of each caller that knows better than this member where it is."""
-        newest = dict(sorted(self._incoming.values(), key=lambda caller: caller[1].as_of))
+        newest = dict(sorted(self._incoming.values(), key=lambda caller: caller[1].recency))
         wanted = {peer: self._addresses.response_urls(peer, announced) for peer, announced in newest.items()}
         for peer in sorted(self._responses):
             if self._responses[peer].urls != wanted.get(peer):

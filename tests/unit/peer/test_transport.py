@@ -506,3 +506,20 @@ def test_a_closed_transport_opens_no_streams() -> None:
             assert a.transport.connected == {}
 
     run(scenario())
+
+
+def test_a_member_that_has_applied_its_move_wins_over_a_copy_at_its_old_address() -> None:
+    """The copy has the same update in its log, unapplied, and calls last."""
+
+    async def scenario() -> None:
+        async with hosts(1) as (outdated,), hosts(2) as (moved,), hosts(2) as (copy,):
+            for caller, urls in ((moved, (moved.url,)), (copy, (copy.url, moved.url))):
+                assert caller.transport is not None
+                caller.transport.update(AddressBook({1: [outdated.url]}, 0, Announcement(urls, 5)))
+                await connect(caller, outdated)
+            outdated.send(HeartbeatResponse(1, 2, 1, b""))
+            while not (moved.received or copy.received):
+                await asyncio.sleep(0.01)
+            assert not copy.received
+
+    run(scenario())
