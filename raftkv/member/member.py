@@ -181,9 +181,9 @@ class Member:
         if config.force_new_cluster and contents is not None:
             force_new_cluster(config, wal, contents, membership, self.identity.member_id)
         identity = self.identity
-        peer_client = PeerClient(identity.cluster_id, identity.member_id, lambda: membership.peers, self._dialer)
         transport = self._transport = self._make_transport(membership)
-        ports = self._make_ports(membership, transport, peer_client)
+        peer_client = PeerClient(identity.cluster_id, identity.member_id, transport.url, self._dialer)
+        ports = self._make_ports(transport, peer_client)
         options = replace(replica_options(config), tokens=tokens)
         replica = self._replica = assemble(identity, wal, contents, store, membership, ports, options)
         self._exit.push_async_callback(replica.close)
@@ -392,11 +392,11 @@ class Member:
             dial=self._dialer,
         )
 
-    def _make_ports(self, membership: Membership, transport: PeerTransport, peer_client: PeerClient) -> Ports:
+    def _make_ports(self, transport: PeerTransport, peer_client: PeerClient) -> Ports:
         return Ports(
             send=transport.send,
             call_peer=peer_client.call,
-            send_snapshot=partial(self._send_snapshot, membership),
+            send_snapshot=partial(self._send_snapshot, transport),
             wal_thread=self._thread("wal"),
             flush_thread=self._thread("flush", self._flush_seconds),
             background_thread=self._thread("background"),
@@ -410,16 +410,16 @@ class Member:
 
     async def _send_snapshot(
         self,
-        membership: Membership,
+        transport: PeerTransport,
         message: InstallSnapshot,
         copy: StoreCopy,
         read: Callable[[int, int], Awaitable[bytes]],
     ) -> None:
-        urls = next((member.peerURLs for member in membership.members if message.to == member.ID), ())
-        if not urls:
+        url = transport.url(message.to)
+        if url is None:
             raise ConnectionError(f"member {message.to:x} is not known")
         await peer_snapshot.send_snapshot(
-            self._rng.choice(urls),
+            url,
             call_metadata(self.identity.cluster_id, self.identity.member_id, message.to),
             message,
             copy.size_bytes,

@@ -194,6 +194,11 @@ class PeerTransport:
         stream = self._streams.get(peer)
         return stream is not None and stream.connected
 
+    def url(self, peer: NodeId) -> str | None:
+        """Return the URL that the stream to a peer is connected to or has tried last, or None for an unknown peer."""
+        stream = self._streams.get(peer)
+        return None if stream is None else stream.url
+
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages; those without a known address are dropped."""
         streams: dict[_Stream, None] = {}
@@ -295,6 +300,7 @@ class _Stream:
         self._transport = transport
         self.peer = peer
         self.urls = urls
+        self.url: str | None = None
         self.task: asyncio.Task[None] | None = None
         self._urgent: deque[bytes] = deque()
         self._bulk: deque[bytes] = deque()
@@ -400,7 +406,7 @@ class _Stream:
         transport, attempt = self._transport, 0
         backoff, longest = BACKOFF_SECONDS
         while True:
-            url = self.urls[attempt % len(self.urls)]
+            url = self.url = self.urls[attempt % len(self.urls)]
             target = urlsplit(url).netloc
             attempt += 1
             try:

@@ -4,7 +4,7 @@ They use separate connections, because a call may be slow and Raft messages must
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from urllib.parse import urlsplit
 
 from raftkv import errors
@@ -68,23 +68,21 @@ class PeerClient:
         self,
         cluster_id: int,
         member_id: NodeId,
-        peers: Callable[[], Mapping[NodeId, Sequence[str]]],
+        url: Callable[[NodeId], str | None],
         dial: Dialer | None = None,
     ) -> None:
-        """`peers` returns the URLs of the current members, by ID."""
+        """`url` returns where to call a member, or None if it is unknown."""
         self._cluster_id = cluster_id
         self._member_id = member_id
-        self._peers = peers
+        self._url = url
         self._connections = ConnectionPool(dial or Dialer())
-        self._attempts = 0
 
     async def call(self, peer: NodeId, path: str, request: bytes, timeout: float) -> bytes:
         """Call a method of a member; `timeout` in seconds. Raise NotLeader if that member does not lead, and
         ConnectionError if there is no response or an invalid one."""
-        urls = self._peers().get(peer)
-        if not urls:
+        url = self._url(peer)
+        if url is None:
             raise ConnectionError(f"member {peer:x} is not known")
-        url = urls[self._attempts % len(urls)]
         metadata = call_metadata(self._cluster_id, self._member_id, peer)
         try:
             return await self._connections.call(url, path, request, metadata, timeout=timeout)
@@ -94,7 +92,6 @@ class PeerClient:
             problem = f"{error.code.name}: {error.message}"
         except OSError as error:
             problem = str(error)
-        self._attempts += 1
         raise ConnectionError(f"member {peer:x} at {url}: {problem}")
 
     async def close(self) -> None:

@@ -432,7 +432,7 @@ class Process:
             raise ConnectionError(error.message) from error
 
     async def _call(self, peer: NodeId, path: str, requests: Sequence[bytes], timeout: float) -> bytes:
-        target = self._cluster.listening(peer, self.replica.membership.peers.get(peer, ()))
+        target = self.find(peer)
         if target is None:
             raise ConnectionError(f"member {peer:x} is not at a known address")
         metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)

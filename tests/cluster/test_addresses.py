@@ -26,7 +26,8 @@ def move(member: Process, through: Process) -> None:
     url = member.peer_url = f"http://127.0.0.1:{port}"
     with through.client() as client:
         until(lambda: client.member_update(member.member_id, [url]), "the URL is updated", START_SECONDS)
-    member.stop()
+    if member.running():
+        member.stop()
     for flag in ("--listen-peer-urls", "--initial-advertise-peer-urls"):
         member.set_flag(flag, url)
     member.set_flag("--initial-cluster", f"{member.name}={url}")
@@ -81,6 +82,35 @@ def test_a_member_elects_and_follows_one_that_moved_while_it_was_down(three: Clu
     stopped.kill()
     outdated.start()
     assert_serve(outdated, moved)
+
+
+def test_a_moved_member_gets_a_snapshot_although_no_survivor_knows_that_the_move_is_committed(tmp_path: Path) -> None:
+    """The survivor dies before it flushes its store, so it needs the moved member to commit the move again."""
+    with cluster(tmp_path, 3, *FAST, "--snapshot-count", "10", "--snapshot-catchup-entries", "1") as running:
+        leader = running.leader()
+        moved, survivor = (member for member in running.members if member is not leader)
+        moved.kill()
+        with leader.client() as client:
+            for number in range(30):
+                client.put(f"k{number}", "v")
+        wait_log(survivor, "compacted the log")
+        move(moved, leader)
+        survivor.kill()
+        leader.kill()
+        survivor.start()
+        moved.start()
+        assert_serve(survivor, moved)
+        assert "continues from a snapshot" in moved.log()
+
+
+def test_a_forwarded_change_goes_to_the_url_at_which_the_leader_responds(three: Cluster) -> None:
+    leader = three.leader()
+    follower = next(member for member in three.members if member is not leader)
+    with follower.client() as client:
+        urls = ["http://127.0.0.1:1", leader.peer_url]
+        until(lambda: client.member_update(leader.member_id, urls), "the URL is added", START_SECONDS)
+        assert_serve(follower)
+        client.member_update(follower.member_id, [follower.peer_url])
 
 
 def test_a_running_copy_of_a_member_neither_votes_nor_campaigns(three: Cluster, tmp_path: Path) -> None:

@@ -353,7 +353,7 @@ async def member(tls: Tls | None) -> AsyncIterator[str]:
 
 
 async def outcome(url: str, tls: DialTls) -> str:
-    calls = PeerClient(0xC, 1, lambda: {2: [url]}, Dialer(tls))
+    calls = PeerClient(0xC, 1, {2: url}.get, Dialer(tls))
     try:
         return (await calls.call(2, METHOD, b"x", WAIT_SECONDS)).decode()
     except ConnectionError as error:
@@ -419,14 +419,16 @@ def test_replaced_tls_files_apply_to_the_next_connection(world: World, run: Run,
     run(scenario)
 
 
-def test_a_call_after_a_failure_uses_the_next_url(run: Run) -> None:
+def test_each_call_uses_the_current_url(run: Run) -> None:
     async def scenario() -> None:
         async with member(None) as url:
             with contextlib.closing(listen("127.0.0.1", 0)) as taken:
                 unreachable = f"http://127.0.0.1:{taken.getsockname()[1]}"
-            calls = PeerClient(0xC, 1, lambda: {2: [unreachable, url]})
+            urls = {2: unreachable}
+            calls = PeerClient(0xC, 1, urls.get)
             with pytest.raises(ConnectionError, match=f"member 2 at {unreachable}"):
                 await calls.call(2, METHOD, b"x", WAIT_SECONDS)
+            urls[2] = url
             assert await calls.call(2, METHOD, b"x", WAIT_SECONDS) == b"x c 1 2"
             with pytest.raises(errors.NotLeader):
                 await calls.call(2, METHOD, b"lead", WAIT_SECONDS)
