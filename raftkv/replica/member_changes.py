@@ -5,7 +5,7 @@ Other members forward changes to the leader, because only the leader knows which
 learners have caught up. The checks ensure that a majority of working members remains; the errors are etcd's.
 `membership` applies the entry of a change, and may still refuse it then.
 
-A leader that is being removed first transfers leadership, and its successor removes it.
+A leader that is being removed or moved first transfers leadership, and its successor makes the change.
 """
 
 import asyncio
@@ -60,7 +60,8 @@ class MemberChanges:
     # Requests
 
     async def change(self, wanted: peer_pb2.MemberChange) -> peer_pb2.MemberChanged:
-        """Change the members through the leader. The change has been applied here when this returns.
+        """Change the members through the leader. The change has been applied here when this returns, unless it cuts
+        this member off.
 
         Raises:
             EtcdError: the change is refused.
@@ -81,6 +82,7 @@ class MemberChanges:
         raise errors.Timeout
 
     async def _ask(self, leader: NodeId, wanted: peer_pb2.MemberChange, timeout: float) -> peer_pb2.MemberChanged:
+        cut_off = self._cuts_off(wanted)
         try:
             answer = await self._replica.ports.call_peer(leader, PEER_CHANGE, wanted.SerializeToString(), timeout)
         except ConnectionError as error:
@@ -88,9 +90,16 @@ class MemberChanges:
         changed = peer_pb2.MemberChanged.FromString(answer)
         if changed.code:
             raise StatusError(Code(changed.code), changed.error)
-        if self._node.id != wanted.remove.ID:
+        if not cut_off:
             await self._replica.linearizable()
         return changed
+
+    def _cuts_off(self, wanted: peer_pb2.MemberChange) -> bool:
+        """Whether this member receives no messages after a change: it is removed, or keeps none of its URLs."""
+        own = self._node.id
+        if own == wanted.update.ID:
+            return {*wanted.update.peerURLs}.isdisjoint(self._membership.peers.get(own, ()))
+        return own == wanted.remove.ID
 
     async def answer(self, wanted: peer_pb2.MemberChange) -> peer_pb2.MemberChanged:
         """Change the members on behalf of another member. The response contains the error of a refused change.
@@ -117,7 +126,7 @@ class MemberChanges:
         try:
             async with self._lock:
                 change = await self._decided(wanted)
-                if change.WhichOneof("change") == "remove" and change.remove == self._node.id:
+                if self._cuts_off(wanted):
                     await self._replica.leadership.hand_over()
                     change = await self._decided(wanted)
                 await self._through_the_log(change)

@@ -172,6 +172,20 @@ def test_a_leader_is_elected_although_no_survivor_knows_that_a_move_is_committed
     put(cluster, moved, b"a", b"1")
 
 
+@pytest.mark.parametrize("moved", [0, 1], ids=["leader", "follower"])
+@pytest.mark.parametrize("through", [0, 1, 2], ids=["through the leader", "through a follower", "through another one"])
+def test_an_update_succeeds_promptly_before_the_member_has_moved(
+    cluster: SimulatedCluster, moved: int, through: int
+) -> None:
+    leader = cluster.members[leader_of(cluster)]
+    member = next(member for member, number in cluster.members.items() if number == (leader + moved) % 3)
+    request = rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=["http://moved:2380"])
+    started = cluster.scheduler.now
+    call(cluster, (leader + through) % 3, CLUSTER + "MemberUpdate", request.SerializeToString())
+    put(cluster, (leader + 2) % 3, b"a", b"1")
+    assert cluster.scheduler.now - started < SECOND // 2
+
+
 def grow(cluster: SimulatedCluster) -> None:
     """Add a learner, and promote it once it has caught up. Until then it serves only serializable reads."""
     leader_of(cluster)
