@@ -416,16 +416,19 @@ class Hub:
         return bool(self._resumable)
 
     def _send_slice(self, first: Watcher, share: int) -> list[Watcher]:
-        """Send the slice at which a watcher continues to all watchers that continue within it, and return these."""
+        """Send the slice at which a watcher continues to all watchers that continue within it, as long as its time
+        lasts. Return these watchers."""
         served: list[Watcher] = []
         if first.next_revision < self._store.compacted_revision:
             self._cancel_compacted(first.stream)
         else:
             history = HistorySlice(self._store, first.next_revision, self._header, share, self._clock)
             self.previous_values.fill_in(history.events)
-            served = self._watchers_within(history, first)
-            for watcher in served:
+            for watcher in self._watchers_within(history, first):
                 self._send_history(watcher, history)
+                served.append(watcher)
+                if history.overdue():
+                    break
         for stream in [stream for stream in self._resumable if not stream.unsynced or not stream.queue.has_room]:
             del self._resumable[stream]
         return served

@@ -493,6 +493,17 @@ def test_a_slice_ends_when_its_time_is_up(world: World) -> None:
     world.settle()
 
 
+def test_the_time_of_a_slice_also_limits_its_watchers(world: World) -> None:
+    """Selecting the events of an interval takes time, even if the watcher then receives few of them."""
+    world.put(b"z")
+    for number in range(100):
+        world.client().create(watching(b"%d" % number, b"\0", start=1))
+    world.seconds_per_reading = watch_history.SLICE_SECONDS / 40
+    world.catch_up()
+    assert 0 < world.hub.count().events <= 50
+    world.settle()
+
+
 def test_deep_queues_leave_half_of_the_memory_to_others(tmp_path: Path) -> None:
     world = World(tmp_path / "deep", max_bytes=16 << 20)
     streams = [world.hub.open(lambda: None, deep=True) for _ in range(5)]
