@@ -11,7 +11,8 @@ not delay one that has nearly caught up.
 
 While writes continue, rotation among many positions would let all of them fall behind. Two slices are then sent, whose
 size grows with the writes. One starts at the watcher that is closest to the store's revision, which soon becomes
-synced. The other starts at the farthest watcher, and takes the others along as it reaches their positions.
+synced. If its client is too slow to accept the slice, or it needs only a part, the next closest one gets a slice too.
+The other starts at the farthest watcher, and takes the others along as it reaches their positions.
 """
 
 import random
@@ -27,12 +28,14 @@ from raftkv.pb import rpc_pb2
 from raftkv.status import GO_NAMES, Code
 from raftkv.watch import event as wire
 from raftkv.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch, batch_events
-from raftkv.watch.history import CatchUpShare, HistorySlice, PreviousValues
+from raftkv.watch.history import SLICE_SECONDS, CatchUpShare, HistorySlice, PreviousValues
 from raftkv.watch.index import WatcherGroup, WatcherIndex
 from raftkv.watch.queue import ResponseQueue, WatchMemory
 
 SLICE_WATCHERS = 500
 """Maximum number of watchers per slice of history."""
+CLOSEST_SLICES = 8
+"""Maximum number of watchers that are offered the share of the closest one in one event loop iteration."""
 FAN_OUT = 5000
 """Maximum number of watchers notified while changes are applied. All others become unsynced."""
 WATCHER_BYTES = 1 << 10
@@ -404,7 +407,7 @@ class Hub:
         if not share:
             self._send_slice(next(iter(leader.unsynced)), 0)
         else:
-            served = self._send_slice(max(self._waiting(), key=_position), share)
+            served = self._serve_closest(share)
             farthest = min(self._waiting(), key=_position, default=None)
             if farthest is not None and farthest not in served:
                 self._send_slice(farthest, share)
@@ -414,6 +417,20 @@ class Hub:
             self._resumable[leader] = None
         self._answer_all_progress()
         return bool(self._resumable)
+
+    def _serve_closest(self, share: int) -> set[Watcher]:
+        """Send slices to the watchers closest to the store's revision until one has used the share. Return them."""
+        served: set[Watcher] = set()
+        deadline = self._clock() + SLICE_SECONDS / 4
+        for _ in range(CLOSEST_SLICES):
+            closest = max(filterfalse(served.__contains__, self._waiting()), key=_position, default=None)
+            if closest is None:
+                break
+            served.update(self._send_slice(closest, share))
+            stream = closest.stream
+            if (closest in stream.unsynced and stream.queue.has_room) or self._clock() > deadline:
+                break
+        return served
 
     def _send_slice(self, first: Watcher, share: int) -> list[Watcher]:
         """Send the slice at which a watcher continues to all watchers that continue within it, as long as its time

@@ -257,6 +257,27 @@ def test_watchers_far_apart_do_not_starve_each_other(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+def test_a_prompt_watcher_catches_up_between_slow_ones(tmp_path: Path) -> None:
+    """The closest and the farthest watcher have room in every iteration, but take less than is written."""
+
+    async def scenario() -> None:
+        async with running(tmp_path, LOADS["kubernetes"]) as member:
+            await member.iterate(30)
+            slow = [member.replica.hub.open(lambda: None) for _ in range(3)]
+            for stream, start in zip(slow, (2, 1400, 1800), strict=True):
+                stream.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", prev_kv=True, start_revision=start))
+            prompt = Reader(member)
+            prompt.watch(1000)
+            for _ in range(25):
+                for stream in slow:
+                    while stream.take():
+                        pass
+                await member.iterate()
+            assert prompt.lag <= 2
+
+    asyncio.run(scenario())
+
+
 @pytest.mark.parametrize("load", LOADS.values(), ids=LOADS)
 def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(load: Load, tmp_path: Path) -> None:
     async def scenario() -> None:
