@@ -228,9 +228,7 @@ class _Responses:
             response = rpc_pb2.WatchResponse.FromString(message)
             work = len(message) + len(response.events) * _EVENT_BYTES
             if work <= _INLINE_WATCH_BYTES:
-                while self._budget.left <= 0:
-                    await asyncio.sleep(0)
-                self._budget.spend(work)
+                await self._budget.reserve(work)
                 return encode_watch_response(response)
         return await _convert(len(message), partial(transcode, kind, message))
 

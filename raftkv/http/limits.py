@@ -89,7 +89,7 @@ class IterationBudget:
     def __init__(self, amount: int) -> None:
         self._amount = amount
         self.left = amount
-        """Work that may still be done in this iteration; negative after an overrun."""
+        """Work that may still be done in this iteration; negative if later iterations owe some."""
 
     def spend(self, work: int) -> None:
         """Count work that was done."""
@@ -97,8 +97,17 @@ class IterationBudget:
             asyncio.get_running_loop().call_soon(self._renew)
         self.left -= work
 
+    async def reserve(self, work: int) -> None:
+        """Count work, and wait for the iteration in which it may be done. Earlier callers are served first."""
+        iterations = (self._amount - self.left) // self._amount
+        self.spend(work)
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+
     def _renew(self) -> None:
-        self.left = self._amount
+        self.left = min(self.left + self._amount, self._amount)
+        if self.left < self._amount:
+            asyncio.get_running_loop().call_soon(self._renew)
 
 
 @dataclass(slots=True)

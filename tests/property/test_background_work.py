@@ -278,27 +278,44 @@ def test_a_prompt_watcher_catches_up_between_slow_ones(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("load", LOADS.values(), ids=LOADS)
-def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(load: Load, tmp_path: Path) -> None:
+class JsonReader:
+    """A watcher of the JSON gateway, of the keys from "k" to `range_end`."""
+
+    def __init__(self, gateway: Gateway, range_end: bytes = b"l") -> None:
+        keys = {"key": base64.b64encode(b"k").decode(), "range_end": base64.b64encode(range_end).decode()}
+        body = json.dumps({"create_request": {**keys, "prev_kv": True, "start_revision": 2}}).encode()
+        requests: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+        requests.put_nowait({"type": "http.request", "body": body})
+        self.revision = 0
+        """Last revision received."""
+        scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
+        self.call = asyncio.create_task(gateway(scope, requests.get, self._send))
+
+    async def _send(self, event: Any) -> None:
+        if events := json.loads(event.get("body") or "{}").get("result", {}).get("events"):
+            self.revision = int(events[-1]["kv"]["mod_revision"])
+
+
+@for_each_load
+async def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(member: Member) -> None:
+    await member.iterate(3)
+    reader = JsonReader(Gateway(member.app, max_receive_bytes=1 << 20))
+    await member.iterate(30)
+    assert member.store.revision - reader.revision <= 2 * member.load.requests
+    reader.call.cancel()
+
+
+def test_json_watchers_that_exceed_the_budget_do_not_starve_a_later_one(tmp_path: Path) -> None:
     async def scenario() -> None:
-        async with running(tmp_path, load) as member:
-            await member.iterate(3)
-            keys = {"key": base64.b64encode(b"k").decode(), "range_end": base64.b64encode(b"l").decode()}
-            body = json.dumps({"create_request": {**keys, "prev_kv": True, "start_revision": 2}}).encode()
-            requests: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
-            requests.put_nowait({"type": "http.request", "body": body})
-            revisions = [0]
-
-            async def send(event: Any) -> None:
-                if events := json.loads(event.get("body") or "{}").get("result", {}).get("events"):
-                    revisions.append(int(events[-1]["kv"]["mod_revision"]))
-
-            scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
+        async with running(tmp_path, LOADS["large transactions"]) as member:
             gateway = Gateway(member.app, max_receive_bytes=1 << 20)
-            call = asyncio.create_task(gateway(scope, requests.get, send))
-            await member.iterate(30)
-            assert member.store.revision - revisions[-1] <= 2 * load.requests
-            call.cancel()
+            readers = [JsonReader(gateway) for _ in range(20)]
+            await member.iterate(8)
+            readers.append(JsonReader(gateway, b"k1"))
+            await member.iterate(16)
+            assert all(reader.revision for reader in readers)
+            for reader in readers:
+                reader.call.cancel()
 
     asyncio.run(scenario())
 
