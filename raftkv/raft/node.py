@@ -142,7 +142,7 @@ class RaftNode:
         if self._leading is not None:
             if not self._leading.tick():
                 self._become_follower(self.term, NOBODY)
-        elif self._election_elapsed >= self._randomized_timeout + self._slow_disk_ticks():
+        elif self._election_elapsed >= self._election_timeout():
             self.campaign()
 
     @_guarded
@@ -370,8 +370,7 @@ class RaftNode:
     @property
     def times_out_next(self) -> bool:
         """Whether the election timeout ends with the next tick, unless a message resets it."""
-        timeout = self._randomized_timeout + self._slow_disk_ticks()
-        return self._leading is None and self._election_elapsed + 1 >= timeout
+        return self._leading is None and self._election_elapsed + 1 >= self._election_timeout()
 
     @property
     def may_change_conf(self) -> bool:
@@ -447,13 +446,13 @@ class RaftNode:
 
     # Elections (sections 3.4, 3.6.1, 4.2.3 and 9.6)
 
-    def _slow_disk_ticks(self) -> int:
-        """Return the ticks that a slow disk adds to the election timeout.
+    def _election_timeout(self) -> int:
+        """Return the current election timeout in ticks, which a slow disk lengthens.
 
         Members with faster disks then campaign first. If all disks are slow, an election has time for its two writes:
         the candidate's vote, and then those of the voters. One tick does not count, because it may fall into any write.
         """
-        return min(2 * max(0, self.disk.ticks - 1), 3 * self.config.election_ticks)
+        return self._randomized_timeout + min(2 * max(0, self.disk.ticks - 1), 3 * self.config.election_ticks)
 
     def _promotable(self) -> bool:
         """Whether we may start an election: we are a voter, with no snapshot to install and no configuration to

@@ -136,6 +136,19 @@ def test_election_timeouts_are_randomized() -> None:
     assert len(waits) > 5
 
 
+@pytest.mark.parametrize("disk_ticks", [0, 2, 5, 100])
+def test_the_last_tick_of_the_election_timeout_is_announced_however_slow_the_disk(disk_ticks: int) -> None:
+    """The caller delays that tick by a random fraction, which makes split votes rare."""
+    core = node([1])
+    core.disk = DiskStatus(disk_ticks)
+    announced = []
+    while core.role is Role.FOLLOWER:
+        announced.append(core.times_out_next)
+        core.tick()
+    assert announced[-1]
+    assert not any(announced[:-1])
+
+
 # 3.5: replication
 
 
