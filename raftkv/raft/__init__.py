@@ -25,7 +25,7 @@ from .messages import (
     TimeoutNow,
 )
 from .node import RaftNode
-from .progress import Progress
+from .progress import Progress, ProgressState
 
 __all__ = [
     "NOBODY",
@@ -47,6 +47,7 @@ __all__ = [
     "Message",
     "NodeId",
     "Progress",
+    "ProgressState",
     "ProposalDropped",
     "Propose",
     "RaftNode",

@@ -9,7 +9,7 @@ outage. docs/decisions/0016-a-stalled-leader-hands-over.md has the reasons for e
 import logging
 from contextlib import suppress
 
-from raftkv.raft import NodeId, Progress, ProposalDropped, RaftNode, Role
+from raftkv.raft import NodeId, Progress, ProgressState, ProposalDropped, RaftNode, Role
 
 logger = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ class StallHandover:
             with suppress(ProposalDropped):
                 node.propose([b""])
                 self._probe_index = node.log.last_index
-        elif successor := self._choose(faster, blocked_ticks):
+        elif self._probe_succeeded(faster) and (successor := self._choose(faster, blocked_ticks)):
             logger.warning("transferring leadership to member %x, because the disk is stalled", successor)
             node.transfer_leader(successor)
             self._pause_ticks = self._election_ticks * min(2 ** len(self._attempts), MAX_RETRY_ELECTIONS)
@@ -70,6 +70,19 @@ class StallHandover:
         # Its write may have continued since its last response, and may have lasted one tick more than it has counted.
         ticks = follower.disk_ticks + follower.silent_ticks
         return ticks <= self._election_ticks and SPEED_RATIO * (ticks + 1) <= blocked_ticks
+
+    def _probe_succeeded(self, faster: dict[NodeId, Progress]) -> bool:
+        """Whether a quorum of these followers has written the probe, and so can write its votes.
+
+        A follower that waits for a snapshot counts without it: only our successor can send that snapshot.
+        """
+        return self._node.conf_state.has_quorum(
+            {
+                peer
+                for peer, follower in faster.items()
+                if follower.match >= self._probe_index or follower.state is ProgressState.SNAPSHOT
+            }
+        )
 
     def _choose(self, faster: dict[NodeId, Progress], blocked_ticks: int) -> NodeId:
         """Return the best successor, or 0 if none of these followers may take over yet."""

@@ -164,6 +164,25 @@ def test_a_stall_is_noticed_without_any_write_of_a_client(start: Start) -> None:
     assert max(probe.stop() for probe in renewers) < 0.8
 
 
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_stalled_leader_stays_if_an_election_needs_an_idle_follower_that_is_stalled_too(
+    start: Start, nodes: int
+) -> None:
+    """The followers flush later than the leader, and so still report fast disks when the leader notices its stall."""
+    stage = start(nodes)
+    stage.in_member(stage.first, lambda replica: replica.flusher.begin())
+    stage.run_for(1.5)
+    for number in stage.others:
+        stage.in_member(number, lambda replica: replica.flusher.begin())
+    stage.run_for(0.1)
+    for number in [stage.first, *stage.others[: nodes // 2]]:
+        stage.stall(number, 30.0)
+    renewers = stage.renewers(stage.others)
+    stage.run_for(25.0)
+    assert max(probe.stop() for probe in renewers) < 0.7
+    assert stage.elections() == 0
+
+
 def test_leadership_does_not_follow_short_stalls_from_member_to_member(start: Start) -> None:
     stage = start()
     for _ in range(12):
