@@ -25,6 +25,8 @@ class Flush:
     Raises:
         OSError: the disk is full (ENOSPC). Nothing has changed, and `write` can be called again.
     """
+    size_bytes: int
+    """Estimate of how much `write` writes, including records that it rewrites to remove others."""
 
 
 class Tables(Protocol):

@@ -215,8 +215,11 @@ class LmdbBackend:
             return None
         self._frozen, self._live = self._live, _empty()
         self._frozen_order, self._live_order = self._live_order, []
+        # Each removed revision may be in another block.
+        removed = len(self._frozen[REVISIONS]) - len(self._frozen_order)
+        size_bytes = self._pending_bytes + min(removed * BLOCK_BYTES, self._written_bytes[1])
         self._pending_bytes = 0
-        return Flush(partial(self._write, self._frozen))
+        return Flush(partial(self._write, self._frozen), size_bytes)
 
     def _write(self, changes: Overlay) -> None:
         inject("store-flush")

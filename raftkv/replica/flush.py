@@ -59,7 +59,6 @@ class Flusher:
             return
         self._began_at = self._loop.time()
         replica = self._replica
-        size_bytes = replica.store.backend.pending_bytes
         flush = replica.store.begin_flush()
         if flush is None:
             return
@@ -91,7 +90,7 @@ class Flusher:
                 attempt()
 
         def attempt() -> None:
-            replica.disk.flush_began(size_bytes)
+            replica.disk.flush_began(flush.size_bytes)
             replica.jobs.run(replica.ports.flush_thread, write, written)
 
         self.busy = True

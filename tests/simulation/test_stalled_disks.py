@@ -10,7 +10,7 @@ from raftkv.raft import NOBODY, Message, Role, TimeoutNow
 from raftkv.replica.replica import Replica
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import Options
-from raftkv.simulation.stalls import GRANT, Probe, StallTrial
+from raftkv.simulation.stalls import GRANT, PUT, Probe, StallTrial
 
 HANDOVER_SECONDS = 1.8
 """An election timeout, a few ticks, and the pause between two requests of a probe."""
@@ -49,6 +49,22 @@ class Stage(StallTrial):
         self.stall(self.first, seconds)
         self.run_for(0.1)
         assert log.durable == log.decided > log.commit
+
+    def call(self, path: str, request: bytes) -> None:
+        """Call the first leader, and wait for its response."""
+        loop, calls = self.cluster.client_loop, []
+        loop.run_in(
+            lambda: calls.append(loop.create_task(self.cluster.caller(-1).call(self.first, path, [request], 5.0)))
+        )
+        assert self.cluster.run_until(calls[0].done, 5.0, step=0.001)
+        calls[0].result()
+
+    def stall_flush(self, seconds: float) -> None:
+        """Start a flush on the leader that takes this long, while its log stays fast."""
+        self.stall(self.first, seconds)
+        self.in_member(self.first, lambda replica: replica.flusher.begin())
+        self.run_for(0.01)
+        self.stall(self.first, 0.0)
 
     def elections(self) -> int:
         """Return the number of terms that any member has begun since the start of the test."""
@@ -118,16 +134,31 @@ def test_a_leader_whose_store_alone_is_stalled_hands_over_later(start: Start) ->
     stage = start()
     renewers = stage.renewers(stage.others)
     stage.serve(stage.others, 0.1)
-    stage.stall(stage.first, 30.0)
-    stage.in_member(stage.first, lambda replica: replica.flusher.begin())
-    stage.run_for(0.01)
-    stage.stall(stage.first, 0.0)
+    stage.stall_flush(30.0)
     assert stage.serve(stage.others, 5.0) < 0.6
     assert stage.elections() == 0
     assert stage.serve(stage.others, 5.0) < 0.8
     assert stage.elections() == 1
     assert "a flush of the store" in stage.replica(stage.first).disk.problem
     assert max(probe.stop() for probe in renewers) < 0.8
+
+
+def test_the_long_flush_after_a_compaction_is_not_a_stall(start: Start) -> None:
+    """Removing a few records rewrites every block that contains one."""
+    stage = start()
+    for key in [*range(300), *range(0, 300, 3)]:
+        stage.call(PUT, rpc_pb2.PutRequest(key=b"%d" % key, value=bytes(30_000)).SerializeToString())
+    leader = stage.replica(stage.first)
+    stage.in_member(stage.first, lambda replica: replica.flusher.begin())
+    stage.run_for(0.1)
+    stage.call(
+        "/etcdserverpb.KV/Compact", rpc_pb2.CompactionRequest(revision=leader.store.revision).SerializeToString()
+    )
+    stage.run_for(0.5)
+    stage.stall_flush(10.0)
+    stage.run_for(11.0)
+    assert not leader.node.disk.stalled_recently
+    assert stage.elections() == 0
 
 
 @pytest.mark.parametrize("seconds", [0.7, 1.0, 1.5, 3.0])
