@@ -31,8 +31,6 @@ from raftkv.status import StatusError
 logger = logging.getLogger(__name__)
 
 INTRODUCE = "/raftkvpb.Peer/Introduce"
-ROUND_SECONDS = 1.0
-"""Time that a round waits for answers, in addition to an election timeout. Slower ones count in a later round."""
 PAUSE_SECONDS = (0.05, 1.0)
 """Shortest and longest pause between two rounds."""
 LOG_SECONDS = (3.0, 10.0)
@@ -57,53 +55,44 @@ async def check_rejoin(config: Config, identity: Identity, voters: Sequence[Memb
     StartError if it has taken part before."""
     cluster_id, member_id = identity.cluster_id, identity.member_id
     peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
-    options = replica_options(config)
+    timeout = replica_options(config).request_seconds
     connections = ConnectionPool(dial)
-    answers: dict[NodeId, Acquaintance] = {}
-    problems = {peer: f"{peer:x} at {','.join(urls)}: no response" for peer, urls in peers.items()}
 
-    async def ask(peer: NodeId) -> None:
+    async def ask(peer: NodeId) -> Acquaintance | str:
+        """Return the answer of a member, or why there is none."""
         metadata = call_metadata(cluster_id, member_id, peer)
         request = Introduction().SerializeToString()
+        problems = []
         for url in peers[peer]:
             try:
-                encoded = await connections.call(url, INTRODUCE, request, metadata, timeout=options.request_seconds)
-                answer = Acquaintance.FromString(encoded)
+                answer = await connections.call(url, INTRODUCE, request, metadata, timeout=timeout)
+                return Acquaintance.FromString(answer)
             except (StatusError, OSError, DecodeError) as error:
-                problems[peer] = f"{peer:x} at {url}: {str(error) or type(error).__name__}"
-                continue
-            if answer.took_part:
-                raise StartError(
-                    f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
-                    "knows that it took part in this cluster: it has forgotten its votes and must not vote again. "
-                    "Restore its --data-dir, or remove the member and add it as a new one"
-                )
-            answers[peer] = answer
-            return
-        answers.pop(peer, None)
+                problems.append(f"{peer:x} at {url}: {str(error) or type(error).__name__}")
+        return "; ".join(problems)
 
     clock = asyncio.get_running_loop().time
     pause, longest = PAUSE_SECONDS
     log_at = clock() + LOG_SECONDS[0]
-    asking: dict[NodeId, asyncio.Future[None]] = {}
     try:
-        while peers:
-            asking |= {peer: asyncio.ensure_future(ask(peer)) for peer in sorted(peers) if peer not in asking}
-            # All members get the chance to answer before a decision is made.
-            await asyncio.wait(asking.values(), timeout=ROUND_SECONDS + options.election_seconds)
-            for peer in [peer for peer, task in asking.items() if task.done()]:
-                asking.pop(peer).result()
+        while True:
+            # Wait for all members: a quick `blank` must not overtake a slow `took_part`.
+            outcomes = dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))
+            answers = {peer: answer for peer, answer in outcomes.items() if isinstance(answer, Acquaintance)}
+            for peer, answer in sorted(answers.items()):
+                if answer.took_part:
+                    raise StartError(
+                        f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
+                        "knows that it took part in this cluster: it has forgotten its votes and must not vote again. "
+                        "Restore its --data-dir, or remove the member and add it as a new one"
+                    )
             if may_start(len(peers) + 1, answers.values()):
                 return
             if clock() >= log_at:
                 log_at = clock() + LOG_SECONDS[1]
-                missing = "; ".join(problem for peer, problem in problems.items() if peer not in answers)
+                missing = "; ".join(problem for problem in outcomes.values() if isinstance(problem, str))
                 logger.warning("waiting for other members before the first start: no answer yet from %s", missing)
             await asyncio.sleep(pause)
             pause = min(2 * pause, longest)
     finally:
-        for task in asking.values():
-            task.cancel()
         connections.close()
-        # Several members may have refused the start; only the first refusal is reported.
-        await asyncio.gather(*asking.values(), return_exceptions=True)

@@ -20,10 +20,13 @@ from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap
 from raftkv.member.identity import first_members
 from raftkv.member.known_peers import KnownPeers
-from raftkv.member.rejoin_check import may_start
+from raftkv.member.rejoin_check import check_rejoin, may_start
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb.peer_pb2 import Acquaintance
+from raftkv.peer.connection import Dialer
+from raftkv.peer.unary import ConnectionPool
 from raftkv.wal.disk import OsDisk
+from tests.support import virtual
 from tests.support.disk import WrappedDisk
 from tests.support.processes import CALL_SECONDS, Cluster, Process, cluster, free_ports, wait_log
 from tests.support.restoring import raftctl
@@ -153,6 +156,21 @@ BLANK, STRANGER = Acquaintance(blank=True), Acquaintance()
 )
 def test_a_member_starts_after_enough_answers(voters: int, answers: list[Acquaintance], allowed: bool) -> None:
     assert may_start(voters, answers) is allowed
+
+
+def test_a_quick_blank_answer_does_not_overtake_a_slow_one_that_knows_the_member(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def call(pool: ConnectionPool, url: str, *arguments: object, timeout: float) -> bytes:
+        if url == "http://blank:1":
+            return BLANK.SerializeToString()
+        await asyncio.sleep(0.9 * timeout)
+        return Acquaintance(took_part=True).SerializeToString()
+
+    monkeypatch.setattr(ConnectionPool, "call", call)
+    config = parse(["--initial-cluster=default=http://localhost:2380,b=http://blank:1,c=http://slow:1"], {})
+    with pytest.raises(StartError, match="it took part in this cluster"):
+        virtual.run(check_rejoin(config, *first_members(config), Dialer()))
 
 
 def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
