@@ -6,12 +6,12 @@ they are compared with, and leave URLs without a counterpart unchanged.
 
 import asyncio
 import logging
-import socket
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from urllib.parse import urlsplit
 
 from raftkv.config import Config
+from raftkv.peer.resolver import look_up
 
 logger = logging.getLogger(__name__)
 
@@ -73,7 +73,6 @@ def _without_host(url: str) -> tuple[str, int]:
 
 async def _addresses(url: str) -> set[str]:
     try:
-        found = await asyncio.to_thread(socket.getaddrinfo, urlsplit(url).hostname, None, type=socket.SOCK_STREAM)
+        return set(await look_up(urlsplit(url).hostname or ""))
     except (OSError, UnicodeError):
         return set()
-    return {str(address[0]) for *_, address in found}

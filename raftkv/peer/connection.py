@@ -17,9 +17,13 @@ from raftkv.http.hpack import Decoder
 from raftkv.http.http2 import Http2Connection, SendQueue, unpadded
 from raftkv.http.requests import MAX_HEADER_BYTES
 from raftkv.http.tls import DialTls, untrusted
+from raftkv.peer.resolver import Resolver
 from raftkv.rpc import framing
+from raftkv.rpc.inflight import within
 from raftkv.status import Code, StatusError
 
+CONNECT_SECONDS = 5.0
+"""Time to connect to one address, and then to receive the settings of the server. It excludes the name lookup."""
 PING_SECONDS = 5.0
 PONG_SECONDS = 3.0
 """How long to wait for the response to a ping. A member that vanishes is noticed after the sum of these two."""
@@ -314,16 +318,19 @@ class Dialer:
     def __init__(self, tls: DialTls | None = None) -> None:
         """Without `tls`, servers are verified with the system's certificate authorities."""
         self._tls = tls or DialTls()
+        self._resolver = Resolver()
 
     async def connect(self, url: str, connection: PeerConnection) -> None:
-        """Connect to a URL, and wait until requests can be sent. Raise OSError if the member is unreachable, its
-        certificate is not valid, or it does not speak HTTP/2."""
+        """Connect to a URL, and wait until requests can be sent. Raise OSError if the member is unreachable or
+        does not respond in time, its certificate is not valid, or it does not speak HTTP/2."""
         parts = urlsplit(url)
         secure, host = parts.scheme == "https", parts.hostname or ""
         port = parts.port or (443 if secure else 80)
         try:
-            context = self._tls.context() if secure else None
-            await asyncio.get_running_loop().create_connection(lambda: connection, host, port, ssl=context)
+            await self._open(host, port, self._tls.context() if secure else None, connection)
+            problem = await within(CONNECT_SECONDS, connection.ready)
+        except TimeoutError:
+            raise ConnectionError(f"no response within {CONNECT_SECONDS:g} s") from None
         except ssl.SSLCertVerificationError as error:
             raise ConnectionError(f"CERTIFICATE_VERIFY_FAILED: {untrusted(error)}") from error
         except UnicodeError as error:
@@ -331,5 +338,19 @@ class Dialer:
             raise ConnectionError(f"{host} is not a valid host name: {error}") from error
         except ValueError as error:
             raise ConnectionError(str(error)) from error
-        if problem := await connection.ready:
+        if problem:
             raise ConnectionError(problem)
+
+    async def _open(self, host: str, port: int, context: ssl.SSLContext | None, connection: PeerConnection) -> None:
+        """Connect to the first address of a host that accepts. Raise the error of the last one if none does."""
+        create = asyncio.get_running_loop().create_connection
+        name = None if context is None else host
+        addresses = await self._resolver.addresses(host)
+        for number, address in enumerate(addresses, 1):
+            try:
+                opening = create(lambda: connection, address, port, ssl=context, server_hostname=name)
+                await within(CONNECT_SECONDS, opening)
+                return
+            except OSError as error:
+                if number == len(addresses) or isinstance(error, ssl.SSLError):
+                    raise

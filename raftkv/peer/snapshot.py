@@ -25,7 +25,6 @@ SNAPSHOT = "/raftkvpb.Peer/Snapshot"
 CHUNK_BYTES = 256 << 10
 MAX_READ_BYTES = 4 << 20
 """Maximum size of one read from the file. Hashing and sending it takes about 10 ms."""
-CONNECT_SECONDS = 5.0
 INSTALL_SECONDS = 600.0
 """Time for the receiver to load a complete store. Pings detect a dead receiver earlier."""
 
@@ -49,8 +48,7 @@ async def send_snapshot(
     call = ClientStream(SNAPSHOT, urlsplit(url).netloc, metadata, writable.set)
     call.ended.add_done_callback(lambda _: writable.set())
     try:
-        async with asyncio.timeout(CONNECT_SECONDS):
-            await (dial or Dialer()).connect(url, call)
+        await (dial or Dialer()).connect(url, call)
         head = peer_pb2.SnapshotPart(message=codec.encode(message), size=size_bytes)
         call.write(head.SerializeToString())
         await _send_data(call, writable, size_bytes, read, bytes_per_second)

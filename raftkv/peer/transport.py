@@ -44,7 +44,6 @@ from raftkv.peer.authentication import (
 from raftkv.peer.connection import ClientStream, Dialer, Metadata
 from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
 from raftkv.rpc import Context, Requests
-from raftkv.rpc.inflight import within
 from raftkv.status import Code, StatusError
 
 logger = logging.getLogger(__name__)
@@ -56,8 +55,6 @@ MAX_URGENT_MESSAGES = 4096
 MAX_WAITING_MESSAGES = 16
 """Maximum number of messages in each lane while there is no connection."""
 MAX_BATCH_BYTES = 1 << 20
-CONNECT_SECONDS = 5.0
-"""Time to connect to one URL before the next one is tried."""
 BACKOFF_SECONDS = (0.05, 1.0)
 LEAVE_SECONDS = 2.0
 """How long streams to and from a removed member stay open, so that it can learn of its removal."""
@@ -439,14 +436,12 @@ class _Stream:
         observe = transport.round_trips[self.peer].observe
         call = ClientStream(MESSAGES, target, transport.metadata(self.peer), self.flush, observe)
         try:
-            await within(CONNECT_SECONDS, transport.dial.connect(url, call))
+            await transport.dial.connect(url, call)
             if not call.ended.done():
                 logger.info("connected to member %x at %s", self.peer, target)
                 self._call = call
                 self.flush()
             code, details = await call.ended
-        except TimeoutError:
-            return f"no response within {CONNECT_SECONDS:g} s"
         except OSError as error:
             return str(error)
         finally:

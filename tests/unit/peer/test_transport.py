@@ -377,7 +377,7 @@ def test_the_second_url_is_tried_when_the_first_fails() -> None:
 
     monkey = pytest.MonkeyPatch()
     with monkey.context() as patch:
-        patch.setattr(transport, "CONNECT_SECONDS", 0.2)
+        patch.setattr("raftkv.peer.connection.CONNECT_SECONDS", 0.2)
         run(scenario())
 
 

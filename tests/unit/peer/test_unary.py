@@ -18,7 +18,7 @@ from raftkv.http import HttpServer, Tls, frames, listen
 from raftkv.http.tls import DialTls
 from raftkv.peer import PeerClient, connection
 from raftkv.peer.authentication import CLUSTER_ID, FROM, TO
-from raftkv.peer.connection import Dialer, UnaryConnection
+from raftkv.peer.connection import Dialer, PeerConnection, UnaryConnection
 from raftkv.peer.unary import ConnectionPool
 from raftkv.rpc import App, Context, Method
 from raftkv.status import StatusError
@@ -317,6 +317,32 @@ def test_an_invalid_host_name_is_a_connection_error(run: Callable[[object], None
     run(scenario)
 
 
+def test_an_attempt_to_connect_outlives_the_call_that_started_it(run: Run) -> None:
+    class SlowDialer:
+        attempts = 0
+        proceed = asyncio.Event()
+
+        async def connect(self, url: str, connection: PeerConnection) -> None:
+            self.attempts += 1
+            await self.proceed.wait()
+            await Dialer().connect(url, connection)
+
+    async def scenario() -> None:
+        dial = SlowDialer()
+        async with served() as (_, peer):
+            with contextlib.closing(ConnectionPool(dial)) as pool:
+                for _attempt in range(3):
+                    with pytest.raises(ConnectionError, match="no response"):
+                        await start_call(pool, peer, b"x", 0.01)
+                dial.proceed.set()
+                task = start_call(pool, peer, b"x")
+                await peer.until(lambda: peer.ended)
+                await peer.answer(1, b"yes")
+                assert (await task, dial.attempts) == (b"yes", 1)
+
+    run(scenario)
+
+
 # With raftkv's own server
 
 
@@ -392,6 +418,20 @@ def test_certificates_of_members_are_verified_unless_that_is_disabled(world: Wor
         assert not await reached(world.server_tls, replace(world.client_tls, certificate=None, key=None))
         elsewhere, key = world.authority.issue("far", ["far.example"])
         assert not await reached(replace(world.server_tls, certificate=elsewhere, key=key), world.client_tls)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("valid_for", "accepted"), [("localhost", True), ("127.0.0.1", False), ("*.localhost", False)])
+def test_a_certificate_must_have_the_host_name_of_the_url(
+    world: World, run: Run, valid_for: str, accepted: bool
+) -> None:
+    certificate, key = world.authority.issue("named", [valid_for])
+
+    async def scenario() -> None:
+        async with member(replace(world.server_tls, certificate=certificate, key=key)) as url:
+            found = await outcome(url.replace("127.0.0.1", "localhost"), world.client_tls)
+        assert ("x c 1 2" if accepted else "not valid for 'localhost'") in found
 
     run(scenario)
 
