@@ -14,8 +14,8 @@ import lmdb
 from raftkv.backup.bbolt import pages
 from raftkv.mvcc.backend import RECORD
 from raftkv.mvcc.hashing import record_key
-from raftkv.mvcc.keyspace import DELETED
 from raftkv.mvcc.lmdb_file import check_length
+from raftkv.mvcc.records import DELETED
 
 DIGEST_BYTES = 32
 READ_BYTES = 1 << 20

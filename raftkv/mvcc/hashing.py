@@ -18,7 +18,7 @@ import google_crc32c
 from raftkv import errors
 from raftkv.mvcc.backend import RECORD, REVISIONS, Tables
 from raftkv.mvcc.encoding import FIELD_2, bytes_field, kv_key
-from raftkv.mvcc.keyspace import DELETED, REVISION, stored_bump, stored_compaction, stored_revision
+from raftkv.mvcc.records import DELETED, REVISION, stored_bump, stored_compaction, stored_revision
 from raftkv.mvcc.store import Store
 
 

@@ -7,7 +7,6 @@ more than one live version: older versions or a tombstone. The values of older v
 revision table, from which everything in memory can be rebuilt.
 """
 
-import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
@@ -17,19 +16,12 @@ from typing import Final, Protocol
 
 from raftkv import errors
 from raftkv.mvcc import encoding as enc
-from raftkv.mvcc.backend import META, REVISIONS, Backend, Flush, Tables
+from raftkv.mvcc.backend import META, REVISIONS, Backend, Flush
 from raftkv.mvcc.interval import Interval
+from raftkv.mvcc.records import COMPACTED, CURRENT, DELETED, NUMBER, REVISION, stored_compaction, stored_revision
 from raftkv.mvcc.table import KeyLifetimes, Position, ShardedDict, SortedTable
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.pb import rpc_pb2
 from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, SLICE_ITEMS
-
-REVISION: Final = struct.Struct(">QI")
-_NUMBER = struct.Struct(">Q")
-_CURRENT = b"revision"
-_COMPACTED = b"compacted"
-_BUMPED = b"bumped"
-DELETED: Final = b"d"
-"""First byte of a tombstone's record. The record of a put is its encoded KeyValue, which starts with another byte."""
 
 COMPACTION_KEYS = 100
 """Number of keys that compaction reads ahead."""
@@ -216,7 +208,7 @@ class Keyspace:
 
     def begin_flush(self) -> Flush | None:
         """Freeze all pending changes together with the current revision."""
-        self.set_meta(_CURRENT, _NUMBER.pack(self.revision))
+        self.set_meta(CURRENT, NUMBER.pack(self.revision))
         return self.backend.begin_flush()
 
     # Reads
@@ -395,7 +387,7 @@ class Keyspace:
         if revision > self.revision:
             raise errors.FutureRev
         self.compacted_revision = revision
-        self.set_meta(_COMPACTED, _NUMBER.pack(revision))
+        self.set_meta(COMPACTED, NUMBER.pack(revision))
         self._compaction = self._compact_history()
 
     @property
@@ -509,47 +501,3 @@ def _append(versions: Versions, version: Version) -> Versions:
         versions.append(version)
         return versions
     return (*versions, version) if len(versions) < FEW_VERSIONS else [*versions, version]
-
-
-# Bulk load: filling an empty backend with the history of another store, before a `Keyspace` is opened on it.
-
-
-def load_version(backend: Backend, main: int, sub: int, kv: kv_pb2.KeyValue) -> None:
-    """Store a version of a key. Versions and tombstones must be loaded in order of revision."""
-    encoded_kv = enc.encode_kv(kv.key, kv.create_revision, kv.mod_revision, kv.version, kv.value, kv.lease)
-    backend.put(REVISIONS, REVISION.pack(main, sub), encoded_kv)
-
-
-def load_tombstone(backend: Backend, main: int, sub: int, key: bytes) -> None:
-    """Store the deletion of a key."""
-    backend.put(REVISIONS, REVISION.pack(main, sub), DELETED + key)
-
-
-def load_revision(backend: Backend, revision: int, compacted_revision: int) -> None:
-    """Store the current revision and the compacted revision (-1: never compacted)."""
-    backend.put(META, _CURRENT, _NUMBER.pack(revision))
-    if compacted_revision >= 0:
-        backend.put(META, _COMPACTED, _NUMBER.pack(compacted_revision))
-
-
-def load_bump(backend: Backend, revision: int) -> None:
-    """Store the revision to which a restore has raised the store, in place of any earlier one."""
-    backend.put(META, _BUMPED, _NUMBER.pack(revision))
-
-
-def stored_bump(tables: Tables) -> int:
-    """Return the revision to which a restore last raised the store in these tables; 0: none did."""
-    bumped = tables.get(META, _BUMPED)
-    return 0 if bumped is None else _NUMBER.unpack(bumped)[0]
-
-
-def stored_revision(tables: Tables) -> int:
-    """Return the current revision of the store in these tables."""
-    revision = tables.get(META, _CURRENT)
-    return 1 if revision is None else _NUMBER.unpack(revision)[0]
-
-
-def stored_compaction(tables: Tables) -> int:
-    """Return the compacted revision of the store in these tables; -1: never compacted."""
-    compacted = tables.get(META, _COMPACTED)
-    return -1 if compacted is None else _NUMBER.unpack(compacted)[0]

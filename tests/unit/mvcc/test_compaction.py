@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import LmdbBackend, Store
-from raftkv.mvcc.keyspace import REVISION
+from raftkv.mvcc.records import REVISION
 from raftkv.pb import rpc_pb2 as pb
 
 ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")

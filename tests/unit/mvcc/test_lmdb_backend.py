@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.mvcc import LmdbBackend, lmdb_backend
 from raftkv.mvcc.backend import REVISIONS
-from raftkv.mvcc.keyspace import REVISION
+from raftkv.mvcc.records import REVISION
 
 STATUS = Path("/proc/self/status")
 RECORDS = 400
