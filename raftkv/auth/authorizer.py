@@ -6,19 +6,22 @@ the keys attached to it, so revoking it, renewing it or attaching a key to it re
 """
 
 from collections.abc import Callable, Iterable
+from itertools import islice
 
 from raftkv import errors
 from raftkv.auth.permissions import Caller, Permissions
 from raftkv.auth.store import AuthStore
 from raftkv.mvcc.interval import interval
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.steps import OPERATION_COST, Steps, finish
+from raftkv.steps import OPERATION_COST, SLICE_ITEMS, Steps, finish
 
 LeaseKeys = Callable[[int], Iterable[bytes]]
 """Returns the keys attached to a lease, or nothing if the lease does not exist."""
 
 _INTERNAL = frozenset({"member_attributes", "lease_expiry", "lease_checkpoints", "log_in"})
 """Operations that clients cannot request directly. `log_in` is proposed after the password has been checked."""
+_KEYS_PER_UNIT = 8
+"""Number of a lease's keys that cost one unit to check."""
 
 
 class Authorizer:
@@ -93,9 +96,10 @@ class Authorizer:
                     _put(permissions, put)
                     if put.lease and put.lease not in leases and not permissions.root:
                         leases.add(put.lease)
-                        for key in self._lease_keys(put.lease):
-                            _write(permissions, key)
-                            yield 2
+                        keys = iter(self._lease_keys(put.lease))
+                        while some := list(islice(keys, _KEYS_PER_UNIT * SLICE_ITEMS)):
+                            _write_all(permissions, some)
+                            yield len(some) // _KEYS_PER_UNIT
                 elif kind == "request_delete_range":
                     _delete_range(permissions, op.request_delete_range)
                 elif kind == "request_txn":
@@ -105,9 +109,7 @@ class Authorizer:
                 yield OPERATION_COST
 
     def _lease(self, permissions: Permissions, lease_id: int) -> None:
-        if not permissions.root:
-            for key in self._lease_keys(lease_id):
-                _write(permissions, key)
+        _write_all(permissions, self._lease_keys(lease_id))
 
 
 def _put(permissions: Permissions, request: rpc_pb2.PutRequest) -> None:
@@ -129,4 +131,9 @@ def _read(permissions: Permissions, key: bytes, range_end: bytes = b"") -> None:
 
 def _write(permissions: Permissions, key: bytes, range_end: bytes = b"") -> None:
     if not permissions.may_write(interval(key, range_end)):
+        raise errors.PermissionDenied
+
+
+def _write_all(permissions: Permissions, keys: Iterable[bytes]) -> None:
+    if not permissions.root and not permissions.write.covers_keys(keys):
         raise errors.PermissionDenied

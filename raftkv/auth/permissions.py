@@ -2,6 +2,8 @@
 
 from bisect import bisect_right
 from collections.abc import Iterable
+from itertools import repeat
+from operator import and_
 from typing import NamedTuple
 
 from raftkv.mvcc.interval import Interval, interval
@@ -30,28 +32,33 @@ NOBODY = Caller()
 class RangeSet:
     """A union of intervals.
 
-    Invariant: `_firsts` and `_ends` are the bounds of disjoint, non-adjacent intervals in ascending order.
+    Invariant: `_bounds` holds the first key and the end of disjoint, non-adjacent intervals, in ascending order. The
+    last interval may have no end. A key is therefore covered if an odd number of bounds are at or below it.
 
     >>> granted = RangeSet([(b"a", b"c"), (b"c", b"e"), (b"x", None)])
     >>> granted.covers((b"b", b"d")), granted.covers((b"d", b"f")), granted.covers((b"y", None))
     (True, False, True)
+    >>> [granted.covers_keys([b"a", key]) for key in (b"A", b"c", b"e", b"x", b"y")]
+    [False, True, False, True, True]
     """
 
-    __slots__ = ("_ends", "_firsts")
+    __slots__ = ("_bounds",)
 
     def __init__(self, spans: Iterable[Interval]) -> None:
-        self._firsts: list[bytes] = []
-        self._ends: list[bytes | None] = []
+        bounds: list[bytes] = []
         for first, end in sorted(((_first(span), span[1]) for span in spans), key=lambda span: span[0]):
             if end is not None and end <= first:
                 continue
-            last = self._ends[-1] if self._ends else b""
-            if self._firsts and (last is None or first <= last):
-                if last is not None and (end is None or end > last):
-                    self._ends[-1] = end
+            if not bounds or first > bounds[-1]:
+                bounds.append(first)
+            elif end is None or end > bounds[-1]:
+                bounds.pop()
             else:
-                self._firsts.append(first)
-                self._ends.append(end)
+                continue
+            if end is None:
+                break
+            bounds.append(end)
+        self._bounds = bounds
 
     def covers(self, span: Interval) -> bool:
         """Return whether the union contains an entire interval.
@@ -62,11 +69,13 @@ class RangeSet:
         first, end = _first(span), span[1]
         if end is not None and end <= first:
             end = first + b"\0"
-        place = bisect_right(self._firsts, first) - 1
-        if place < 0:
-            return False
-        last = self._ends[place]
-        return last is None or (end is not None and end <= last)
+        bounds = self._bounds
+        place = bisect_right(bounds, first)
+        return place % 2 == 1 and (place == len(bounds) or (end is not None and end <= bounds[place]))
+
+    def covers_keys(self, keys: Iterable[bytes]) -> bool:
+        """Return whether the union contains all these keys. The loop runs in C, because a lease may have very many."""
+        return all(map(and_, map(bisect_right, repeat(self._bounds), keys), repeat(1)))
 
 
 def _first(span: Interval) -> bytes:

@@ -258,3 +258,17 @@ def test_reads_of_leases_and_elections(tmp_path: Path) -> None:
         await world.check(elections.leader, v3election_pb2.LeaderRequest(name=b"k"))
 
     run(tmp_path, 0, test)
+
+
+def test_permissions_for_the_keys_of_a_lease(tmp_path: Path) -> None:
+    async def test(world: World) -> None:
+        world.log_in()
+        put = pb.PutRequest(key=b"k/new", lease=LEASE)
+        await world.check(world.kv.put, put)
+        create = pb.TxnRequest(compare=[pb.Compare(key=b"k/x", target="MOD")], success=[pb.RequestOp(request_put=put)])
+        await world.check(world.kv.txn, create)
+        world.replica.store.put(pb.PutRequest(key=b"z", lease=LEASE))
+        with pytest.raises(errors.PermissionDenied):
+            await world.check(world.leases.lease_revoke, pb.LeaseRevokeRequest(ID=LEASE))
+
+    run(tmp_path, 0, test)
