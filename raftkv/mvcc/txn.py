@@ -71,7 +71,7 @@ class Txn:
         """Number of writes that are in the response."""
         self.brief = True
         """Whether the response takes no longer than decoding the request did, because it has no other ranges than
-        single keys at the newest revision."""
+        plain gets."""
 
     def read(
         self, request: rpc_pb2.TxnRequest, response: ChunkedMessage, checks: Steps[None] | None = None
@@ -162,7 +162,7 @@ class Txn:
     def _check_range(self, view: ReadView, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeRequest:
         view.check_revision(request.revision)
         self._ranges += 1
-        if request.range_end or request.revision or self._ranges > SLICE_ITEMS:
+        if not is_plain_get(request) or self._ranges > SLICE_ITEMS:
             self.brief = False
         return request
 

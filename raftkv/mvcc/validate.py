@@ -16,8 +16,9 @@ _EQUAL: Final = rpc_pb2.Compare.EQUAL
 
 PUT_OVERHEAD_BYTES: Final = 256
 LEASE_BYTES = 64
-MANY_OPERATIONS: Final = 512
-"""Number of compares and operations above which checking a transaction takes more than a millisecond."""
+MANY_OPERATIONS: Final = 16
+"""Number of compares and operations above which checking a transaction may take more than a millisecond. A compare
+decodes a value of any size."""
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:

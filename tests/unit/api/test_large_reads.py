@@ -191,3 +191,28 @@ def test_the_number_of_large_responses_in_progress_is_limited() -> None:
 
     virtual.run(main())
     assert most == MAX_LARGE_READS
+
+
+@scenario
+async def test_the_compares_of_concurrent_writes_do_not_add_up_in_one_iteration(world: World) -> None:
+    """Each compare decodes a value that may have a megabyte, and an entry may hold a thousand transactions."""
+    request = pb.TxnRequest(compare=[pb.Compare(key=b"a")] * 60, success=[put(b"b")])
+    calls, counts = [world.txn(request) for _ in range(50)], world.replica.store.counts
+    while not all(call.done() for call in calls):
+        before = counts.ranges
+        await asyncio.sleep(0)
+        assert counts.ranges - before <= 60
+    assert all(call.result().succeeded for call in calls)
+
+
+@scenario
+async def test_the_filtered_gets_of_a_write_are_read_in_steps(world: World) -> None:
+    """Unlike a plain get, each decodes its key and counts the changes that follow it."""
+    get = pb.RequestOp(request_range=pb.RangeRequest(key=b"k000000", min_mod_revision=1))
+    call = world.txn(pb.TxnRequest(success=[*[get] * 120, put(b"a")]))
+    while world.replica.store.newest(b"a") is None:
+        await asyncio.sleep(0)
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert not call.done()
+    assert [response.response_range.count for response in (await call).responses[:-1]] == [1] * 120
