@@ -22,7 +22,7 @@ GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partiti
         ("proposes-twice", 40, None, ("I21",)),
         ("leases-expire-early", 40, None, ("I16",)),
         ("renews-expired-leases", 120, None, ("I16",)),
-        ("leaks-uncommitted-bytes", 30, "overload,isolation,crash", ("I23",)),
+        ("leaks-uncommitted-bytes", 30, "overload,isolation,crash", ("I17", "I23")),
         ("leaks-inflight-bytes", 30, "overload,isolation,crash", ("I23",)),
         ("defragments-without-applied-index", 120, "defragmentation,isolation,crash", ("I5", "I24")),
         ("role-changes-keep-applied-index", 120, "defragmentation,isolation,crash", ("I5", "I24")),
