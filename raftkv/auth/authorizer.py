@@ -11,12 +11,14 @@ from itertools import islice
 from raftkv import errors
 from raftkv.auth.permissions import Caller, Permissions
 from raftkv.auth.store import AuthStore
-from raftkv.mvcc.interval import interval
+from raftkv.mvcc.interval import Interval, interval
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.steps import OPERATION_COST, SLICE_ITEMS, Steps, finish
 
 LeaseKeys = Callable[[int], Iterable[bytes]]
 """Returns the keys attached to a lease, or nothing if the lease does not exist."""
+LeaseSpan = Callable[[int], Interval]
+"""Returns an interval that contains all keys attached to a lease."""
 
 _INTERNAL = frozenset({"member_attributes", "lease_expiry", "lease_checkpoints", "log_in"})
 """Operations that clients cannot request directly. `log_in` is proposed after the password has been checked."""
@@ -30,11 +32,12 @@ class Authorizer:
     All checks raise UserEmpty, AuthOldRevision or PermissionDenied.
     """
 
-    __slots__ = ("_auth", "_lease_keys")
+    __slots__ = ("_auth", "_lease_keys", "_lease_span")
 
-    def __init__(self, auth: AuthStore, lease_keys: LeaseKeys) -> None:
+    def __init__(self, auth: AuthStore, lease_keys: LeaseKeys, lease_span: LeaseSpan) -> None:
         self._auth = auth
         self._lease_keys = lease_keys
+        self._lease_span = lease_span
 
     def check_proposal(self, name: str, proposal: log_pb2.Proposal) -> None:
         """Check an operation that is about to be applied."""
@@ -94,9 +97,9 @@ class Authorizer:
                 elif kind == "request_put":
                     put = op.request_put
                     _put(permissions, put)
-                    if put.lease and put.lease not in leases and not permissions.root:
+                    if put.lease and put.lease not in leases:
                         leases.add(put.lease)
-                        keys = iter(self._lease_keys(put.lease))
+                        keys = iter(self._doubtful_keys(permissions, put.lease))
                         while some := list(islice(keys, _KEYS_PER_UNIT * SLICE_ITEMS)):
                             _write_all(permissions, some)
                             yield len(some) // _KEYS_PER_UNIT
@@ -109,7 +112,11 @@ class Authorizer:
                 yield OPERATION_COST
 
     def _lease(self, permissions: Permissions, lease_id: int) -> None:
-        _write_all(permissions, self._lease_keys(lease_id))
+        _write_all(permissions, self._doubtful_keys(permissions, lease_id))
+
+    def _doubtful_keys(self, permissions: Permissions, lease_id: int) -> Iterable[bytes]:
+        """Return the keys of a lease that must be checked one by one: none if one permitted range contains them all."""
+        return () if permissions.may_write(self._lease_span(lease_id)) else self._lease_keys(lease_id)
 
 
 def _put(permissions: Permissions, request: rpc_pb2.PutRequest) -> None:
@@ -135,5 +142,5 @@ def _write(permissions: Permissions, key: bytes, range_end: bytes = b"") -> None
 
 
 def _write_all(permissions: Permissions, keys: Iterable[bytes]) -> None:
-    if not permissions.root and not permissions.write.covers_keys(keys):
+    if not permissions.write.covers_keys(keys):
         raise errors.PermissionDenied

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from raftkv import errors
 from raftkv.mvcc import LEASES, META, Backend, Store, Tables
 from raftkv.mvcc import encoding as enc
+from raftkv.mvcc.interval import Interval
 from raftkv.pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -45,6 +46,9 @@ class Lease:
     A dict, because the garbage collector does not traverse a dict of bytes, but does traverse a set: with a hundred
     thousand leases that takes longer than a heartbeat interval.
     """
+    lowest: bytes = b""
+    highest: bytes = b""
+    """Bounds of `keys`. Detaching a key does not narrow them, so they may differ between members."""
 
     @property
     def last_known_ttl(self) -> int:
@@ -119,6 +123,11 @@ class LeaseStore:
         lease = self.leases.get(lease_id)
         return () if lease is None or lease.keys is None else lease.keys
 
+    def span_of(self, lease_id: int) -> Interval:
+        """Return an interval that contains all keys attached to a lease, and possibly more."""
+        lease = self.leases.get(lease_id)
+        return (b"", None) if lease is None else (lease.lowest, lease.highest + b"\0")
+
     def exists(self, lease_id: int) -> bool:
         return lease_id in self.leases
 
@@ -188,8 +197,13 @@ class LeaseStore:
 
     def attach(self, lease_id: int, key: bytes) -> None:
         lease = self.leases[lease_id]
-        if lease.keys is None:
+        if not lease.keys:
             lease.keys = {}
+            lease.lowest = lease.highest = key
+        elif key > lease.highest:
+            lease.highest = key
+        elif key < lease.lowest:
+            lease.lowest = key
         lease.keys[key] = None
 
     def detach(self, lease_id: int, key: bytes) -> None:

@@ -113,7 +113,7 @@ class Applier:
         self._headers = headers
         self.alarms = Alarms(store)
         self.auth = auth
-        self.authorizer = Authorizer(auth, leases.keys_of)
+        self.authorizer = Authorizer(auth, leases.keys_of, leases.span_of)
         self._clock = clock
         self._timings = timings or Timings()
         self._on_conf_change = on_conf_change

@@ -27,7 +27,7 @@ class World:
         self.attached = {lease: rng.sample(KEYS, rng.randrange(4)) for lease in (1, 2, 3)}
         self.store = AuthStore(Store(MemoryBackend()))
         self.store.load()
-        self.authorizer = Authorizer(self.store, lambda lease: self.attached.get(lease, ()))
+        self.authorizer = Authorizer(self.store, lambda lease: self.attached.get(lease, ()), lambda lease: (b"", None))
         roles = {f"r{number}": self.cases.permissions() for number in range(4)}
         for role, permissions in roles.items():
             self.store.role_add(role)

@@ -70,8 +70,9 @@ class World:
             auth.user_add(pb.AuthUserAddRequest(name=name, options=auth_pb2.UserAddOptions(no_password=True)), b"")
             auth.role_add(name)
             auth.user_grant_role(name, name)
-        everything = auth_pb2.Permission(permType="READWRITE", key=b"a", range_end=b"z")
-        auth.role_grant_permission(pb.AuthRoleGrantPermissionRequest(name="user", perm=everything))
+        for kind, first, end in (("READ", b"a", b"z"), ("WRITE", b"a", b"k/00000a"), ("WRITE", b"k/00001", b"z")):
+            permission = auth_pb2.Permission(permType=kind, key=first, range_end=end)
+            auth.role_grant_permission(pb.AuthRoleGrantPermissionRequest(name="user", perm=permission))
         auth.enable()
         self.context.caller = Caller("user", auth.revision)
 

@@ -7,7 +7,9 @@ import pytest
 
 from raftkv import errors
 from raftkv.auth import AuthStore, Caller
+from raftkv.auth.authorizer import Authorizer
 from raftkv.backup.memory import MemoryBackend
+from raftkv.lease import LeaseStore
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.mvcc.interval import interval
 from raftkv.pb import auth_pb2
@@ -291,3 +293,27 @@ def test_changes_of_permissions_take_effect_immediately() -> None:
     store.user_delete("u")
     with pytest.raises(errors.PermissionDenied):
         may_read(b"a")
+
+
+@pytest.mark.parametrize("outside", [b"a", b"l", b"z"])
+def test_the_keys_of_a_lease_are_read_only_if_no_permitted_range_contains_them_all(outside: bytes) -> None:
+    """Otherwise each Put with a large lease would take as long as a scan of its keys."""
+    auth, store = new_store(), Store(MemoryBackend())
+    for role in ("root", "writer"):
+        auth.role_add(role)
+        add(auth, role, role)
+    grant(auth, "writer", WRITE, b"k", b"l")
+    auth.enable()
+    leases = LeaseStore(store)
+    leases.grant(1, 60)
+    for key in (b"k5", b"k", b"k9"):
+        store.put(pb.PutRequest(key=key, lease=1))
+    caller = Caller("writer", auth.revision)
+    Authorizer(auth, lambda lease: pytest.fail("the keys are read"), leases.span_of).check_renewal(caller, 1)
+
+    authorizer = Authorizer(auth, leases.keys_of, leases.span_of)
+    store.put(pb.PutRequest(key=outside, lease=1))
+    with pytest.raises(errors.PermissionDenied):
+        authorizer.check_renewal(caller, 1)
+    store.put(pb.PutRequest(key=outside))
+    authorizer.check_renewal(caller, 1)
