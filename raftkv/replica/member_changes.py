@@ -118,7 +118,8 @@ class MemberChanges:
         """Change the members as the leader.
 
         Raises:
-            NotLeader: this member does not lead, or lost leadership before it proposed anything.
+            NotLeader: this member does not lead, lost leadership before it proposed anything, or must first transfer
+                it.
             EtcdError: the change is refused.
             Timeout: the change was proposed, but its outcome is unknown.
         """
@@ -129,6 +130,10 @@ class MemberChanges:
                 if self._cuts_off(wanted):
                     await self._replica.leadership.hand_over()
                     change = await self._decided(wanted)
+                    if wanted.HasField("remove"):
+                        # The transfer failed, so the caller tries again. If this member committed its own removal and
+                        # stopped, the others might never learn of the commit, and wait for its vote for ever.
+                        raise errors.NotLeader
                 await self._through_the_log(change)
                 members = self._membership.members
         except StatusError as error:

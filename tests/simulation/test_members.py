@@ -7,7 +7,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
-from raftkv.raft import AppendEntriesResponse, Message, NodeId
+from raftkv.raft import AppendEntriesResponse, Message, NodeId, TimeoutNow
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import Options
 from raftkv.simulation.scheduler import SECOND
@@ -184,6 +184,25 @@ def test_an_update_succeeds_promptly_before_the_member_has_moved(
     call(cluster, (leader + through) % 3, CLUSTER + "MemberUpdate", request.SerializeToString())
     put(cluster, (leader + 2) % 3, b"a", b"1")
     assert cluster.scheduler.now - started < SECOND // 2
+
+
+def test_a_leader_that_cannot_hand_over_does_not_remove_itself(cluster: SimulatedCluster) -> None:
+    """It would stop before the last voter has recorded the commit, and that voter could not elect itself."""
+    leader = leader_of(cluster)
+    number = cluster.members[leader]
+    remove(cluster, next(member for member in cluster.members if member != leader))
+
+    def lose_transfers(message: Message) -> None:
+        cluster.network.conditions.loss = float(type(message) is TimeoutNow)
+
+    cluster.on_message = lose_transfers
+    request = rpc_pb2.MemberRemoveRequest(ID=leader).SerializeToString()
+    with pytest.raises(StatusError, match="request timed out"):
+        call(cluster, number, CLUSTER + "MemberRemove", request)
+    for machine in cluster.in_service:
+        cluster.kill_and_restart(machine, 0.1)
+    cluster.run_for(1.0)
+    put(cluster, number, b"a", b"1")
 
 
 def grow(cluster: SimulatedCluster) -> None:
