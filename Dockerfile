@@ -10,11 +10,11 @@ ARG RAFTKV_PURE=
 RUN [ "$RAFTKV_PURE" = 1 ] || ! command -v apt-get || { apt-get update \
  && apt-get install --yes --no-install-recommends gcc libc6-dev $([ ! -e /usr/bin/python3 ] || echo libpython3-dev); }
 WORKDIR /src
-COPY requirements-build.lock requirements-run.lock ./
+COPY requirements/build.lock requirements/run.lock requirements/
 RUN python3 -m venv /opt/build \
- && /opt/build/bin/python -m pip install --no-cache-dir --require-hashes -r requirements-build.lock \
+ && /opt/build/bin/python -m pip install --no-cache-dir --require-hashes -r requirements/build.lock \
  && python3 -m venv /opt/raftkv \
- && /opt/raftkv/bin/python -m pip install --no-cache-dir --require-hashes -r requirements-run.lock
+ && /opt/raftkv/bin/python -m pip install --no-cache-dir --require-hashes -r requirements/run.lock
 COPY . ./
 RUN /opt/build/bin/python -m pip wheel --verbose --no-cache-dir --no-deps --no-build-isolation . \
  && /opt/raftkv/bin/python -m pip install --no-cache-dir --no-deps raftkv-*.whl \

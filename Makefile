@@ -54,16 +54,16 @@ $(VENV)/bin/python:
 	$$python -m venv $(VENV)
 
 # The packages that raftkv needs at run time. This takes a few seconds.
-$(RUNS): requirements-run.lock pyproject.toml | $(VENV)/bin/python
+$(RUNS): requirements/run.lock pyproject.toml | $(VENV)/bin/python
 	@echo "installing into $(VENV) …"
-	@$(PIP) --require-hashes -r requirements-run.lock
+	@$(PIP) --require-hashes -r requirements/run.lock
 	@$(PIP) --no-deps --no-build-isolation -e .
 	@touch $@
 
 # The development tools.
-$(READY): requirements.lock pyproject.toml $(RUNS)
+$(READY): requirements/dev.lock pyproject.toml $(RUNS)
 	@echo "installing the development tools into $(VENV) …"
-	@$(PIP) --require-hashes -r requirements.lock
+	@$(PIP) --require-hashes -r requirements/dev.lock
 	@touch $@
 
 # The compiled wheel and its unpacked files, rebuilt when a source changes.
@@ -183,13 +183,13 @@ sync-client: $(READY)
 kubernetes: $(READY)
 	@$(BIN)/python -m scripts.kubernetes.generate
 
-# requirements-run.lock and requirements-build.lock are for the Docker image: the same versions without the development tools.
+# run.lock and build.lock are for the Docker image: the same versions without the development tools.
 lock: $(READY)
 	@$(BIN)/python -m pip install --quiet uv
-	@$(COMPILE) --extra dev --extra build pyproject.toml -o requirements.lock
-	@$(COMPILE) --extra build -c requirements.lock pyproject.toml -o requirements-run.lock
-	@printf '%s\n' setuptools mypy types-protobuf | $(COMPILE) -c requirements.lock - -o requirements-build.lock
-	@echo 'pip-audit>=2.9' | $(COMPILE) - -o requirements-audit.lock
+	@$(COMPILE) --extra dev --extra build pyproject.toml -o requirements/dev.lock
+	@$(COMPILE) --extra build -c requirements/dev.lock pyproject.toml -o requirements/run.lock
+	@printf '%s\n' setuptools mypy types-protobuf | $(COMPILE) -c requirements/dev.lock - -o requirements/build.lock
+	@echo 'pip-audit>=2.9' | $(COMPILE) - -o requirements/audit.lock
 
 clean:
 	rm -rf $(VENV) build dist *.egg-info

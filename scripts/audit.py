@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
-LOCK, TOOL = ROOT / "requirements.lock", ROOT / "requirements-audit.lock"
+LOCK, TOOL = ROOT / "requirements/dev.lock", ROOT / "requirements/audit.lock"
 HOME = ROOT / ".venv" / "audit"
 PROBE_SECONDS = 3.0
 AUDIT_SECONDS = 60.0

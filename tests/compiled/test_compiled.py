@@ -42,7 +42,7 @@ def test_all_compiled_modules_exist_and_are_safe() -> None:
         assert "__weakref__" not in source, "mypyc ignores __weakref__, so weak references raise TypeError"
 
 
-@pytest.mark.parametrize("lock", ["requirements.lock", "requirements-build.lock"])
+@pytest.mark.parametrize("lock", ["requirements/dev.lock", "requirements/build.lock"])
 def test_users_get_the_compiler_that_is_tested(lock: str) -> None:
     assert "mypy" in script.pinned()
     for name, version in script.pinned().items():

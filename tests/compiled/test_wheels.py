@@ -42,7 +42,7 @@ def wheels() -> dict[str, Path]:
 def install(package: Path) -> Path:
     """Install a package and the dependencies that it declares in an empty environment. Return its bin directory."""
     run(sys.executable, "-m", "venv", "--without-pip", "venv")
-    lines = (ROOT / "requirements-run.lock").read_text().splitlines()
+    lines = (ROOT / "requirements/run.lock").read_text().splitlines()
     Path("versions").write_text("\n".join(line.rstrip("\\ ") for line in lines if line[0] != " "))
     run(*PIP, "--python", "venv", "install", "--no-compile", "--constraint", "versions", package)
     return Path("venv/bin").resolve()
