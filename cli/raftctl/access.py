@@ -8,7 +8,8 @@ import click
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
-from raftctl.kv import key_range, raw
+from raftctl.golang import raw
+from raftctl.kv import key_range
 from raftctl.printers import shown, write_line
 from raftctl.session import ask_password, session
 from raftkv import errors

@@ -11,6 +11,11 @@ _NAMES = {chr(code): "\\" + name for name, code in _ESCAPES.items()}
 _NUMERIC = re.compile(r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})")
 
 
+def raw(text: str) -> bytes:
+    """Return the bytes of an argument or a line of input. Like a Go string, it need not be valid UTF-8."""
+    return text.encode("utf-8", "surrogateescape")
+
+
 def parse_int(text: str, base: int = 10) -> int:
     """Parse a signed 64-bit integer.
 
@@ -36,7 +41,7 @@ def parse_uint(text: str, base: int = 10) -> int:
 
 
 def _parse(text: str, base: int, kind: str, sign: str, allowed: range) -> int:
-    shown = quote(text.encode("utf-8", "surrogateescape"))
+    shown = quote(raw(text))
     # int() also accepts underscores, whitespace, the prefix 0x and non-ASCII digits.
     if not re.fullmatch(sign + ("[0-9]+" if base == 10 else "[0-9a-fA-F]+"), text):
         raise ValueError(f"{shown} is not {kind if base == 10 else 'a hexadecimal number (without 0x)'}")
@@ -55,7 +60,7 @@ def parse_bool(text: str) -> bool:
         return True
     if text in ("0", "f", "F", "FALSE", "false", "False"):
         return False
-    raise ValueError(f"{quote(text.encode('utf-8', 'surrogateescape'))} is neither true nor false")
+    raise ValueError(f"{quote(raw(text))} is neither true nor false")
 
 
 def parse_duration(text: str) -> float:
@@ -74,7 +79,7 @@ def parse_duration(text: str) -> float:
     while True:
         match = _PART.match(rest)
         if match is None or not (match[1] or match[2]) or match[3] not in _NANOSECONDS:
-            shown = quote(text.encode("utf-8", "surrogateescape"))
+            shown = quote(raw(text))
             raise ValueError(f"{shown} is not a duration with units, such as 300ms, 5s or 1m30s")
         total += float(f"{match[1] or 0}.{match[2] or 0}") * _NANOSECONDS[match[3]]
         rest = rest[match.end() :]
@@ -137,17 +142,17 @@ def scan_quoted(text: str) -> tuple[bytes, str]:
         ValueError: there is no literal, or it is malformed.
     """
     if text[:1] == "`":
-        raw, closed, rest = text[1:].partition("`")
+        content, closed, rest = text[1:].partition("`")
         if not closed:
             raise ValueError("the closing backquote is missing")
-        return raw.encode("utf-8", "surrogateescape"), rest
+        return raw(content), rest
     if text[:1] != '"':
         raise ValueError("expected a quoted string")
     out, at = bytearray(), 1
     while at < len(text):
         if text[at] == '"':
             return bytes(out), text[at + 1 :]
-        piece, at = _escape(text, at + 1) if text[at] == "\\" else (text[at].encode("utf-8", "surrogateescape"), at + 1)
+        piece, at = _escape(text, at + 1) if text[at] == "\\" else (raw(text[at]), at + 1)
         out += piece
     raise ValueError("the closing quote is missing")
 

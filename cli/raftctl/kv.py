@@ -10,6 +10,7 @@ import click
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, Failure
 from raftctl.flags import INT, Command, switch
+from raftctl.golang import raw
 from raftctl.printers import Printer
 from raftctl.progress import waiting
 from raftctl.session import MESSAGE_FORMATS, session
@@ -20,11 +21,6 @@ ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}
 TARGETS = {"": "KEY", "KEY": "KEY", "VERSION": "VERSION", "CREATE": "CREATE", "MODIFY": "MOD", "VALUE": "VALUE"}
 DELETE_DELAY_SECONDS = 2
 """Seconds before a range is deleted, because its two arguments may have been meant as two keys."""
-
-
-def raw(text: str) -> bytes:
-    """Return the bytes of an argument, which need not be valid UTF-8."""
-    return text.encode("utf-8", "surrogateescape")
 
 
 def key_range(key: str, range_end: str | None, *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:

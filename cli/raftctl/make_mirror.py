@@ -16,7 +16,7 @@ import click
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, UINT, Command, switch
-from raftctl.kv import raw
+from raftctl.golang import raw
 from raftctl.printers import write_line
 from raftctl.session import session
 from raftkv.client import Client, ClientError, Unavailable

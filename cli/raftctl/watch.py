@@ -13,7 +13,7 @@ from raftctl import golang
 from raftctl.client_errors import text
 from raftctl.failure import BAD_ARGUMENTS, ERROR, INVALID_INPUT, WATCH_CANCELED, Failure, UsageFailure
 from raftctl.flags import INT, Command, Line, switch
-from raftctl.kv import raw
+from raftctl.golang import raw
 from raftctl.printers import Printer, write_line
 from raftctl.session import MESSAGE_FORMATS, session
 from raftctl.txn import split_words

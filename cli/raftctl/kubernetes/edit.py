@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from yaml import YAMLError
 
 from raftctl.failure import Failure
+from raftctl.golang import raw
 from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import Json, NotAnObject, decode
 from raftctl.kubernetes.schema import message_class
 from raftctl.kubernetes.yaml import load
-from raftctl.kv import raw
 from raftkv.client.requests import TXN
 from raftkv.pb import rpc_pb2
 
