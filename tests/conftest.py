@@ -1,18 +1,17 @@
 """Hooks for the whole test suite."""
 
-import contextlib
-import fcntl
 import logging
 import os
 import signal
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
 
 from raftkv.observe.build_info import COMPILED
 from tests.support import secrets, skips
+from tests.support.run_lock import run_lock
 
 ENTRY, SHARED = Path(__file__), Path(__file__).with_name("__init__.py")
 """Existing files that the workers lock."""
@@ -40,27 +39,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if COMPILED and (marker := item.get_closest_marker("plain_python")):
             item.add_marker(pytest.mark.skip(reason=f"needs plain Python: {marker.args[0]}"))
-
-
-@contextlib.contextmanager
-def locked(path: Path, kind: int) -> Iterator[None]:
-    """Hold a file lock that other processes respect. It is released when this process ends, at the latest."""
-    with path.open() as file:
-        fcntl.flock(file, kind)
-        try:
-            yield
-        finally:
-            # Closing the file is not enough, because a child process forked in the meantime shares it.
-            fcntl.flock(file, fcntl.LOCK_UN)
-
-
-@contextlib.contextmanager
-def run_lock(entry: Path, shared: Path, *, alone: bool) -> Iterator[None]:
-    """Hold `shared`, exclusively if `alone`. A waiting worker holds `entry`, so that later ones cannot overtake it."""
-    with contextlib.ExitStack() as stack:
-        with locked(entry, fcntl.LOCK_EX):
-            stack.enter_context(locked(shared, fcntl.LOCK_EX if alone else fcntl.LOCK_SH))
-        yield
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

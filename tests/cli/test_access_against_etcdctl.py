@@ -10,13 +10,13 @@ import pytest
 from raftkv.client import Client
 from raftkv.client.requests import AUTHENTICATE
 from raftkv.pb.rpc_pb2 import AuthenticateRequest
-from tests.cli.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
-from tests.cli.servers import serve
-from tests.cli.test_against_etcdctl import normal
-from tests.cli.zygote import Zygote, raftctl
+from tests.cli.output import normal
 from tests.support import secrets
 from tests.support.etcd_programs import required
 from tests.support.processes import free_ports
+from tests.support.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
+from tests.support.servers import serve
+from tests.support.zygote import Zygote, raftctl
 
 
 class Case(NamedTuple):
@@ -179,7 +179,7 @@ def test_a_password_is_read_from_the_terminal_and_not_shown(tmp_path: Path) -> N
     import pty
     import sys
 
-    from tests.cli.raftctl import environment
+    from tests.support.raftctl import environment
 
     def at_terminal(*arguments: str, typed: str) -> str:
         process, terminal = pty.fork()

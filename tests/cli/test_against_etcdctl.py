@@ -4,7 +4,6 @@ Standard output must be equal, byte for byte, except for durations and the size 
 the server's errors on stderr must be equal as well. Other error messages differ in their wording.
 """
 
-import re
 import shlex
 from collections.abc import Callable
 from pathlib import Path
@@ -12,12 +11,13 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.cli.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
-from tests.cli.servers import KINDS, serve
-from tests.cli.zygote import Zygote
+from tests.cli.output import normal
 from tests.support.etcd_programs import required
+from tests.support.faulty import refusing
 from tests.support.processes import free_ports
-from tests.unit.client.faulty import refusing
+from tests.support.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
+from tests.support.servers import KINDS, serve
+from tests.support.zygote import Zygote
 
 pytestmark = required
 
@@ -407,29 +407,6 @@ def _run_all(
                 arguments = ["--endpoints", live, *(() if dead in arguments else LONG_TIMEOUTS), *arguments]
             found[number] = tool(*arguments, stdin=case.stdin)
     return found
-
-
-VARYING = [
-    (re.compile(r"took = \S+"), "took = T"),
-    (re.compile(r'"took":"[^"]+"'), '"took":"T"'),
-    (re.compile(r'"Took" : \S+'), '"Took" : T'),
-    (re.compile(r'"dbSize(InUse)?":\d+'), '"dbSize":N'),
-    (re.compile(r'"DBSize(InUse)?" : \d+'), '"DBSize" : N'),
-    (re.compile(r"\b\d+(\.\d)? [kM]B\b"), "SIZE"),
-    (re.compile(r"\b\d+%"), "SHARE"),
-    (re.compile(r"\b\d[\d.]*(m|µ|)s │"), "T │"),
-    (re.compile(r"lease [0-9a-f]{16} granted"), "lease L granted"),
-    (re.compile(r'"ID" ?: ?\d{6,}(\n"TTL"|,"TTL")'), "ID, TTL"),
-]
-
-
-def normal(text: str) -> str:
-    for pattern, replacement in VARYING:
-        text = pattern.sub(replacement, text)
-    if " TOOK " in text or " DB SIZE " in text:
-        # The width of these columns also varies.
-        text = re.sub(" {2,}", " ", re.sub("─+", "─", text))
-    return text.replace("etcdctl", "raftctl")
 
 
 def normal_errors(result: Result) -> list[str]:

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.raftctl import BOUND_SECONDS, ROOT, environment
-from tests.cli.servers import serve
-from tests.cli.test_against_etcdctl import normal
-from tests.cli.zygote import raftctl
+from tests.cli.output import normal
+from tests.support.raftctl import BOUND_SECONDS, ROOT, environment
+from tests.support.servers import serve
+from tests.support.zygote import raftctl
 
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 WITHOUT_OUTPUT = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives import serialization
 from raftctl.failure import BAD_ARGUMENTS
 from raftkv.client.tls import ClientTls
 from raftkv.http.tls import DialTls
-from tests.cli.raftctl import raftctl
-from tests.cli.test_raftkv_command import BOUND_SECONDS, COMMAND, environment
+from tests.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
 from tests.support.certificates import Authority
+from tests.support.raftctl import raftctl
 
 MESSAGE = "the key is encrypted; remove its password"
 

@@ -12,10 +12,10 @@ import yaml
 from raftctl.kubernetes.edit import storage_key
 from raftctl.kubernetes.objects import decode
 from raftkv.client import Client
-from tests.cli.raftctl import run
-from tests.cli.servers import serve
-from tests.cli.test_watch import RAFTCTL, Running
-from tests.cli.zygote import raftctl
+from tests.cli.streaming import RAFTCTL, Running
+from tests.support.raftctl import run
+from tests.support.servers import serve
+from tests.support.zygote import raftctl
 
 OBJECTS = json.loads((Path(__file__).parents[1] / "unit" / "kubernetes" / "data" / "cluster.json").read_text())
 DEPLOYMENT, GADGET = "/registry/deployments/shop/d", "/registry/example.com/gadgets/shop/g"

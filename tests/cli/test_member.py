@@ -4,10 +4,10 @@ import json
 import re
 from pathlib import Path
 
-from tests.cli.raftctl import Result, etcdctl, shared_errors
-from tests.cli.zygote import raftctl
 from tests.support.etcd_programs import required
 from tests.support.processes import cluster
+from tests.support.raftctl import Result, etcdctl, shared_errors
+from tests.support.zygote import raftctl
 
 pytestmark = required
 

@@ -12,7 +12,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -23,22 +22,15 @@ import pytest
 from raftkv.client import Client
 from raftkv.observe.build_info import COMPILED
 from raftkv.pb import rpc_pb2
+from tests.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
 from tests.support import secrets
-from tests.support.paths import PYTHONPATH
 from tests.support.processes import free_ports
 
-BOUND_SECONDS = 120
-COMMAND = [sys.executable, "-m", "raftkv"]
 ANY_PORTS = [
     *("--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls", "http://127.0.0.1:2379"),
     *("--listen-peer-urls", "http://127.0.0.1:0"),
 ]
 STARTED = re.compile(r"clients on (\S+), peers on (\S+), data in (\S+)")
-
-
-def environment() -> dict[str, str]:
-    settings = {name: value for name, value in os.environ.items() if not name.startswith("RAFTKV_")}
-    return settings | {"PYTHONPATH": PYTHONPATH}
 
 
 def run(directory: Path, *arguments: str, **variables: str) -> "subprocess.CompletedProcess[str]":

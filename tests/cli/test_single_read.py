@@ -11,11 +11,11 @@ from raftkv.client import Client, NotConnected
 from raftkv.client.requests import RANGE
 from raftkv.client.tls import ClientTls
 from raftkv.pb.rpc_pb2 import RangeRequest
-from tests.cli.raftctl import raftctl as run_from_scratch
-from tests.cli.servers import KINDS, serve, serve_tls
-from tests.cli.zygote import raftctl as run
 from tests.support.certificates import Authority
-from tests.unit.client.faulty import Fault, FaultyServer, answer, close, faulty, refusing, silence
+from tests.support.faulty import Fault, FaultyServer, answer, close, faulty, refusing, silence
+from tests.support.raftctl import raftctl as run_from_scratch
+from tests.support.servers import KINDS, serve, serve_tls
+from tests.support.zygote import raftctl as run
 
 TIMEOUTS = ("--command-timeout", "170s", "--dial-timeout", "170s")
 SLOW_IMPORTS = {"asyncio", "cryptography", "grpc", "hpack", "json", "logging", "ssl", "yaml"}

@@ -2,23 +2,18 @@
 
 import re
 import signal
-import subprocess
-import sys
-import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
-from typing import IO
 
 import pytest
 
 from raftkv.client import Client
-from tests.cli.raftctl import ETCDCTL, environment, etcdctl, shared_errors
-from tests.cli.servers import serve
-from tests.cli.zygote import raftctl
+from tests.cli.streaming import RAFTCTL, Running
 from tests.support.etcd_programs import required
+from tests.support.raftctl import ETCDCTL, etcdctl, shared_errors
+from tests.support.servers import serve
+from tests.support.zygote import raftctl
 
-BOUND_SECONDS = 180.0
-RAFTCTL = (sys.executable, "-m", "raftctl")
 SENTINEL = "w/~end"
 
 
@@ -34,56 +29,6 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         client.delete("w/", prefix=True)
         client.put(SENTINEL, "x")
         yield endpoint
-
-
-class Running:
-    """A command whose output is read while it runs."""
-
-    def __init__(
-        self,
-        command: Sequence[str],
-        *,
-        stderr: int | IO[bytes] = subprocess.PIPE,
-        seconds: float = BOUND_SECONDS,
-        **variables: str,
-    ) -> None:
-        self.process = subprocess.Popen(
-            command,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=stderr,
-            env=environment(ETCDCTL_API="3", **variables),
-        )
-        self.timer = threading.Timer(seconds, self.process.kill)
-        self.timer.start()
-
-    def until(self, pattern: bytes) -> bytes:
-        """Return the output up to a match of `pattern`."""
-        printed = b""
-        stdout = self._pipe(self.process.stdout)
-        while not re.search(pattern, printed):
-            data = stdout.read1(4096)  # type: ignore[attr-defined]
-            assert data, f"ended after {printed!r}: {self._pipe(self.process.stderr).read()!r}"
-            printed += data
-        return printed
-
-    def write_line(self, line: str) -> None:
-        stdin = self._pipe(self.process.stdin)
-        stdin.write(line.encode() + b"\n")
-        stdin.flush()
-
-    @staticmethod
-    def _pipe(pipe: IO[bytes] | None) -> IO[bytes]:
-        assert pipe is not None
-        return pipe
-
-    def __enter__(self) -> "Running":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.timer.cancel()
-        self.process.kill()
-        self.process.communicate()
 
 
 def both(live: str, *arguments: str, until: bytes) -> tuple[bytes, bytes]:

@@ -14,9 +14,9 @@ from raftkv.client import Client, ClientError
 from raftkv.client.requests import ALARM
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
-from tests.cli.raftctl import ETCDCTL, LONG_TIMEOUTS
 from tests.support.etcd_programs import required
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.raftctl import ETCDCTL, LONG_TIMEOUTS
 
 QUOTA = 600_000
 NO_SPACE = (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")

@@ -6,9 +6,8 @@ import json
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import grpc
 import pytest
@@ -17,30 +16,12 @@ from raftkv.client import Client, ClientError, access
 from raftkv.client.tls import ClientTls
 from raftkv.mvcc.ranges import LARGE_KEYS
 from raftkv.pb import rpc_pb2 as pb
-from tests.cluster.test_auth import CHEAP, PASSWORD, call, client_of, set_up, token_of
+from tests.cluster.audit_log import await_line, lines, of
 from tests.support.certificates import Authority
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.users import CHEAP, PASSWORD, call, client_of, set_up, token_of
 
 VALUE = "s3cret-value"
-Line = dict[str, Any]
-
-
-def lines(path: Path) -> list[Line]:
-    # The last line may be incomplete.
-    return [json.loads(line) for line in path.read_text().rpartition("\n")[0].splitlines()] if path.exists() else []
-
-
-def await_line(path: Path, matches: Callable[[Line], bool]) -> Line:
-    """Return the first line that matches. A thread writes the lines, soon after the response."""
-    deadline = time.monotonic() + START_SECONDS
-    while not (found := [line for line in lines(path) if matches(line)]):
-        assert time.monotonic() < deadline, path.read_text()
-        time.sleep(0.02)
-    return found[0]
-
-
-def of(method: str, **fields: object) -> Callable[[Line], bool]:
-    return lambda line: line["method"].endswith(f"/{method}") and fields.items() <= line.items()
 
 
 @pytest.fixture(scope="module")

@@ -23,10 +23,10 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
 from raftkv.status import GO_NAMES, Code
-from tests.cluster.test_audit import await_line, lines
-from tests.cluster.test_auth import CHEAP, PASSWORD, set_up
+from tests.cluster.audit_log import await_line, lines
 from tests.support.certificates import Authority
 from tests.support.processes import Cluster
+from tests.support.users import CHEAP, PASSWORD, set_up
 
 VALUE = b"s3cret-value"
 KV, LEASE, AUTH = "/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Auth/"

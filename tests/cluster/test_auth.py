@@ -9,7 +9,7 @@ import sys
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,48 +18,32 @@ import pytest
 
 from raftkv import errors
 from raftkv.api.access import RULES, Rule, check_access_rules
-from raftkv.auth import AuthStore
 from raftkv.client import AsyncClient, Client, access
 from raftkv.client import requests as rpc
 from raftkv.client.tls import ClientTls
-from raftkv.mvcc import LmdbBackend, Store
-from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
-from tests.cli.raftctl import LONG_TIMEOUTS
-from tests.cli.servers import serve_tls
 from tests.support.certificates import Authority
-from tests.support.processes import Cluster, Process, cluster
-
-PASSWORD = "correct horse"
-READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
-CHEAP = ("--bcrypt-cost", "4")
-
-
-def set_up(client: Client) -> None:
-    """Create root, and ann, who has all permissions under /ann/. Then enable authentication."""
-    for user in ("root", "ann"):
-        client.call(access.USER_ADD, pb.AuthUserAddRequest(name=user, password=PASSWORD))
-    client.call(access.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="root", role="root"))
-    client.call(access.ROLE_ADD, pb.AuthRoleAddRequest(name="r"))
-    grant(client, "r", b"/ann/", b"/ann0")
-    client.call(access.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="ann", role="r"))
-    client.call(access.AUTH_ENABLE, pb.AuthEnableRequest())
-
-
-def grant(client: Client, role: str, key: bytes, range_end: bytes = b"") -> None:
-    permission = auth_pb2.Permission(permType=READWRITE, key=key, range_end=range_end)
-    client.call(access.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(name=role, perm=permission))
+from tests.support.processes import Process, cluster
+from tests.support.raftctl import LONG_TIMEOUTS
+from tests.support.servers import serve_tls
+from tests.support.users import (
+    CHEAP,
+    PASSWORD,
+    call,
+    client_of,
+    grant,
+    hashes,
+    set_up,
+    stored,
+    token_of,
+)
 
 
 def revoke(client: Client, role: str, key: bytes, range_end: bytes = b"") -> None:
     request = pb.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=range_end)
     client.call(access.ROLE_REVOKE_PERMISSION, request)
-
-
-def client_of(member: Process | Cluster, user: str = "", **more: Any) -> Client:
-    return member.client(user=user, password=PASSWORD if user else "", **more)
 
 
 @pytest.fixture(scope="module")
@@ -75,36 +59,6 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 
 
 SERVED = sorted(RULES)
-
-
-def call(
-    endpoint: str,
-    path: str,
-    token: str,
-    request: bytes = b"",
-    *,
-    seconds: float = 60.0,
-    tls: grpc.ChannelCredentials | None = None,
-) -> tuple[grpc.StatusCode, str]:
-    """Return the status of a call after its first response."""
-    with grpc.insecure_channel(endpoint) if tls is None else grpc.secure_channel(endpoint, tls) as channel:
-        method = channel.stream_stream(path)
-        answers = method(iter([request]), timeout=seconds, metadata=(("token", token),) if token else ())
-        try:
-            answer = next(answers)
-        except StopIteration:
-            return grpc.StatusCode.OK, ""
-        except grpc.RpcError as error:
-            return error.code(), str(error.details())  # type: ignore[attr-defined]
-        answers.cancel()
-        if path.endswith("Watch/Watch"):
-            return grpc.StatusCode.OK, pb.WatchResponse.FromString(answer).cancel_reason
-        return grpc.StatusCode.OK, ""
-
-
-def token_of(endpoint: str, user: str) -> str:
-    with Client(endpoint) as client:
-        return client.call(rpc.AUTHENTICATE, pb.AuthenticateRequest(name=user, password=PASSWORD)).token
 
 
 REQUESTS: dict[str, Any] = {
@@ -419,34 +373,6 @@ def test_cve_2021_28235_no_password_reaches_the_log_or_the_disk(one: Process) ->
         assert PASSWORD.encode() not in path.read_bytes()
     assert PASSWORD not in one.log()
     assert token not in one.log()
-
-
-def hashes(root: Client, members: Iterable[Process]) -> set[tuple[int, int]]:
-    """Return the distinct hashes of the members at one revision."""
-    revision = root.range("any").header.revision
-    found = set()
-    for member in members:
-        # A linearizable read waits until the member has applied the revision.
-        root.call(rpc.RANGE, pb.RangeRequest(key=b"any"), endpoint=member.endpoint)
-        answer = root.call(rpc.HASH_KV, pb.HashKVRequest(revision=revision), endpoint=member.endpoint)
-        found.add((answer.hash, answer.compact_revision))
-    return found
-
-
-def stored(member: Process) -> object:
-    """Return the users and roles that a stopped member has on disk."""
-    backend = LmdbBackend(str(member.data / "member/store"))
-    try:
-        store = AuthStore(Store(backend))
-        store.load()
-        return (
-            store.enabled,
-            store.revision,
-            {name: (list(store.user_roles(name)), store.password_hash(name)) for name in store.users},
-            {name: [str(one) for one in store.role_permissions(name)] for name in store.roles},
-        )
-    finally:
-        backend.close()
 
 
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")

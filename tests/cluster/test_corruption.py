@@ -9,7 +9,7 @@ from raftkv.client.requests import ALARM, DEFRAGMENT
 from raftkv.mvcc import REVISIONS, LmdbBackend
 from raftkv.pb import rpc_pb2
 from raftkv.replica.corruption import divergent, majority
-from tests.cluster.test_membership import FAST, add, served, wait_until
+from tests.support.membership import FAST, add, served, wait_until
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
 
 PERIODIC_CHECK = ("--corrupt-check-time=500ms", "--experimental-initial-corrupt-check=false")

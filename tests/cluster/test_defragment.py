@@ -16,12 +16,12 @@ import pytest
 from raftkv.client import Client, ClientError
 from raftkv.client.requests import DEFRAGMENT, DOWNGRADE, HASH_KV
 from raftkv.pb import rpc_pb2
-from tests.cli.raftctl import ETCDCTL
-from tests.cluster.test_kill import check_agreement, check_writes
-from tests.cluster.test_restore import run_on_terminal
+from tests.cluster.agreement import check_agreement, check_writes
+from tests.cluster.terminal import run_on_terminal
 from tests.support.etcd_programs import missing
 from tests.support.objects import Writers
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.raftctl import ETCDCTL
 
 RAFTCTL = [sys.executable, "-m", "raftctl"]
 

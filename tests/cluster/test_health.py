@@ -1,20 +1,10 @@
 """Health and readiness checks while a cluster loses and regains its majority."""
 
-import http.client
 import time
 from pathlib import Path
 
+from tests.cluster.http_pages import get
 from tests.support.processes import START_SECONDS, Process, cluster
-
-
-def get(member: Process, path: str) -> tuple[int, str]:
-    connection = http.client.HTTPConnection(member.endpoint, timeout=60)
-    try:
-        connection.request("GET", path)
-        answer = connection.getresponse()
-        return answer.status, answer.read().decode()
-    finally:
-        connection.close()
 
 
 def wait_for(member: Process, path: str, expected: tuple[int, str]) -> None:

@@ -14,6 +14,7 @@ import pytest
 from google.protobuf import json_format
 
 from raftkv.pb.kv_pb2 import KeyValue
+from tests.cluster.agreement import assert_equal, check_agreement, check_writes
 from tests.support.objects import Writers
 from tests.support.processes import Cluster, Process, cluster, retry
 
@@ -26,12 +27,6 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
         yield running
 
 
-def read_all(member: Process) -> dict[bytes, KeyValue]:
-    """Return all keys under /registry from one member, read with raftkv.client."""
-    with member.client() as client:
-        return {kv.key: kv for kv in client.range("/registry/", prefix=True).kvs}
-
-
 def read_all_with(program: list[str], member: Process) -> dict[bytes, KeyValue]:
     """Return the same keys, read with a command-line client as JSON."""
     command = [*program, "--endpoints", member.endpoint, "--command-timeout", "90s", "--dial-timeout", "30s"]
@@ -39,37 +34,6 @@ def read_all_with(program: list[str], member: Process) -> dict[bytes, KeyValue]:
     done = subprocess.run(command, capture_output=True, timeout=180, check=True, env={**os.environ, "ETCDCTL_API": "3"})
     found = [json_format.ParseDict(kv, KeyValue()) for kv in json.loads(done.stdout)["kvs"]]
     return {kv.key: kv for kv in found}
-
-
-def check_agreement(running: Cluster) -> dict[bytes, KeyValue]:
-    """Check that all members have equal keys, values, revisions, versions and leases, and return them."""
-    contents = []
-    for member in running.members:
-        running.wait_ready(member)
-        contents.append(read_all(member))
-    for other in contents[1:]:
-        assert_equal(other, contents[0])
-    return contents[0]
-
-
-def assert_equal(found: dict[bytes, KeyValue], expected: dict[bytes, KeyValue]) -> None:
-    assert found.keys() == expected.keys()
-    differing = [key for key, kv in found.items() if kv != expected[key]]
-    assert not differing, f"{len(differing)} keys differ, such as {differing[0]!r}"
-
-
-def check_writes(contents: dict[bytes, KeyValue], writers: Writers) -> None:
-    """Check that acknowledged writes are present as acknowledged, and that all others are present completely or not at
-    all."""
-    for key, written in writers.written.items():
-        found = contents.get(key)
-        assert found or not written.revision, f"acknowledged key {key!r} is lost"
-        if found:
-            assert found.value == written.value
-            assert 1 <= found.version <= written.attempts
-            assert found.mod_revision >= written.revision
-            if written.attempts == 1 and written.revision:
-                assert found.mod_revision == found.create_revision == written.revision
 
 
 def test_10000_objects_survive_three_kills_of_the_leader(three: Cluster) -> None:

@@ -22,9 +22,9 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
 from raftkv.status import Code
-from tests.cluster.test_audit import await_line, lines, of
-from tests.cluster.test_auth import CHEAP, PASSWORD, call, client_of, set_up, token_of
+from tests.cluster.audit_log import await_line, lines, of
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.users import CHEAP, PASSWORD, call, client_of, set_up, token_of
 
 CHANNEL = [("grpc.max_send_message_length", -1)]
 NEVER = 1e-6

@@ -1,6 +1,5 @@
 """Adding, promoting, updating and removing members while the cluster serves requests."""
 
-import contextlib
 import io
 import re
 import shutil
@@ -12,26 +11,16 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, ClientError
-from raftkv.pb import rpc_pb2
 from raftkv.wal.dump import dump
-from tests.cluster.test_health import get
+from tests.cluster.http_pages import get
+from tests.support.membership import FAST, add, served, wait_until
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
-
-FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
 
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Cluster]:
     with cluster(tmp_path, 3, *FAST) as running:
         yield running
-
-
-def wait_until(condition: Callable[[], bool], error: str) -> None:
-    """Wait until `condition` is true, or fail with `error`."""
-    deadline = time.monotonic() + START_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, error
-        time.sleep(0.05)
 
 
 def retry_change(attempt: Callable[[], None], *temporary: str) -> None:
@@ -49,20 +38,6 @@ def retry_change(attempt: Callable[[], None], *temporary: str) -> None:
 def ids(client: Client) -> dict[str, int]:
     """Return the member IDs by name."""
     return {member.name: member.ID for member in client.member_list(linearizable=True).members}
-
-
-def initial_cluster(members: list[rpc_pb2.Member], name: str) -> str:
-    return ",".join(f"{member.name or name}={url}" for member in members for url in member.peerURLs)
-
-
-def add(running: Cluster, client: Client, name: str, *flags: str, learner: bool = False) -> tuple[Process, int]:
-    """Add a member, start it, and return its process and ID."""
-    directory = Path(running.members[0].directory)
-    member = running.new_member(name, directory, *FAST, *flags)
-    answer = client.member_add([member.peer_url], learner=learner)
-    member.set_flag("--initial-cluster", initial_cluster(list(answer.members), name))
-    member.start()
-    return member, answer.member.ID
 
 
 def promote(client: Client, member: int) -> None:
@@ -128,12 +103,6 @@ def remove_leader_after_transfer(running: Cluster) -> Process:
             wait_log(next_leader, f"member {successor[1]} follows leader {successor[1]} in term {int(led[-1]) + 1}")
             return leader
     raise AssertionError("no removed leader transferred leadership")
-
-
-def served(client: Client, count: int) -> bool:
-    with contextlib.suppress(ClientError):
-        return client.range("key-", prefix=True, serializable=True).count == count
-    return False
 
 
 def test_all_three_members_are_replaced(three: Cluster) -> None:

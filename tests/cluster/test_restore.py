@@ -1,12 +1,5 @@
 """Restoring a backup to a cluster with raftctl."""
 
-import fcntl
-import os
-import pty
-import struct
-import subprocess
-import sys
-import termios
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,10 +9,11 @@ import pytest
 from raftkv.client import Client, WatchCompacted
 from raftkv.client.requests import HASH_KV
 from raftkv.pb import kv_pb2, rpc_pb2
-from tests.cli.zygote import Zygote
-from tests.cluster.test_membership import add
-from tests.support.processes import START_SECONDS, Cluster, cluster, wait_log
+from tests.cluster.terminal import run_on_terminal
+from tests.support.membership import add
+from tests.support.processes import Cluster, cluster, wait_log
 from tests.support.restoring import all_keys, changes, raftctl, restore_flags, restored, save_old_format
+from tests.support.zygote import Zygote
 
 KEYS = 2_000
 LARGE = 100_000
@@ -320,26 +314,6 @@ def test_the_directory_of_an_interrupted_restore_is_rejected(saved: Saved, tmp_p
             member.kill()
         again = raftctl("snapshot", "restore", str(saved.file), *restore_flags(running, 0))
         assert again.returncode == 1
-
-
-def run_on_terminal(*arguments: str) -> tuple[int, str]:
-    """Run raftctl with stderr on a terminal, and return the exit status and what the terminal shows."""
-    ours, theirs = pty.openpty()
-    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 100, 0, 0))
-    with subprocess.Popen(
-        [sys.executable, "-m", "raftctl", *arguments], stdout=subprocess.DEVNULL, stderr=theirs
-    ) as run:
-        os.close(theirs)
-        shown = b""
-        try:
-            while data := os.read(ours, 65536):
-                shown += data
-        except OSError:
-            # The other end of the terminal is closed.
-            pass
-        finally:
-            os.close(ours)
-        return run.wait(START_SECONDS), shown.decode()
 
 
 def test_progress_is_shown_only_on_a_terminal(saved: Saved, tmp_path: Path) -> None:

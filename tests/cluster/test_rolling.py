@@ -11,7 +11,7 @@ import pytest
 from raftkv.client import Client, ClientError
 from raftkv.client.requests import HASH_KV
 from raftkv.pb import rpc_pb2
-from tests.cluster.test_membership import FAST, add
+from tests.support.membership import FAST, add
 from tests.support.processes import Cluster, Process, cluster
 
 TIMEOUT_SECONDS = 120.0

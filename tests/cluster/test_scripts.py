@@ -10,9 +10,9 @@ from raftkv import ETCD_API_VERSION
 from raftkv.client.requests import DEFRAGMENT, MEMBER_REMOVE
 from raftkv.pb import rpc_pb2
 from raftkv.testing import until
-from tests.cli.raftctl import run
 from tests.support.etcd_programs import required, serving
 from tests.support.processes import CALL_SECONDS, START_SECONDS, Cluster, Process, cluster, wait_log
+from tests.support.raftctl import run
 
 ESTABLISHED = "established TCP streaming connection with remote peer"
 REMOVED = "the member has been permanently removed from the cluster"

@@ -23,11 +23,11 @@ from raftkv.client import ClientError, access
 from raftkv.client import requests as rpcs
 from raftkv.gateway.json_paths import json_routes
 from raftkv.pb import rpc_pb2 as pb
-from tests.cli.zygote import raftctl
-from tests.cluster.test_auth import CHEAP, call, client_of, set_up, token_of
+from tests.support.filled_messages import fill
 from tests.support.processes import Process, cluster, wait_log
 from tests.support.secrets import register, secret_in
-from tests.unit.api.test_audit_fields import fill
+from tests.support.users import CHEAP, call, client_of, set_up, token_of
+from tests.support.zygote import raftctl
 
 SECRET = "s3cret"
 HARMFUL = {"AuthDisable", "AuthEnable", "UserDelete", "Defragment", "MoveLeader", "MemberAdd", "MemberRemove", "Alarm"}

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_kill import check_agreement, check_writes
-from tests.cluster.test_membership import wait_until
+from tests.cluster.agreement import check_agreement, check_writes
+from tests.support.membership import wait_until
 from tests.support.objects import Writers
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, retry, wait_log
 from tests.support.watching import Stream

@@ -1,6 +1,5 @@
 """The list of compiled modules, the version of the compiler, and the compiled simulator."""
 
-import importlib.util
 import json
 import os
 import subprocess
@@ -9,16 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from scripts import compile as script
+from tests.compiled.compiler import needs_compiler
+
 ROOT = Path(__file__).parents[2]
 COMPILE = ROOT / "scripts" / "compile.py"
-
-_spec = importlib.util.spec_from_file_location("compile_script", COMPILE)
-assert _spec is not None
-assert _spec.loader is not None
-script = importlib.util.module_from_spec(_spec)
-_spec.loader.exec_module(script)
-
-needs_compiler = pytest.mark.skipif(script.missing() is not None, reason=f"not installed: {script.missing()}")
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.raftctl import LONG_TIMEOUTS
-from tests.compiled.test_compiled import ROOT, needs_compiler, script
+from scripts import compile as script
+from tests.compiled.compiler import needs_compiler
 from tests.support.processes import ATTEMPTS, Cluster, retry
+from tests.support.raftctl import LONG_TIMEOUTS
 
+ROOT = Path(__file__).parents[2]
 UNPACKED = str(ROOT / "build" / "compiled")
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 

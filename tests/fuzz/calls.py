@@ -30,7 +30,7 @@ from raftkv.steps import finish
 from tests.fuzz.bytestream import Choices
 from tests.fuzz.files import file_of
 from tests.fuzz.target import Target
-from tests.unit.auth.test_known_cves import World
+from tests.support.auth_world import World
 
 MAX_OPERATIONS = 16
 

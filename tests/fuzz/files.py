@@ -19,7 +19,7 @@ from raftkv.wal import format as fmt
 from raftkv.wal.dump import dump
 from tests.fuzz.bytestream import Choices
 from tests.fuzz.target import Target
-from tests.property.test_etcd_file import database, signed
+from tests.support.etcd_files import database, signed
 
 SEGMENT_BYTES = 2048
 NAME = "0000000000000000.wal"

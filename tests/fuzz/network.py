@@ -19,8 +19,8 @@ from raftkv.status import Code
 from tests.fuzz.bytestream import Choices
 from tests.fuzz.target import Target
 from tests.unit.http import memory
-from tests.unit.http.test_fuzz import REQUESTS, conversation, converse, mixed
-from tests.unit.http.test_websocket import UPGRADE, accept, frame
+from tests.unit.http.conversations import REQUESTS, conversation, converse, mixed
+from tests.unit.http.websocket_frames import UPGRADE, accept, frame
 
 MESSAGE_BYTES = 1000
 LIST_BYTES = 2000

@@ -14,9 +14,9 @@ from raftkv import errors
 from raftkv.client import access
 from raftkv.client import requests as rpc
 from raftkv.pb import rpc_pb2 as pb
-from tests.cli.servers import serve
 from tests.support.auth_cases import KEYS, Cases, Permission, Request, allowed
 from tests.support.etcd_programs import required
+from tests.support.servers import serve
 
 pytestmark = required
 

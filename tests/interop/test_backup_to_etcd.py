@@ -12,10 +12,10 @@ import pytest
 
 from raftkv.client import Client, Refused
 from raftkv.pb import kv_pb2, rpc_pb2
-from tests.cli.raftctl import raftctl
-from tests.interop.test_migration import LEASES, REVOKED, change, fill
+from tests.interop.sample_data import LEASES, REVOKED, change, fill
 from tests.support.etcd_programs import required, run, serving
 from tests.support.processes import Cluster, Process
+from tests.support.raftctl import raftctl
 from tests.support.restoring import all_keys, changes, restored
 
 pytestmark = required

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from raftkv import ETCD_API_VERSION
-from tests.cli.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
-from tests.cli.zygote import raftctl
 from tests.support.etcd_programs import required
 from tests.support.processes import Cluster, cluster
+from tests.support.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
+from tests.support.zygote import raftctl
 
 pytestmark = required
 

@@ -12,11 +12,11 @@ from raftkv import ETCD_API_VERSION
 from raftkv.client import Client
 from raftkv.client.requests import HASH_KV
 from raftkv.pb import rpc_pb2
-from tests.cli.raftctl import run as run_program
-from tests.cli.zygote import raftctl
 from tests.support.etcd_programs import required, run, serving
 from tests.support.processes import Cluster, cluster
+from tests.support.raftctl import run as run_program
 from tests.support.restoring import all_keys, restore_flags, restored
+from tests.support.zygote import raftctl
 
 BUMP = ("--bump-revision", "1000", "--mark-compacted")
 

@@ -11,8 +11,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.cli.servers import serve
 from tests.support import etcd_programs
+from tests.support.servers import serve
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1200)]
 

@@ -11,9 +11,9 @@ from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection, CloseConnection, Event, RejectConnection, Request, TextMessage
 
 from raftkv.client import Client
-from tests.cli.servers import serve
-from tests.interop.test_gateway import masked
+from tests.interop.masking import masked
 from tests.support.etcd_programs import missing
+from tests.support.servers import serve
 
 SECONDS = 90.0
 

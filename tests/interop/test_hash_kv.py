@@ -9,11 +9,11 @@ from raftkv.client import Client
 from raftkv.client.requests import HASH_KV
 from raftkv.mvcc import LmdbBackend, Store, hash_as_etcd
 from raftkv.pb import rpc_pb2 as pb
-from tests.interop.test_mvcc_oracle import ask_etcd, ask_store
+from tests.interop.oracle import ask_etcd, ask_store
 from tests.support.etcd_programs import required, serving
 from tests.support.processes import Cluster
+from tests.support.store_steps import compact, flush
 from tests.unit.mvcc.requests import ENDS, Requests
-from tests.unit.mvcc.test_hashing import compact, flush
 
 pytestmark = required
 

@@ -8,10 +8,10 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from tests.cli.raftctl import environment, raftctl
 from tests.support.certificates import Authority
+from tests.support.kubeadm import KUBEADM
 from tests.support.processes import START_SECONDS, free_ports
-from tests.unit.config.test_etcd_settings import KUBEADM
+from tests.support.raftctl import environment, raftctl
 
 PROBES = ("/readyz", "/livez", "/health?serializable=true")
 """Startup, readiness and liveness probes of kubeadm 1.31 to 1.37, on the port for metrics."""

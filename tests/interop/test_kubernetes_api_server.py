@@ -16,30 +16,17 @@ import yaml
 
 from raftctl.kubernetes.compression import decompress
 from raftkv.client.tls import ClientTls
-from tests.cli.raftctl import LONG_TIMEOUTS
+from tests.interop.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 from tests.support.certificates import Authority
 from tests.support.kubernetes import ApiServer, Object
 from tests.support.processes import START_SECONDS, Cluster
+from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.restoring import raftctl, restore_flags
 
 pytestmark = pytest.mark.timeout(1800)
 """The first run on a machine builds the server."""
 
-DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
-WIDGETS = "/apis/example.com/v1/namespaces/{}/widgets"
 STORED = "/registry/apiextensions.kubernetes.io/example.com/widgets/{}/{}"
-SCHEMA = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
-DEFINITION = {
-    "apiVersion": "apiextensions.k8s.io/v1",
-    "kind": "CustomResourceDefinition",
-    "metadata": {"name": "widgets.example.com"},
-    "spec": {
-        "group": "example.com",
-        "scope": "Namespaced",
-        "names": {"plural": "widgets", "singular": "widget", "kind": "Widget"},
-        "versions": [{"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": SCHEMA}}],
-    },
-}
 COMPRESSION = """
 apiVersion: apiserver.config.k8s.io/v1alpha1
 kind: StorageCompressionConfiguration
@@ -50,10 +37,6 @@ Change = tuple[int, str, int]
 """Resource version, name and size of a widget."""
 TIMING = ("--heartbeat-interval", "300", "--election-timeout", "3000")
 """Watches end after three election timeouts without a leader. A busy machine elects one within this time."""
-
-
-def widget(name: str, size: int = 0) -> Object:
-    return {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": {"size": size}}
 
 
 def name_of(found: Object) -> str:

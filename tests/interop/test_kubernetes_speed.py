@@ -15,7 +15,7 @@ import pytest
 
 from benchmarks import engines
 from benchmarks.wire import certificates
-from tests.interop.test_kubernetes_api_server import DEFINITION, DEFINITIONS, WIDGETS, widget
+from tests.interop.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 from tests.support import etcd_programs
 from tests.support.certificates import Authority
 from tests.support.kubernetes import ADMINISTRATOR, ApiServer

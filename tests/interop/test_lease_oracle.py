@@ -13,8 +13,8 @@ from google.protobuf.message import Message
 from raftkv.client import Client, ClientError
 from raftkv.client import requests as rpc
 from raftkv.pb import rpc_pb2 as pb
-from tests.cli.servers import serve
 from tests.support.etcd_programs import required
+from tests.support.servers import serve
 
 pytestmark = required
 

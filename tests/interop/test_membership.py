@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.raftctl import LONG_TIMEOUTS
-from tests.cluster.test_membership import FAST, wait_until
+from tests.support.membership import FAST, wait_until
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.raftctl import LONG_TIMEOUTS
 
 pytestmark = pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
 

@@ -15,19 +15,15 @@ from raftkv.client import Client, Refused, WatchCompacted
 from raftkv.client import requests as rpc
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
-from tests.cli.raftctl import LONG_TIMEOUTS
-from tests.cli.zygote import Zygote
-from tests.interop.test_mvcc_oracle import started_etcd_endpoint
+from tests.interop.oracle import started_etcd_endpoint
+from tests.interop.sample_data import KEYS, LEASES, REVOKED, fill
 from tests.support import etcd_programs
 from tests.support.processes import Cluster
+from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.restoring import all_keys, changes, raftctl, restored
+from tests.support.zygote import Zygote
 
 pytestmark = pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcd is not installed")
-
-KEYS = 10_000
-LEASES = (0x1001, 0x1002, 0x1003)
-REVOKED = 0x1004
-TTL = 5_000
 
 
 class Source(NamedTuple):
@@ -39,43 +35,6 @@ class Source(NamedTuple):
     past: dict[int, list[kv_pb2.KeyValue]]
     events: list[bytes]
     leases: list[pb.LeaseTimeToLiveResponse]
-
-
-def put(key: int, value: bytes, lease: int = 0) -> pb.RequestOp:
-    return pb.RequestOp(request_put=pb.PutRequest(key=b"/registry/k%05d" % key, value=value, lease=lease))
-
-
-def delete(key: int) -> pb.RequestOp:
-    return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"/registry/k%05d" % key))
-
-
-def fill(client: Client, rng: random.Random) -> int:
-    """Write 10,000 keys with history, and return the revision to which it was compacted."""
-    for lease in (*LEASES, REVOKED):
-        client.lease_grant(TTL + lease, lease)
-    for first in range(0, KEYS, 100):
-        ops = [put(key, rng.randbytes(rng.randrange(300))) for key in range(first, first + 100)]
-        client.txn(pb.TxnRequest(success=ops))
-    change(client, rng, 60)
-    compacted = client.status().header.revision
-    change(client, rng, 60)
-    client.lease_revoke(REVOKED)
-    for number in range(3):
-        # The values are larger than one page, and larger than many.
-        client.put(f"/large/{number}", rng.randbytes(5_000 << (4 * number)))
-    client.compact(compacted, physical=True)
-    return compacted
-
-
-def change(client: Client, rng: random.Random, txns: int) -> None:
-    """Update, delete and recreate keys, some of them in one revision. Some keys have leases."""
-    for _ in range(txns):
-        keys = rng.sample(range(KEYS), 60)
-        lease = rng.choice((0, 0, *LEASES, REVOKED))
-        ops = [delete(key) if rng.random() < 0.2 else put(key, rng.randbytes(20), lease) for key in keys]
-        client.txn(pb.TxnRequest(success=ops))
-        client.put(b"/registry/k%05d" % rng.choice(keys), b"again")
-        client.delete(b"/registry/k%05d" % rng.choice(keys))
 
 
 @pytest.fixture(scope="module")

@@ -18,12 +18,12 @@ import pytest
 from raftkv.client import Client
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
-from tests.cli.raftctl import environment, raftctl
-from tests.cli.servers import ETCD, serve, serve_tls
-from tests.cli.zygote import Zygote
 from tests.support.certificates import Authority
 from tests.support.processes import free_ports
+from tests.support.raftctl import environment, raftctl
 from tests.support.restoring import all_keys, changes
+from tests.support.servers import ETCD, serve, serve_tls
+from tests.support.zygote import Zygote
 
 SECONDS = 60.0
 PAIRS = [

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.client import Client
-from tests.cli.raftctl import raftctl
-from tests.cli.servers import serve
 from tests.support.etcd_programs import required, run
 from tests.support.processes import CALL_SECONDS
+from tests.support.raftctl import raftctl
+from tests.support.servers import serve
 
 pytestmark = required
 

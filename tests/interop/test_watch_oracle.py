@@ -15,7 +15,7 @@ from raftkv.client import Client
 from raftkv.mvcc.interval import interval
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
-from tests.interop.test_mvcc_oracle import started_etcd_endpoint
+from tests.interop.oracle import started_etcd_endpoint
 from tests.support.etcd_programs import required
 from tests.support.processes import cluster
 from tests.support.watching import Stream

@@ -11,8 +11,8 @@ from raftkv import errors
 from raftkv.client import AsyncClient, Client, ClientError, access
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
-from tests.cluster.test_auth import PASSWORD, hashes, set_up, stored
 from tests.partition.cluster import FaultyCluster, faulty_cluster
+from tests.support.users import PASSWORD, hashes, set_up, stored
 
 SURE_SECONDS = 240.0
 

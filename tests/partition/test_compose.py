@@ -17,9 +17,9 @@ from raftkv.testing import until
 from raftkv.testing.workload import verdict
 from raftkv.testing.workload.recorder import Recorder
 from raftkv.testing.workload.verdict import Settled, WorkloadSummary
-from tests.interop.test_compose import Project, engine, project, run, settings
 from tests.partition.cluster import KEPT
 from tests.partition.scenarios import wait_writes
+from tests.support.compose import Project, engine, project, run, settings
 from tests.support.processes import free_ports
 
 __all__ = ["engine", "settings"]

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raftkv.pb import log_pb2
-from tests.unit.lease.world import SLACK, Member, World
+from tests.unit.replica.lease_world import SLACK, Member, World
 
 SEEDS = range(60)
 STEPS = 250

@@ -1,6 +1,5 @@
 """Three members in virtual time: elections, replication, restarts and disk failures."""
 
-import asyncio
 import errno
 import os
 import subprocess
@@ -13,10 +12,8 @@ from raftkv.pb import rpc_pb2
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.invariants import Violation
 from raftkv.simulation.options import Options
+from tests.simulation.calls import PUT, RANGE, begin, get, put
 from tests.support.paths import PYTHONPATH
-
-PUT = "/etcdserverpb.KV/Put"
-RANGE = "/etcdserverpb.KV/Range"
 
 
 @pytest.fixture
@@ -26,35 +23,6 @@ def cluster() -> Iterator[SimulatedCluster]:
         cluster.start(number)
     yield cluster
     cluster.close()
-
-
-def begin(cluster: SimulatedCluster, member: int, path: str, request: bytes, timeout: float) -> "asyncio.Task[bytes]":
-    """Send a request to a member, as a client that waits up to `timeout` virtual seconds."""
-    tasks: list[asyncio.Task[bytes]] = []
-
-    def start() -> None:
-        call = cluster.caller(-1).call(member, path, [request], timeout)
-        tasks.append(cluster.client_loop.create_task(call))
-
-    cluster.client_loop.run_in(start)
-    return tasks[0]
-
-
-def call(cluster: SimulatedCluster, member: int, path: str, request: bytes) -> bytes:
-    """Call a member and return the response."""
-    task = begin(cluster, member, path, request, 10.0)
-    assert cluster.run_until(task.done, 20.0, step=0.01)
-    return task.result()
-
-
-def put(cluster: SimulatedCluster, member: int, key: bytes, value: bytes) -> int:
-    answer = call(cluster, member, PUT, rpc_pb2.PutRequest(key=key, value=value).SerializeToString())
-    return rpc_pb2.PutResponse.FromString(answer).header.revision
-
-
-def get(cluster: SimulatedCluster, member: int, key: bytes) -> bytes:
-    answer = call(cluster, member, RANGE, rpc_pb2.RangeRequest(key=key).SerializeToString())
-    return rpc_pb2.RangeResponse.FromString(answer).kvs[0].value
 
 
 def test_every_member_serves_every_write(cluster: SimulatedCluster) -> None:
@@ -179,7 +147,9 @@ def test_applying_an_entry_before_it_is_durable_is_a_violation(cluster: Simulate
 
 
 SCRIPT = """
-from tests.simulation.test_cluster import SimulatedCluster, Options, put
+from tests.simulation.calls import put
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import Options
 cluster = SimulatedCluster(Options(seed=3))
 for number in range(3):
     cluster.start(number)

@@ -12,8 +12,8 @@ from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import Options
 from raftkv.simulation.scheduler import SECOND
 from raftkv.status import StatusError
+from tests.simulation.calls import RANGE, call, get, put
 from tests.simulation.searching import sim
-from tests.simulation.test_cluster import RANGE, call, get, put
 
 CLUSTER = "/etcdserverpb.Cluster/"
 

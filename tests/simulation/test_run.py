@@ -11,7 +11,7 @@ from raftkv.simulation.members import Operator
 from raftkv.simulation.options import Options
 from raftkv.simulation.run import Simulation
 from raftkv.simulation.scheduler import SECOND
-from tests.simulation.test_cluster import PUT, begin, call, put
+from tests.simulation.calls import PUT, begin, call, put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
 MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"

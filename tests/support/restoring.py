@@ -14,7 +14,7 @@ from raftkv.backup.memory import MemoryBackend
 from raftkv.client import Client, ClientError
 from raftkv.mvcc import LmdbBackend, hash_as_etcd
 from raftkv.pb import kv_pb2, rpc_pb2
-from tests.cli import zygote
+from tests.support import zygote
 from tests.support.processes import START_SECONDS, Cluster
 
 

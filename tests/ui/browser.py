@@ -15,7 +15,7 @@ from playwright.sync_api import Browser, Error, Locator, Page, Route, expect, sy
 
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
-from tests.cli.raftctl import LONG_TIMEOUTS, ROOT, environment
+from tests.support.raftctl import LONG_TIMEOUTS, ROOT, environment
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 MISSING = "Chromium is not installed: install it, for example with apt-get install chromium"

@@ -9,7 +9,7 @@ from raftctl.kubernetes.objects import decode
 from raftkv.lab.tour import SCENES
 from raftkv.testing import Cluster
 from raftkv.testing.workload import Recorder
-from tests.cli.raftctl import ROOT
+from tests.support.raftctl import ROOT
 from tests.ui.browser import CHROMIUM, DEPLOYMENT, MISSING, OBJECTS, chromium, console, named, put_all, serving, tab
 from tests.ui.lab import play
 

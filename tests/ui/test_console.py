@@ -17,9 +17,9 @@ from raftkv.client import Client
 from raftkv.client.requests import ALARM
 from raftkv.pb import rpc_pb2
 from raftkv.testing import until
-from tests.cli.raftctl import LONG_TIMEOUTS, raftctl
-from tests.cli.servers import KINDS, serve, serve_tls
 from tests.support.certificates import Authority
+from tests.support.raftctl import LONG_TIMEOUTS, raftctl
+from tests.support.servers import KINDS, serve, serve_tls
 from tests.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
 
 # For tests of the page's own logic, one kind of server is enough.

@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 from raftkv.client import AsyncClient, Client
-from tests.cli.servers import KINDS, serve
+from tests.support.servers import KINDS, serve
 from tests.ui.browser import DEPLOYMENT, OBJECTS, console, figure, named, put_all, tab
 
 pytestmark = [pytest.mark.soak, pytest.mark.parametrize("kind", KINDS)]

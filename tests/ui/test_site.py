@@ -17,8 +17,8 @@ from raftkv.client import AsyncClient
 from raftkv.console import tree
 from raftkv.console.keys import KeyBrowser
 from raftkv.console.site import SiteError
-from tests.cli.raftctl import raftctl
-from tests.cli.servers import serve
+from tests.support.raftctl import raftctl
+from tests.support.servers import serve
 from tests.ui.browser import console
 
 

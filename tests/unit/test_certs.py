@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.http.tls import DialTls, Tls
-from tests.unit.http.test_tls import ask, serving
+from tests.unit.http.tls_server import ask, serving
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -5,7 +5,7 @@ import threading
 import time
 from pathlib import Path
 
-from tests.conftest import run_lock
+from tests.support.run_lock import run_lock
 
 BOUND_SECONDS = 90.0
 

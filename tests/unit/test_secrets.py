@@ -9,10 +9,9 @@ from typing import Any
 
 import pytest
 
-from tests.cli import zygote
-from tests.cli.raftctl import BOUND_SECONDS, ROOT, raftctl
-from tests.support import secrets
+from tests.support import secrets, zygote
 from tests.support.processes import Cluster, Process, free_ports
+from tests.support.raftctl import BOUND_SECONDS, ROOT, raftctl
 
 FAKE = """
 import http.server, sys

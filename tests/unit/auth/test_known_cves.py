@@ -1,68 +1,16 @@
 """Vulnerabilities found in etcd's access control. Each test is named after its report."""
 
-import random
 from collections.abc import Callable
 
 import pytest
 
 from raftkv import errors
-from raftkv.auth import AuthStore, Caller
-from raftkv.auth.authorizer import Authorizer
-from raftkv.backup.memory import MemoryBackend
-from raftkv.lease import LeaseStore
-from raftkv.mvcc import Store
 from raftkv.mvcc.validate import put_cost
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind
-from raftkv.replica import proposals as p
-from raftkv.replica.apply import Applier, HeaderEncoder
-from raftkv.replica.membership import Membership
 from raftkv.watch import watched_interval
-
-READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
-
-
-class World:
-    """A user `u` who may read and write `own`, and only write `drop`. Lease 1 has a key of another user."""
-
-    def __init__(self) -> None:
-        store = Store(MemoryBackend())
-        self.leases = LeaseStore(store)
-        pending = p.Proposals(None, 1, random.Random(1), timeout_seconds=7.0)  # type: ignore[arg-type]
-        self.applier = Applier(store, AuthStore(store), self.leases, Membership(store), pending, HeaderEncoder(1, 1))
-        self.auth = self.applier.auth
-        self.auth.user_add(pb.AuthUserAddRequest(name="root"), b"")
-        self.auth.user_grant_role("root", "root")
-        self.auth.role_add("r")
-        for kind, key in ((READWRITE, b"own"), (WRITE, b"drop")):
-            permission = auth_pb2.Permission(permType=kind, key=key)
-            self.auth.role_grant_permission(pb.AuthRoleGrantPermissionRequest(name="r", perm=permission))
-        self.auth.user_add(pb.AuthUserAddRequest(name="u"), b"")
-        self.auth.user_grant_role("u", "r")
-        self.leases.grant(1, 60)
-        self.leases.grant(2, 60)
-        store.put(pb.PutRequest(key=b"secret", value=b"s", lease=1))
-        store.put(pb.PutRequest(key=b"own", value=b"mine", lease=2))
-        self.store = store
-        self.auth.enable()
-
-    @property
-    def authorizer(self) -> Authorizer:
-        return self.applier.authorizer
-
-    def caller(self, user: str = "u") -> Caller:
-        return Caller(user, self.auth.revision)
-
-    def allows(self, **operation: object) -> bool:
-        """Return whether user `u` is allowed an operation, such as `put=…` or `txn=…`."""
-        proposal = log_pb2.Proposal(**operation)  # type: ignore[arg-type]
-        proposal.caller.user, proposal.caller.revision = "u", self.auth.revision
-        try:
-            self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal)
-        except errors.PermissionDenied:
-            return False
-        return True
+from tests.support.auth_world import READWRITE, World
 
 
 def op(request: pb.PutRequest | pb.RangeRequest | pb.DeleteRangeRequest | pb.TxnRequest) -> pb.RequestOp:

@@ -16,10 +16,10 @@ from raftkv.client import AsyncClient, Client, ClientError, NotConnected, Outcom
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
-from tests.cli.servers import KINDS, serve
 from tests.support.certificates import Authority
+from tests.support.faulty import answer, blackhole, close, faulty, refusing, silence
 from tests.support.processes import cluster
-from tests.unit.client.faulty import answer, blackhole, close, faulty, refusing, silence
+from tests.support.servers import KINDS, serve
 
 UNAVAILABLE = int(Code.UNAVAILABLE)
 

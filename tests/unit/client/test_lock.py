@@ -15,7 +15,7 @@ from raftkv.client import AsyncClient, Client, LeaseLost, QueuePlaceLost
 from raftkv.client.election import Candidates
 from raftkv.client.requests import RANGE, READ_TXN, Rpc
 from raftkv.pb import kv_pb2, rpc_pb2
-from tests.cli.servers import KINDS, serve
+from tests.support.servers import KINDS, serve
 
 BOUND_SECONDS = 90.0
 T = TypeVar("T")

@@ -12,7 +12,7 @@ from raftkv.client.requests import Rpc
 from raftkv.client.stm import run
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
-from tests.cli.servers import KINDS, serve
+from tests.support.servers import KINDS, serve
 
 ACCOUNTS = 4
 START = 100

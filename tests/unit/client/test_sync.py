@@ -7,7 +7,7 @@ import pytest
 
 from raftkv import client, errors
 from raftkv.client import Client, LeaseLost, NotConnected, QueuePlaceLost, Refused, WatchCompacted
-from tests.cli.servers import serve
+from tests.support.servers import serve
 
 PAIRS = [
     (client.AsyncClient, client.Client),

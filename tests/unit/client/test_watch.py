@@ -18,9 +18,9 @@ from raftkv.client.watch import ResumePoint
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import Code
-from tests.cli.servers import KINDS, serve
+from tests.support.faulty import refusing
 from tests.support.processes import cluster
-from tests.unit.client.faulty import refusing
+from tests.support.servers import KINDS, serve
 
 
 @pytest.fixture(scope="module", params=KINDS)

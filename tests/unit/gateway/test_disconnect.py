@@ -8,7 +8,7 @@ import pytest
 
 from raftkv.gateway import Gateway
 from raftkv.http import HttpServer, listen
-from tests.unit.gateway.test_json_gateway import LIMIT, Service
+from tests.unit.gateway.service import LIMIT, Service
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])

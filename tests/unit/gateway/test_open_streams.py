@@ -10,7 +10,7 @@ from h2.settings import SettingCodes
 from raftkv.gateway import Gateway
 from raftkv.gateway.router import PageResponse, Router
 from raftkv.http import HttpServer, ServerLoad, listen
-from tests.unit.gateway.test_json_gateway import LIMIT, Service
+from tests.unit.gateway.service import LIMIT, Service
 from tests.unit.rpc.wire import WAIT_SECONDS, Wire, connect
 from tests.unit.rpc.wire import Answer as WireAnswer
 

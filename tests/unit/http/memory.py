@@ -211,3 +211,25 @@ async def all_processed(client: Client) -> None:
 
 
 Event = MutableMapping[str, Any]
+
+
+def run(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(asyncio.wait_for(scenario(), 90))
+
+
+async def silent(scope: Scope, receive: Receive, send: Send) -> None:
+    return
+
+
+async def broken(scope: Scope, receive: Receive, send: Send) -> None:
+    raise ZeroDivisionError
+
+
+async def started(scope: Scope, receive: Receive, send: Send) -> None:
+    await send({"type": "http.response.start", "status": 200, "headers": []})
+
+
+async def broken_later(scope: Scope, receive: Receive, send: Send) -> None:
+    await started(scope, receive, send)
+    await send({"type": "http.response.body", "body": b"x", "more_body": True})
+    raise ZeroDivisionError

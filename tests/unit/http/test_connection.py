@@ -10,14 +10,25 @@ from raftkv.http import connection as module
 from raftkv.http import frames, http2
 from raftkv.http.asgi import DIRECT, Receive, Scope, Send
 from raftkv.http.frames import ErrorCode
-from tests.unit.http.memory import GET, POST, App, Client, all_processed, plain, read_all, run_iterations, wait
+from tests.unit.http.memory import (
+    GET,
+    POST,
+    App,
+    Client,
+    all_processed,
+    broken,
+    broken_later,
+    plain,
+    read_all,
+    run,
+    run_iterations,
+    silent,
+    started,
+    wait,
+)
 
 H, D = frames.HEADERS, frames.DATA
 END, WHOLE = frames.END_STREAM, frames.END_HEADERS
-
-
-def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(asyncio.wait_for(scenario(), 90))
 
 
 def raw(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
@@ -270,24 +281,6 @@ def test_repeated_malformed_requests_use_no_memory() -> None:
 
 
 # Unusual responses
-
-
-async def silent(scope: Scope, receive: Receive, send: Send) -> None:
-    return
-
-
-async def broken(scope: Scope, receive: Receive, send: Send) -> None:
-    raise ZeroDivisionError
-
-
-async def started(scope: Scope, receive: Receive, send: Send) -> None:
-    await send({"type": "http.response.start", "status": 200, "headers": []})
-
-
-async def broken_later(scope: Scope, receive: Receive, send: Send) -> None:
-    await started(scope, receive, send)
-    await send({"type": "http.response.body", "body": b"x", "more_body": True})
-    raise ZeroDivisionError
 
 
 async def twice(scope: Scope, receive: Receive, send: Send) -> None:

@@ -13,7 +13,7 @@ from raftkv.http import HttpServer, ServerLoad, connection, frames, listen
 from raftkv.http.http2 import FRAMES_PER_WORK
 from raftkv.http.limits import SLICE_WORK
 from tests.unit.http.memory import GET, App, Client, all_processed, plain, run_iterations
-from tests.unit.http.test_hostile import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
+from tests.unit.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
 
 FRAMES, LATER_FRAMES = (int(work * FRAMES_PER_WORK) for work in (connection.ITERATION_WORK, SLICE_WORK))
 PING = frames.frame(frames.PING, 0, 0, bytes(8))

@@ -8,9 +8,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raftkv.http import frames
-from raftkv.http.asgi import Receive, Scope, Send
-from tests.unit.http import test_http1
-from tests.unit.http.memory import GET, POST, App, Client, plain, read_all, run_iterations
+from tests.unit.http import http1_client
+from tests.unit.http.conversations import REQUESTS, conversation, converse, mixed
+from tests.unit.http.memory import App, Client, run_iterations
 
 KINDS = st.one_of(st.integers(0, 11), st.integers(0, 255))
 STREAMS = st.one_of(st.integers(0, 9), st.just(frames.MAX_WINDOW), st.integers(0, (1 << 32) - 1))
@@ -37,39 +37,6 @@ FRAMES = st.one_of(
 QUICK = settings(max_examples=150, deadline=None, suppress_health_check=list(HealthCheck))
 
 
-async def mixed(scope: Scope, receive: Receive, send: Send) -> None:
-    """Read the request or not, and respond with much data or little."""
-    kind = len(scope["headers"]) % 3
-    if kind == 0:
-        await read_all(scope, receive, send)
-    else:
-        await plain(b"x" * (100_000 if kind == 1 else 1))(scope, receive, send)
-
-
-async def converse(pieces: list[bytes]) -> None:
-    """Send these pieces. Then the connection must be closed or answer a ping, and leave nothing behind when it is
-    lost."""
-    app = App(mixed)
-    client = Client(app)
-    for piece in pieces:
-        client.send(piece)
-        await run_iterations(1)
-    await run_iterations(3)
-    connection = client.connection
-    if not client.transport.ended and not connection._received and not connection._block_stream:
-        client.received()
-        client.send(frames.frame(frames.PING, 0, 0, b"are you "))
-        await run_iterations()
-        assert any(f.kind == frames.PING and f.payload == b"are you " for f in client.received())
-    client.received()
-    assert len(connection._received) < frames.FRAME_BYTES + 9
-    client.transport.abort()
-    await run_iterations(10)
-    assert (client.forgotten, app.ended) == (1, len(app.requests))
-    assert not connection._streams
-    assert not connection._running
-
-
 @QUICK
 @given(st.lists(FRAMES, max_size=30))
 def test_random_frames(said: list[bytes]) -> None:
@@ -85,27 +52,6 @@ def test_random_frames_split_anywhere(said: list[bytes], rng: random.Random) -> 
         pieces.append(data[:cut])
         data = data[cut:]
     asyncio.run(asyncio.wait_for(converse(pieces), 90))
-
-
-def conversation(client: Client) -> bytes:
-    """Return the frames of a valid client."""
-    return b"".join(
-        [
-            client.headers(1, GET),
-            client.headers(3, [*POST, ("content-length", "5")], end=False),
-            frames.frame(frames.DATA, frames.END_STREAM, 3, b"hello"),
-            frames.frame(frames.DATA, 0x8, 3, b"\x03late\0\0\0"),
-            frames.settings([(frames.INITIAL_WINDOW_SIZE, 100), (frames.HEADER_TABLE_SIZE, 0)]),
-            client.headers(5, [*GET, ("x", "y")]),
-            frames.number_frame(frames.WINDOW_UPDATE, 5, 100_000),
-            frames.number_frame(frames.WINDOW_UPDATE, 0, 100_000),
-            frames.frame(frames.PING, 0, 0, bytes(8)),
-            client.headers(7, POST, end=False),
-            frames.number_frame(frames.RST_STREAM, 7, 8),
-            frames.frame(frames.HEADERS, 0, 9, b"\x82\x86"),
-            frames.frame(frames.CONTINUATION, frames.END_HEADERS, 9, b"\x84"),
-        ]
-    )
 
 
 def test_a_conversation_split_at_any_byte_has_the_same_responses() -> None:
@@ -168,21 +114,13 @@ def test_mutated_conversations(seed: int) -> None:
     asyncio.run(scenario())
 
 
-REQUESTS = (
-    b"POST /a?b=%20 HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello"
-    b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n"
-    b"3\r\nabc\r\n0\r\nx: y\r\n\r\n"
-    b"HEAD http://x/ HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.0\r\nHost: x\r\n\r\n"
-)
-
-
 @pytest.mark.parametrize("seed", range(4))
 def test_mutated_http1_requests(seed: int) -> None:
     async def scenario() -> None:
         rng = random.Random(seed)
         for _ in range(300):
             app = App(mixed)
-            client = test_http1.Client(app)
+            client = http1_client.Client(app)
             data = mutated(REQUESTS, rng)
             while data and not client.transport.ended:
                 cut = rng.choice([1, 10, 1000])

@@ -9,68 +9,16 @@ import ssl
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
-import hpack
 import pytest
 
 from raftkv.http import HttpServer, ServerLoad, Tls, frames, listen
 from raftkv.http import server as module
-from raftkv.http.asgi import ASGIApp
-from tests.unit.http.memory import GET, POST, App, plain, wait
-
-WAIT_SECONDS = 90.0
-HANDSHAKE = frames.PREFACE + frames.settings([])
-
-
-@contextlib.asynccontextmanager
-async def serving(app: ASGIApp, tls: Tls | None = None) -> AsyncIterator[HttpServer]:
-    server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=1.0, tls=tls)
-    await server.start()
-    try:
-        yield server
-    finally:
-        await server.stop()
-
-
-@contextlib.asynccontextmanager
-async def connect(server: HttpServer, receive_bytes: int = 1 << 16) -> AsyncIterator[socket.socket]:
-    """Open a connection that only reads when the test does."""
-    host, port = server.address.rsplit(":", 1)
-    with socket.socket() as dialling:
-        dialling.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_bytes)
-        dialling.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(dialling, (host, int(port)))
-        yield dialling
-
-
-async def get(server: HttpServer) -> bytes:
-    """Return the response to a normal client."""
-    reader, writer = await asyncio.open_connection(*server.address.split(":"))
-    writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-    answer = await reader.read()
-    writer.close()
-    return answer
-
-
-async def send_all(dialling: socket.socket, data: bytes) -> bool:
-    """Return True after sending everything; False if the server stops reading or closes the connection."""
-    loop = asyncio.get_running_loop()
-    with contextlib.suppress(ConnectionError, TimeoutError):
-        async with asyncio.timeout(1.0):
-            await loop.sock_sendall(dialling, data)
-            return True
-    return False
-
-
-async def read_to_end(dialling: socket.socket) -> bytes:
-    """Read until the connection ends."""
-    found, loop = b"", asyncio.get_running_loop()
-    with contextlib.suppress(ConnectionError):
-        while data := await loop.sock_recv(dialling, 1 << 18):
-            found += data
-    return found
+from tests.unit.http.attacks import ATTACKS, FLOODS
+from tests.unit.http.memory import GET, App, plain, wait
+from tests.unit.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, get, read_to_end, requests, send_all, serving
 
 
 def resident_bytes() -> int:
@@ -102,31 +50,7 @@ def run(scenario: Callable[[], Awaitable[None]]) -> None:
         runner.run(asyncio.wait_for(scenario(), 100))
 
 
-def requests(count: int, headers: list[tuple[str, str]], then: Callable[[int], bytes] = lambda stream: b"") -> bytes:
-    encoder = hpack.Encoder()
-    return b"".join(
-        frames.frame(frames.HEADERS, frames.END_HEADERS, stream, encoder.encode(headers)) + then(stream)
-        for stream in range(1, 2 * count, 2)
-    )
-
-
 pytestmark = pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="reads memory from /proc")
-
-ONE_BYTE_CONTINUATIONS = frames.frame(frames.HEADERS, 0, 1, b"\0") + frames.frame(frames.CONTINUATION, 0, 1, b"\0") * (
-    300 << 10
-)
-FLOODS = {
-    "continuations": ONE_BYTE_CONTINUATIONS,
-    "resets": requests(10_000, POST, lambda stream: frames.number_frame(frames.RST_STREAM, stream, 8)),
-    "pings that nobody reads": frames.frame(frames.PING, 0, 0, bytes(8)) * 500_000,
-    "settings": frames.settings([(frames.INITIAL_WINDOW_SIZE, 1), (frames.INITIAL_WINDOW_SIZE, 0)]) * 100_000,
-    "empty settings that nobody reads": frames.settings([]) * 800_000,
-    "requests that are none": requests(200_000, GET[1:]),
-    "requests that nobody reads the answers to": requests(50_000, GET),
-    "empty data": requests(1, POST) + frames.frame(frames.DATA, 0, 1) * 300_000,
-    "priorities": frames.frame(frames.PRIORITY, 0, 1, bytes(5)) * 300_000,
-    "unknown frames": frames.frame(99, 0, 0, bytes(100)) * 50_000,
-}
 
 
 @pytest.mark.parametrize("name", FLOODS)
@@ -343,15 +267,10 @@ def test_a_server_without_file_descriptors_accepts_again_later(tls: Tls, monkeyp
     run(scenario)
 
 
-ATTACKS = {
-    **FLOODS,
-    "closed windows": frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)]) + requests(5_000, GET),
-    "handshakes": b"\x16\x03\x01",
-    "slow headers": frames.frame(frames.HEADERS, 0, 1, bytes(16_000)),
-}
 ATTACKER = """
 import socket, sys, time
-from tests.unit.http.test_hostile import ATTACKS, HELLO
+from tests.unit.http.attacks import ATTACKS
+from tests.unit.http.sockets import HANDSHAKE
 port, name = int(sys.argv[1]), sys.argv[2]
 many, flood = name in ("handshakes", "slow headers"), ATTACKS[name]
 while True:
@@ -359,7 +278,7 @@ while True:
     for dial in dials:
         dial.settimeout(2)
         try:
-            dial.sendall(flood if name == "handshakes" else HELLO if many else HELLO + flood)
+            dial.sendall(flood if name == "handshakes" else HANDSHAKE if many else HANDSHAKE + flood)
         except OSError:
             pass
     for byte in flood[:100] if many else b"":

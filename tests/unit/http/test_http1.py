@@ -7,33 +7,21 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftkv.http import http1
-from raftkv.http.asgi import ASGIApp, Receive, Scope, Send
-from raftkv.http.http1 import Http1
-from tests.unit.http.memory import App, Transport, plain, read_all, run_iterations, wait
-from tests.unit.http.test_connection import broken, broken_later, run, silent
+from raftkv.http.asgi import Receive, Scope, Send
+from tests.unit.http.http1_client import Client
+from tests.unit.http.memory import (
+    App,
+    broken,
+    broken_later,
+    plain,
+    read_all,
+    run,
+    run_iterations,
+    silent,
+    wait,
+)
 
 GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
-
-
-class Client:
-    """Sends bytes to an `Http1`."""
-
-    def __init__(self, app: ASGIApp) -> None:
-        self.transport = Transport()
-        self.forgotten = 0
-        self.connection = Http1(app, self.transport, lambda socket: None, self._forget)
-        self.transport.protocol = self.connection
-
-    def _forget(self, connection: object) -> None:
-        self.forgotten += 1
-
-    async def ask(self, data: bytes) -> bytes:
-        """Send data, and return the response after some event-loop iterations."""
-        self.connection.data_received(data)
-        await run_iterations(10)
-        answer = bytes(self.transport.written)
-        self.transport.written.clear()
-        return answer
 
 
 def post(body: bytes, extra: bytes = b"") -> bytes:

@@ -14,7 +14,7 @@ from raftkv.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES
 from raftkv.http.limits import SLICE_WORK
 from tests.support import virtual
 from tests.unit.http.memory import GET, App, Client, all_processed, plain, run_iterations, wait
-from tests.unit.http.test_hostile import HANDSHAKE, WAIT_SECONDS, connect, get, read_to_end, requests, send_all, serving
+from tests.unit.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, get, read_to_end, requests, send_all, serving
 
 CALM = frames.ErrorCode.ENHANCE_YOUR_CALM
 

@@ -3,27 +3,9 @@
 import pytest
 
 from raftkv.http import websocket
-from raftkv.http.asgi import Receive, Scope, Send
 from raftkv.http.http1 import Http1
-from tests.unit.http.memory import App, Transport, run_iterations
-from tests.unit.http.test_connection import run
-
-UPGRADE = (
-    b"GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
-    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
-)
-
-
-def frame(opcode: int, data: bytes = b"", *, last: bool = True) -> bytes:
-    """Encode a frame, masked with zeros."""
-    return bytes([opcode | (0x80 if last else 0), 0x80 | len(data)]) + bytes(4) + data
-
-
-async def accept(scope: Scope, receive: Receive, send: Send) -> None:
-    await receive()
-    await send({"type": "websocket.accept"})
-    while (await receive())["type"] != "websocket.disconnect":
-        pass
+from tests.unit.http.memory import App, Transport, run, run_iterations
+from tests.unit.http.websocket_frames import UPGRADE, accept, frame
 
 
 async def opened(app: App) -> Transport:

@@ -7,7 +7,7 @@ import pytest
 from raftkv.lease import checkpoint_interval
 from raftkv.lease.lessor import LOOK_LEASES
 from raftkv.steps import Ranking, Steps, finish
-from tests.unit.lease.world import SLACK, World
+from tests.unit.replica.lease_world import SLACK, World
 
 
 @pytest.fixture

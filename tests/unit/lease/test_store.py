@@ -10,7 +10,7 @@ from raftkv.lease import MAX_TTL_SECONDS, LeaseStore
 from raftkv.mvcc import Event, LmdbBackend, Store
 from raftkv.mvcc import encoding as enc
 from raftkv.pb import rpc_pb2 as pb
-from tests.unit.lease.world import World
+from tests.unit.replica.lease_world import World
 
 
 def make() -> tuple[Store, LeaseStore]:

@@ -8,19 +8,7 @@ import pytest
 from raftkv import errors
 from raftkv.mvcc import LmdbBackend, Store, hash_as_etcd, hash_history
 from raftkv.pb import rpc_pb2
-
-
-def flush(store: Store) -> None:
-    frozen = store.begin_flush()
-    if frozen is not None:
-        frozen.write()
-        store.backend.end_flush(frozen)
-
-
-def compact(store: Store, revision: int) -> None:
-    store.compact(revision)
-    while store.compaction_step():
-        pass
+from tests.support.store_steps import compact, flush
 
 
 def fill(store: Store, *, flush_every: int) -> None:

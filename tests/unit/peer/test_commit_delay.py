@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.peer import transport
 from raftkv.raft import AppendEntries, Propose, ReadIndexResponse
-from tests.unit.peer.test_transport import Host, append, hosts, run
+from tests.unit.peer.hosts import Host, append, hosts, run
 
 
 @pytest.fixture(autouse=True)

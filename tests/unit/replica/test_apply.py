@@ -5,7 +5,7 @@ import pytest
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica import apply
-from tests.unit.lease.world import World
+from tests.unit.replica.lease_world import World
 
 LEASE = 7
 

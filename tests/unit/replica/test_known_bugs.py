@@ -27,34 +27,10 @@ from raftkv.wal import Wal
 from raftkv.wal.disk import OsDisk
 from tests.unit.replica.idle import idle_proposals
 from tests.unit.replica.ports import make_ports
-from tests.unit.replica.test_snapshots import OLD, contents, copy_of, make_store, receive
+from tests.unit.replica.stores import OLD, contents, copy_of, make_store, receive
+from tests.unit.replica.threads import Thread
 
 LEADER, FOLLOWER, TERM = 1, 2, 5
-
-
-class Thread:
-    """Replaces a thread: runs work immediately, or when the test calls `resume`."""
-
-    def __init__(self) -> None:
-        self.held = False
-        self.waiting: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
-
-    def run(self, work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
-        self.waiting.append((work, done))
-        if not self.held:
-            self.resume()
-
-    def resume(self) -> None:
-        """Run the waiting work."""
-        self.held = False
-        while self.waiting:
-            work, done = self.waiting.pop(0)
-            error: BaseException | None = None
-            try:
-                work()
-            except Exception as raised:
-                error = raised
-            asyncio.get_running_loop().call_soon(done, error)
 
 
 class Follower:

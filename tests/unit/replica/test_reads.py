@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.raft import Heartbeat, ReadIndex, ReadState
 from raftkv.replica import reads
-from tests.unit.replica.test_server import member_of_three
+from tests.unit.replica.members import member_of_three
 
 
 def test_a_late_response_confirms_its_own_round_but_not_the_next(

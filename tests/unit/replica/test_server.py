@@ -1,7 +1,6 @@
 """A replica whose disk is controlled by the test."""
 
 import asyncio
-import random
 from collections.abc import Callable
 from functools import partial
 from itertools import count, pairwise
@@ -12,52 +11,27 @@ from typing import cast
 import pytest
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
-from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import (
     AppendEntries,
     AppendEntriesResponse,
-    Config,
     Entry,
     EntryKind,
-    HardState,
     Heartbeat,
     HeartbeatResponse,
     Message,
     Propose,
-    RaftNode,
     RequestVote,
     RequestVoteResponse,
     Role,
 )
-from raftkv.replica.apply import HeaderEncoder
-from raftkv.replica.background import Blocking
 from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.leases import SLICE_KEYS
-from raftkv.replica.membership import Membership
-from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.wal import Wal
 from raftkv.wal.disk import OsDisk
 from tests.support import virtual
-from tests.unit.replica.ports import make_ports
-
-
-def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> Replica:
-    store = Store(MemoryBackend())
-    membership = Membership(store)
-    membership.bootstrap([rpc_pb2.Member(ID=number) for number in (1, 2, 3)])
-    rng = random.Random(1)
-    return Replica(
-        node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
-        wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
-        store=store,
-        membership=membership,
-        headers=HeaderEncoder(1, 1),
-        ports=make_ports(rng, send=sent.extend, wal_thread=run_wal),
-        options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
-    )
+from tests.unit.replica.members import member_of_three
 
 
 def test_a_failed_member_does_not_acknowledge_writes_that_end_later(tmp_path: Path) -> None:

@@ -13,8 +13,8 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.replica.snapshot_transfer import HOLD_SECONDS, RETRY_SECONDS, SnapshotTransfers
 from tests.support import virtual
-from tests.unit.replica.test_known_bugs import Thread
-from tests.unit.replica.test_snapshots import NEW, copy_of, make_store
+from tests.unit.replica.stores import NEW, copy_of, make_store
+from tests.unit.replica.threads import Thread
 
 PEER = 2
 

@@ -8,61 +8,19 @@ from types import SimpleNamespace
 import lmdb
 import pytest
 
-from raftkv.auth import AuthStore
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import LmdbBackend, Store
-from raftkv.mvcc.encoding import decode_kv
-from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import ConfState, Entry, EntryKind, InstallSnapshot
+from raftkv.pb import rpc_pb2
+from raftkv.raft import ConfState, InstallSnapshot
 from raftkv.replica import snapshot_files as snapshots
-from raftkv.replica.apply import Applier, HeaderEncoder
 from raftkv.replica.flush import LogRetention
-from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
-from raftkv.replica.snapshot_files import SnapshotReceiver, StoreCopy, copy_store, settle_at_start
-from tests.unit.replica.idle import idle_proposals
-
-OLD, NEW = 3, 40
+from raftkv.replica.snapshot_files import SnapshotReceiver, settle_at_start
+from tests.unit.replica.stores import NEW, OLD, contents, copy_of, make_store, receive
 
 
 class Died(BaseException):
     """Simulates the death of the process."""
-
-
-def make_store(directory: Path, entries: int, term: int) -> None:
-    """Create a store that has applied this number of entries: a lease and puts, one of them with the lease."""
-    backend = LmdbBackend(str(directory / "store"))
-    store = Store(backend)
-    membership = Membership(store)
-    membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
-    proposals = idle_proposals()
-    applier = Applier(store, AuthStore(store), LeaseStore(store), membership, proposals, HeaderEncoder(1, 1))
-    grant = log_pb2.Proposal(lease_grant=rpc_pb2.LeaseGrantRequest(ID=9, TTL=60))
-    puts = [
-        log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k%d" % number, value=b"%d" % term, lease=9 * (number == 2)))
-        for number in range(2, entries + 1)
-    ]
-    batches = [log_pb2.Batch(proposals=[proposal]).SerializeToString() for proposal in (grant, *puts)]
-    applier.apply([Entry(term, index, EntryKind.NORMAL, data) for index, data in enumerate(batches, 1)])
-    flush = store.begin_flush()
-    assert flush is not None
-    flush.write()
-    backend.close()
-
-
-def copy_of(directory: Path) -> StoreCopy:
-    backend = LmdbBackend(str(directory / "store"))
-    try:
-        return copy_store(backend, str(directory), 2)
-    finally:
-        backend.close()
-
-
-def receive(directory: Path, copy: StoreCopy) -> SnapshotReceiver:
-    receiver = SnapshotReceiver(str(directory), InstallSnapshot(1, 2, 5, copy.metadata))
-    for offset in range(0, copy.size_bytes, 10_000):
-        receiver.write(copy.read(offset, 10_000))
-    return receiver
 
 
 @pytest.fixture
@@ -72,15 +30,6 @@ def directories(tmp_path: Path) -> tuple[Path, Path]:
     make_store(leader, NEW, 5)
     make_store(follower, OLD, 1)
     return leader, follower
-
-
-def contents(directory: Path) -> tuple[int, int, set[bytes]]:
-    backend = LmdbBackend(str(directory / "store"))
-    store = Store(backend)
-    index = snapshots.metadata_of(backend).index
-    values = {decode_kv(encoded_kv).value for encoded_kv in store.select((b"", None))}
-    backend.close()
-    return index, store.count((b"", None)), values
 
 
 def test_a_copy_has_the_metadata_of_its_own_index_and_leaves_no_files(directories: tuple[Path, Path]) -> None:

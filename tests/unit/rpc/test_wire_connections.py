@@ -15,8 +15,8 @@ from raftkv.http import MAX_STREAMS, HttpServer, listen
 from raftkv.status import Code
 from tests.unit.rpc.hosts import wired
 from tests.unit.rpc.service import Service
-from tests.unit.rpc.test_wire_streams import TALK, cancelled, is_alive, talking, waiting
 from tests.unit.rpc.wire import WAIT_SECONDS, Wire, connect, message
+from tests.unit.rpc.wire_calls import TALK, cancelled, is_alive, talking, waiting
 
 SETTINGS = 4
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])

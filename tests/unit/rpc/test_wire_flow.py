@@ -7,8 +7,8 @@ from h2.settings import SettingCodes
 
 from raftkv.http import STREAM_WINDOW_BYTES
 from tests.unit.rpc.hosts import wired
-from tests.unit.rpc.test_wire_streams import is_alive, talking
 from tests.unit.rpc.wire import Wire, message
+from tests.unit.rpc.wire_calls import is_alive, talking
 
 BLOB = "/test.Service/Blob"
 HOLD = "/test.Service/Hold"

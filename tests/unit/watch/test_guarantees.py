@@ -1,6 +1,5 @@
 """etcd's guarantees for watches. The client in `world` checks each response."""
 
-from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -10,28 +9,9 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.watch import history as watch_history
 from raftkv.watch import hub as watch_hub
 from raftkv.watch import queue as watch_queue
-from tests.unit.watch.world import Client, World
+from tests.unit.watch.world import World, flat, overflow, revisions, watching
 
 NOPUT, NODELETE = pb.WatchCreateRequest.NOPUT, pb.WatchCreateRequest.NODELETE
-
-
-def watching(key: bytes, range_end: bytes = b"", start: int = 0, **fields: object) -> pb.WatchCreateRequest:
-    return pb.WatchCreateRequest(key=key, range_end=range_end, start_revision=start, **fields)  # type: ignore[arg-type]
-
-
-def revisions(client: Client) -> list[list[int]]:
-    """The revisions of each response with events."""
-    return [[event.kv.mod_revision for event in response.events] for response in client.responses if response.events]
-
-
-def flat(client: Client) -> list[int]:
-    return list(chain.from_iterable(revisions(client)))
-
-
-def overflow(world: World, client: Client, key: bytes = b"k") -> None:
-    """Write until a watcher of the client is unsynced."""
-    while not client.stream.unsynced:
-        world.put(key, bytes(10_000))
 
 
 def test_events_are_ordered(world: World) -> None:

@@ -9,8 +9,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
-from tests.unit.watch.test_guarantees import flat, overflow, watching
-from tests.unit.watch.world import Client, World
+from tests.unit.watch.world import Client, World, flat, overflow, watching
 
 
 def progress(client: Client) -> list[int]:

@@ -3,6 +3,7 @@
 import itertools
 import random
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
@@ -278,3 +279,22 @@ class World:
     def close(self) -> None:
         self.end_flush()
         self.backend.close()
+
+
+def watching(key: bytes, range_end: bytes = b"", start: int = 0, **fields: object) -> pb.WatchCreateRequest:
+    return pb.WatchCreateRequest(key=key, range_end=range_end, start_revision=start, **fields)  # type: ignore[arg-type]
+
+
+def revisions(client: Client) -> list[list[int]]:
+    """The revisions of each response with events."""
+    return [[event.kv.mod_revision for event in response.events] for response in client.responses if response.events]
+
+
+def flat(client: Client) -> list[int]:
+    return list(chain.from_iterable(revisions(client)))
+
+
+def overflow(world: World, client: Client, key: bytes = b"k") -> None:
+    """Write until a watcher of the client is unsynced."""
+    while not client.stream.unsynced:
+        world.put(key, bytes(10_000))

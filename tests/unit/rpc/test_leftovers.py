@@ -9,7 +9,7 @@ import pytest
 from raftkv.http import HttpServer, frames, listen
 from raftkv.http.asgi import ASGIApp, Receive, Scope, Send
 from tests.unit.http.memory import GET, POST, plain, read_all, wait
-from tests.unit.http.test_hostile import HANDSHAKE, requests
+from tests.unit.http.sockets import HANDSHAKE, requests
 from tests.unit.rpc.service import Service
 from tests.unit.rpc.wire import message
 

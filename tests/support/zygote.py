@@ -19,8 +19,8 @@ import traceback
 from types import TracebackType
 from typing import IO
 
-from tests.cli.raftctl import BOUND_SECONDS, Result, environment
 from tests.support import secrets
+from tests.support.raftctl import BOUND_SECONDS, Result, environment
 
 
 class Zygote:
@@ -28,7 +28,7 @@ class Zygote:
 
     def __enter__(self) -> "Zygote":
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "tests.cli.zygote"],
+            [sys.executable, "-m", "tests.support.zygote"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

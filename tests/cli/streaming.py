@@ -1,0 +1,63 @@
+"""Reads the output of a command, such as `watch`, while it runs."""
+
+import re
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from typing import IO
+
+from tests.support.raftctl import environment
+
+BOUND_SECONDS = 180.0
+RAFTCTL = (sys.executable, "-m", "raftctl")
+
+
+class Running:
+    """A command whose output is read while it runs."""
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        *,
+        stderr: int | IO[bytes] = subprocess.PIPE,
+        seconds: float = BOUND_SECONDS,
+        **variables: str,
+    ) -> None:
+        self.process = subprocess.Popen(
+            command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=stderr,
+            env=environment(ETCDCTL_API="3", **variables),
+        )
+        self.timer = threading.Timer(seconds, self.process.kill)
+        self.timer.start()
+
+    def until(self, pattern: bytes) -> bytes:
+        """Return the output up to a match of `pattern`."""
+        printed = b""
+        stdout = self._pipe(self.process.stdout)
+        while not re.search(pattern, printed):
+            data = stdout.read1(4096)  # type: ignore[attr-defined]
+            assert data, f"ended after {printed!r}: {self._pipe(self.process.stderr).read()!r}"
+            printed += data
+        return printed
+
+    def write_line(self, line: str) -> None:
+        stdin = self._pipe(self.process.stdin)
+        stdin.write(line.encode() + b"\n")
+        stdin.flush()
+
+    @staticmethod
+    def _pipe(pipe: IO[bytes] | None) -> IO[bytes]:
+        assert pipe is not None
+        return pipe
+
+    def __enter__(self) -> "Running":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.timer.cancel()
+        self.process.kill()
+        self.process.communicate()

@@ -1,0 +1,19 @@
+"""Makes JSON responses of etcd and raftkv comparable."""
+
+import re
+
+
+def masked(body: bytes) -> bytes:
+    """Replace values that differ between clusters. The keys of a test are new, so revisions differ as well. Only etcd
+    reports the position of an invalid value, and repeats texts, which may be secret. Only raftkv repeats the message of
+    an error for older clients."""
+    body = re.sub(rb',"error":".*"}$', b"}", body)
+    # protobuf for Go writes a non-breaking space in some builds.
+    body = re.sub(rb":? \(line \d+:\d+\):", b":", body.replace(b"\xc2\xa0", b" "))
+    body = re.sub(
+        rb'(invalid value for (bytes|string) field \w+:|unexpected token) (\xe2\x80\xa6|\d+|\\".*?\\")',
+        rb"\1",
+        body,
+    )
+    names = rb"cluster_id|member_id|revision|raft_term|create_revision|mod_revision|leader|ID"
+    return re.sub(rb'"(%s)":"\d+"' % names, rb'"\1":"N"', body)

@@ -1,0 +1,185 @@
+"""A Docker engine, an image of this repository, and `docker compose` projects that use them."""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import uuid
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+DEFAULT_BASE = "python:3.12-slim"
+CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
+ENGINE_SECONDS = 30.0
+HEALTHY_SECONDS = 240.0
+LONG_TIMEOUTS = ("--command-timeout", "80s", "--dial-timeout", "80s")
+
+
+def run(*command: str, env: Mapping[str, str] | None = None, seconds: float = 300.0) -> str:
+    """Run a command and return its output. If it fails, raise AssertionError with all its output."""
+    done = subprocess.run(
+        command, cwd=ROOT, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=seconds
+    )
+    assert done.returncode == 0, f"{' '.join(command)}: {done.returncode}\n{done.stdout[-4000:]}\n{done.stderr[-4000:]}"
+    return done.stdout
+
+
+def succeeds(*command: str, env: Mapping[str, str] | None = None) -> bool:
+    """Return whether a command exists and succeeds."""
+    try:
+        run(*command, env=env, seconds=30.0)
+    except (AssertionError, OSError, subprocess.TimeoutExpired):
+        return False
+    return True
+
+
+@contextlib.contextmanager
+def private_engine() -> Iterator[dict[str, str]]:
+    """Run a private engine without docker0 and firewall rules. Its data is in a temporary directory, which is removed
+    at the end."""
+    if os.geteuid() != 0 or shutil.which("dockerd") is None:
+        pytest.skip("no Docker engine is running, and starting one needs root and dockerd")
+    with tempfile.TemporaryDirectory(prefix="raftkv-engine-", ignore_cleanup_errors=True) as directory:
+        socket, log = f"unix://{directory}/docker.sock", Path(directory, "log")
+        command = [
+            *("dockerd", "--host", socket, "--bridge", "none", "--iptables=false", "--ip6tables=false"),
+            "--ip-forward=false",
+            *("--data-root", f"{directory}/data", "--exec-root", f"{directory}/exec"),
+            *("--pidfile", f"{directory}/pid"),
+        ]
+        with log.open("wb") as output:
+            engine = subprocess.Popen(command, stdout=output, stderr=output, start_new_session=True)
+        try:
+            env = {**os.environ, "DOCKER_HOST": socket}
+            deadline = time.monotonic() + ENGINE_SECONDS
+            while not succeeds("docker", "info", env=env) or not succeeds("docker", "ps", env=env):
+                if engine.poll() is not None or time.monotonic() > deadline:
+                    pytest.skip(
+                        f"no Docker engine is running, and a private one fails: {log.read_text()[-300:].strip()}"
+                    )
+                time.sleep(0.2)
+            yield env
+        finally:
+            engine.terminate()
+            try:
+                engine.wait(60)
+            except subprocess.TimeoutExpired:
+                engine.kill()
+                engine.wait()
+            # Only an engine that has run a container with the host network leaves this mounted.
+            subprocess.run(("umount", f"{directory}/exec/netns/default"), capture_output=True, check=False)
+
+
+@pytest.fixture(scope="module")
+def engine() -> Iterator[dict[str, str]]:
+    """The environment in which `docker` can reach an engine."""
+    if shutil.which("docker") is None:
+        pytest.skip("docker is not installed")
+    if succeeds("docker", "ps"):
+        yield dict(os.environ)
+    else:
+        with private_engine() as env:
+            yield env
+
+
+def root_file_system() -> Path:
+    """Return a tar file with Debian, Python and the CA certificates of this machine. It is created once per machine."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv"
+    ready = cache / "bookworm-python.tar"
+    if not ready.exists():
+        cache.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=cache) as scratch:
+            root, unfinished = Path(scratch, "root"), Path(scratch, "tar")
+            include = "--include=python3,python3-venv,ca-certificates"
+            run("debootstrap", "--variant=minbase", include, "bookworm", str(root), seconds=600.0)
+            if CERTIFICATES.exists():
+                shutil.copyfile(CERTIFICATES, root / CERTIFICATES.relative_to("/"))
+            run("tar", "-C", str(root), "--exclude=./var/cache/apt/archives/*.deb", "-cf", str(unfinished), ".")
+            unfinished.rename(ready)
+    return ready
+
+
+def base_image(env: Mapping[str, str]) -> str:
+    """Return an image with Python: the default one if it exists or nothing else is possible, and otherwise an imported
+    Debian."""
+    if "BASE_IMAGE" in os.environ:
+        return os.environ["BASE_IMAGE"]
+    if succeeds("docker", "image", "inspect", DEFAULT_BASE, env=env):
+        return DEFAULT_BASE
+    if os.geteuid() != 0 or shutil.which("debootstrap") is None:
+        return DEFAULT_BASE
+    run("docker", "import", str(root_file_system()), "raftkv-test-base", env=env)
+    return "raftkv-test-base"
+
+
+@pytest.fixture(scope="module")
+def settings(engine: dict[str, str]) -> Iterator[dict[str, str]]:
+    """The environment for compose, with an image of this repository and ports chosen by the kernel."""
+    image = f"raftkv-test:{uuid.uuid4().hex[:12]}"
+    argument = f"BASE_IMAGE={base_image(engine)}"
+    run("docker", "build", "--network", "host", "-t", image, "--build-arg", argument, ".", env=engine, seconds=900.0)
+    ports = {f"RAFTKV_PORT_{letter}": "0" for letter in "ABCDE"}
+    try:
+        with tempfile.TemporaryDirectory() as certificates:
+            run(sys.executable, "scripts/certs.py", "--directory", certificates)
+            yield {**engine, **ports, "RAFTKV_IMAGE": image, "RAFTKV_CERTS": certificates}
+    finally:
+        run("docker", "rmi", "--force", image, env=engine)
+
+
+class Project:
+    """A `docker compose` project."""
+
+    def __init__(self, env: dict[str, str], *flags: str) -> None:
+        self._env = env
+        tool = ["docker", "compose"] if succeeds("docker", "compose", "version", env=env) else ["docker-compose"]
+        if shutil.which(tool[0]) is None:
+            pytest.skip("docker compose is not installed")
+        self._command = [*tool, "-p", f"raftkv-test-{uuid.uuid4().hex[:8]}", *flags]
+
+    def __call__(self, *arguments: str) -> str:
+        return run(*self._command, *arguments, env=self._env)
+
+    def raftctl(self, service: str, *arguments: str) -> str:
+        """Run raftctl in a container."""
+        return self("exec", "-T", service, "raftctl", *LONG_TIMEOUTS, *arguments)
+
+    def health(self, service: str) -> str:
+        """Return the status of a container's health check."""
+        container = self("ps", "-q", service).strip()
+        return run("docker", "inspect", "--format", "{{.State.Health.Status}}", container, env=self._env).strip()
+
+    def wait_healthy(self, *services: str) -> None:
+        """Wait until these containers are healthy."""
+        deadline = time.monotonic() + HEALTHY_SECONDS
+        while (states := {service: self.health(service) for service in services}) != dict.fromkeys(services, "healthy"):
+            assert time.monotonic() < deadline, f"{states}\n{self('logs', '--tail=20')}"
+            time.sleep(0.5)
+
+    def leader(self, *services: str) -> str:
+        """Return the service whose member is the leader."""
+        deadline = time.monotonic() + HEALTHY_SECONDS
+        while time.monotonic() < deadline:
+            for service in services:
+                (answer,) = json.loads(self.raftctl(service, "endpoint", "status", "-w", "json"))
+                if answer["Status"]["header"]["member_id"] == answer["Status"]["leader"]:
+                    return service
+        raise AssertionError("no leader")
+
+
+@contextlib.contextmanager
+def project(env: dict[str, str], *flags: str) -> Iterator[Project]:
+    """Start a project, and remove its containers, networks and volumes at the end."""
+    compose = Project(env, *flags)
+    try:
+        compose("up", "-d", "--no-build")
+        yield compose
+    finally:
+        compose("down", "-v", "-t", "10")

@@ -1,0 +1,40 @@
+"""Adds members to a running cluster, and waits until they serve."""
+
+import contextlib
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from raftkv.client import Client, ClientError
+from raftkv.pb import rpc_pb2
+from tests.support.processes import START_SECONDS, Cluster, Process
+
+FAST = ("--heartbeat-interval", "50", "--election-timeout", "500")
+
+
+def wait_until(condition: Callable[[], bool], error: str) -> None:
+    """Wait until `condition` is true, or fail with `error`."""
+    deadline = time.monotonic() + START_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, error
+        time.sleep(0.05)
+
+
+def initial_cluster(members: list[rpc_pb2.Member], name: str) -> str:
+    return ",".join(f"{member.name or name}={url}" for member in members for url in member.peerURLs)
+
+
+def add(running: Cluster, client: Client, name: str, *flags: str, learner: bool = False) -> tuple[Process, int]:
+    """Add a member, start it, and return its process and ID."""
+    directory = Path(running.members[0].directory)
+    member = running.new_member(name, directory, *FAST, *flags)
+    answer = client.member_add([member.peer_url], learner=learner)
+    member.set_flag("--initial-cluster", initial_cluster(list(answer.members), name))
+    member.start()
+    return member, answer.member.ID
+
+
+def served(client: Client, count: int) -> bool:
+    with contextlib.suppress(ClientError):
+        return client.range("key-", prefix=True, serializable=True).count == count
+    return False

@@ -1,0 +1,96 @@
+"""Enables authentication on real members, and calls them as different users."""
+
+from collections.abc import Iterable
+from typing import Any
+
+import grpc
+
+from raftkv.auth import AuthStore
+from raftkv.client import Client, access
+from raftkv.client import requests as rpc
+from raftkv.mvcc import LmdbBackend, Store
+from raftkv.pb import auth_pb2
+from raftkv.pb import rpc_pb2 as pb
+from tests.support.processes import Cluster, Process
+
+PASSWORD = "correct horse"
+READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
+CHEAP = ("--bcrypt-cost", "4")
+
+
+def set_up(client: Client) -> None:
+    """Create root, and ann, who has all permissions under /ann/. Then enable authentication."""
+    for user in ("root", "ann"):
+        client.call(access.USER_ADD, pb.AuthUserAddRequest(name=user, password=PASSWORD))
+    client.call(access.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="root", role="root"))
+    client.call(access.ROLE_ADD, pb.AuthRoleAddRequest(name="r"))
+    grant(client, "r", b"/ann/", b"/ann0")
+    client.call(access.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="ann", role="r"))
+    client.call(access.AUTH_ENABLE, pb.AuthEnableRequest())
+
+
+def grant(client: Client, role: str, key: bytes, range_end: bytes = b"") -> None:
+    permission = auth_pb2.Permission(permType=READWRITE, key=key, range_end=range_end)
+    client.call(access.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(name=role, perm=permission))
+
+
+def client_of(member: Process | Cluster, user: str = "", **more: Any) -> Client:
+    return member.client(user=user, password=PASSWORD if user else "", **more)
+
+
+def call(
+    endpoint: str,
+    path: str,
+    token: str,
+    request: bytes = b"",
+    *,
+    seconds: float = 60.0,
+    tls: grpc.ChannelCredentials | None = None,
+) -> tuple[grpc.StatusCode, str]:
+    """Return the status of a call after its first response."""
+    with grpc.insecure_channel(endpoint) if tls is None else grpc.secure_channel(endpoint, tls) as channel:
+        method = channel.stream_stream(path)
+        answers = method(iter([request]), timeout=seconds, metadata=(("token", token),) if token else ())
+        try:
+            answer = next(answers)
+        except StopIteration:
+            return grpc.StatusCode.OK, ""
+        except grpc.RpcError as error:
+            return error.code(), str(error.details())  # type: ignore[attr-defined]
+        answers.cancel()
+        if path.endswith("Watch/Watch"):
+            return grpc.StatusCode.OK, pb.WatchResponse.FromString(answer).cancel_reason
+        return grpc.StatusCode.OK, ""
+
+
+def token_of(endpoint: str, user: str) -> str:
+    with Client(endpoint) as client:
+        return client.call(rpc.AUTHENTICATE, pb.AuthenticateRequest(name=user, password=PASSWORD)).token
+
+
+def hashes(root: Client, members: Iterable[Process]) -> set[tuple[int, int]]:
+    """Return the distinct hashes of the members at one revision."""
+    revision = root.range("any").header.revision
+    found = set()
+    for member in members:
+        # A linearizable read waits until the member has applied the revision.
+        root.call(rpc.RANGE, pb.RangeRequest(key=b"any"), endpoint=member.endpoint)
+        answer = root.call(rpc.HASH_KV, pb.HashKVRequest(revision=revision), endpoint=member.endpoint)
+        found.add((answer.hash, answer.compact_revision))
+    return found
+
+
+def stored(member: Process) -> object:
+    """Return the users and roles that a stopped member has on disk."""
+    backend = LmdbBackend(str(member.data / "member/store"))
+    try:
+        store = AuthStore(Store(backend))
+        store.load()
+        return (
+            store.enabled,
+            store.revision,
+            {name: (list(store.user_roles(name)), store.password_hash(name)) for name in store.users},
+            {name: [str(one) for one in store.role_permissions(name)] for name in store.roles},
+        )
+    finally:
+        backend.close()

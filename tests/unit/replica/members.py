@@ -1,0 +1,38 @@
+"""A replica whose peers are played by the test."""
+
+import random
+from pathlib import Path
+
+from raftkv.backup.memory import MemoryBackend
+from raftkv.mvcc import Store
+from raftkv.pb import rpc_pb2
+from raftkv.raft import (
+    Config,
+    HardState,
+    Message,
+    RaftNode,
+)
+from raftkv.replica.apply import HeaderEncoder
+from raftkv.replica.background import Blocking
+from raftkv.replica.membership import Membership
+from raftkv.replica.ports import ReplicaOptions
+from raftkv.replica.replica import Replica
+from raftkv.wal import Wal
+from raftkv.wal.disk import OsDisk
+from tests.unit.replica.ports import make_ports
+
+
+def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> Replica:
+    store = Store(MemoryBackend())
+    membership = Membership(store)
+    membership.bootstrap([rpc_pb2.Member(ID=number) for number in (1, 2, 3)])
+    rng = random.Random(1)
+    return Replica(
+        node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+        wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
+        store=store,
+        membership=membership,
+        headers=HeaderEncoder(1, 1),
+        ports=make_ports(rng, send=sent.extend, wal_thread=run_wal),
+        options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
+    )
