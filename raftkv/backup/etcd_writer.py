@@ -90,8 +90,8 @@ def _meta(tables: Tables) -> dict[bytes, bytes]:
 
 
 def _conf_state(state: ConfState) -> dict[str, Any]:
-    lists = {name: getattr(state, name) for name in ("voters", "learners", "voters_outgoing", "learners_next")}
-    return {name: members for name, members in lists.items() if members} | {"auto_leave": state.auto_leave}
+    lists = {"voters": state.voters, "learners": state.learners}
+    return {name: members for name, members in lists.items() if members} | {"auto_leave": False}
 
 
 def member_json(member: rpc_pb2.Member) -> dict[str, Any]:

@@ -23,7 +23,7 @@ REPORTED_ENTRIES = 32
 
 
 def _role(node: RaftNode) -> str:
-    if node.id in node.conf_state.all_voters():
+    if node.id in node.conf_state.voters:
         return node.role.value
     # A new member has yet to apply the entry that adds it.
     return "learner" if node.id in node.conf_state.learners else "non-member"

@@ -174,18 +174,12 @@ class HardState(_message.Message):
     def __init__(self, term: _Optional[int] = ..., voted_for: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class ConfState(_message.Message):
-    __slots__ = ("voters", "learners", "voters_outgoing", "learners_next", "auto_leave")
+    __slots__ = ("voters", "learners")
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     LEARNERS_FIELD_NUMBER: _ClassVar[int]
-    VOTERS_OUTGOING_FIELD_NUMBER: _ClassVar[int]
-    LEARNERS_NEXT_FIELD_NUMBER: _ClassVar[int]
-    AUTO_LEAVE_FIELD_NUMBER: _ClassVar[int]
     voters: _containers.RepeatedScalarFieldContainer[int]
     learners: _containers.RepeatedScalarFieldContainer[int]
-    voters_outgoing: _containers.RepeatedScalarFieldContainer[int]
-    learners_next: _containers.RepeatedScalarFieldContainer[int]
-    auto_leave: bool
-    def __init__(self, voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ..., voters_outgoing: _Optional[_Iterable[int]] = ..., learners_next: _Optional[_Iterable[int]] = ..., auto_leave: _Optional[bool] = ...) -> None: ...
+    def __init__(self, voters: _Optional[_Iterable[int]] = ..., learners: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class SnapshotMetadata(_message.Message):
     __slots__ = ("index", "term", "conf_state")

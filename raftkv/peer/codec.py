@@ -88,11 +88,5 @@ def decode(wire: peer_pb2.Message) -> Message:
 
 def _decode_metadata(wire: log_pb2.SnapshotMetadata) -> SnapshotMetadata:
     conf = wire.conf_state
-    conf_state = ConfState(
-        voters=tuple(conf.voters),
-        learners=tuple(conf.learners),
-        voters_outgoing=tuple(conf.voters_outgoing),
-        learners_next=tuple(conf.learners_next),
-        auto_leave=conf.auto_leave,
-    )
+    conf_state = ConfState(voters=tuple(conf.voters), learners=tuple(conf.learners))
     return SnapshotMetadata(index=wire.index, term=wire.term, conf_state=conf_state)

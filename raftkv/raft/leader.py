@@ -116,16 +116,6 @@ class Leader:
 
     # Membership
 
-    def leave_joint(self) -> None:
-        """Propose to leave a joint configuration automatically once it has been applied (section 4.3).
-
-        The entry has no data. Whichever node leads at that time proposes it, and only once.
-        """
-        conf_state = self._members.current
-        if conf_state.auto_leave and conf_state.voters_outgoing and self.may_change_conf:
-            with suppress(ProposalDropped):
-                self.propose_conf_change(b"")
-
     def members_changed(self) -> None:
         """Follow a new configuration: replicate to its members and count its voters."""
         if self._transferee not in self._members.current.voters:
@@ -180,7 +170,6 @@ class Leader:
             progress.silent_ticks += 1
         if self._transfer_ticks >= config.election_ticks:
             self._transferee = NOBODY
-        self.leave_joint()
         if self._quorum_ticks >= config.election_ticks:
             self._quorum_ticks = 0
             if config.check_quorum and not self._heard_quorum():
@@ -395,7 +384,7 @@ class Leader:
         for read in confirmed:
             self._answer_read(read)
         if confirmed and not self._confirmers:
-            voters = acks.intersection(conf_state.all_voters())
+            voters = acks.intersection(conf_state.voters)
             self._confirmers = tuple(peer for peer in self._peers() if peer in voters)
 
     def sole_read_index(self) -> int | None:

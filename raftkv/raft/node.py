@@ -194,7 +194,7 @@ class RaftNode:
         self._members.apply(conf_state, index)
         if self.role is Role.FOLLOWER:
             return
-        if self.id not in conf_state.all_voters():
+        if self.id not in conf_state.voters:
             if self._leading is not None:
                 # We may shut down after this change. Without knowing that it is committed, the others would wait for
                 # our vote.
@@ -257,8 +257,6 @@ class RaftNode:
     def applied_to(self, index: int) -> None:
         """Report that the state machine has applied all entries up to `index`."""
         self.log.applied_to(index)
-        if self._leading is not None:
-            self._leading.leave_joint()
 
     @_guarded
     def compact(self, index: int) -> None:
@@ -457,7 +455,7 @@ class RaftNode:
     def _promotable(self) -> bool:
         """Whether we may start an election: we are a voter, with no snapshot to install and no configuration to
         apply."""
-        if self.installing or self.id not in self.conf_state.all_voters():
+        if self.installing or self.id not in self.conf_state.voters:
             return False
         log = self.log
         return all(entry.kind is not EntryKind.CONF_CHANGE for entry in log.slice(log.applied + 1, log.decided + 1))
@@ -465,7 +463,7 @@ class RaftNode:
     def _request_votes(self, term: int, *, pre_vote: bool, transfer: bool) -> None:
         out = self._out.messages if pre_vote else self._out.messages_after_persist
         log = self.log
-        for peer in self.conf_state.all_voters():
+        for peer in self.conf_state.voters:
             if peer != self.id:
                 out.append(RequestVote(self.id, peer, term, log.last_index, log.last_term, pre_vote, transfer))
 
@@ -477,7 +475,7 @@ class RaftNode:
                 self._become_candidate(transfer=False)
             else:
                 self._become_leader()
-        elif not conf_state.has_quorum({peer for peer in conf_state.all_voters() if votes.get(peer, True)}):
+        elif not conf_state.has_quorum({peer for peer in conf_state.voters if votes.get(peer, True)}):
             # Too many have refused.
             self._become_follower(self.term, NOBODY)
 

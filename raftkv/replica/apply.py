@@ -281,11 +281,10 @@ class Applier:
             self._scheduler.start(partial(_response, header, steps, response), future)
 
     def _change_members(self, entry: Entry) -> None:
-        # An entry without data leaves a joint configuration.
         change = log_pb2.ConfChange.FromString(entry.data)
         error: StatusError | None = None
         try:
-            self._membership.apply(change if entry.data else None, entry.index)
+            self._membership.apply(change, entry.index)
         except StatusError as refused:
             error = refused
         self._on_conf_change(change, entry.index, error)

@@ -25,13 +25,7 @@ def encode_conf_state(conf_state: ConfState) -> bytes:
 
 
 def _decode_conf_state(stored: log_pb2.ConfState) -> ConfState:
-    return ConfState(
-        voters=tuple(stored.voters),
-        learners=tuple(stored.learners),
-        voters_outgoing=tuple(stored.voters_outgoing),
-        learners_next=tuple(stored.learners_next),
-        auto_leave=stored.auto_leave,
-    )
+    return ConfState(voters=tuple(stored.voters), learners=tuple(stored.learners))
 
 
 def stored_conf_state(tables: Tables) -> ConfState:
@@ -192,14 +186,14 @@ class Membership:
         while len(self.points) > 1 and self.points[1][0] <= index:
             del self.points[0]
 
-    def apply(self, change: log_pb2.ConfChange | None, index: int) -> None:
-        """Apply the membership change of the entry at `index`. None leaves a joint configuration.
+    def apply(self, change: log_pb2.ConfChange, index: int) -> None:
+        """Apply the membership change of the entry at `index`.
 
         Raises:
             EtcdError: the change is refused; nothing has changed.
         """
         try:
-            conf_state = self.conf_state.leave_joint() if change is None else self._changed(change)
+            conf_state = self._changed(change)
         except ChangeRefused as error:
             raise errors.Unhealthy from error
         if conf_state != self.conf_state:

@@ -523,7 +523,7 @@ class Replica:
         self.member_changes.applied(change, error)
 
     def _members_changed(self) -> None:
-        self.learner = self.node.id not in self.node.conf_state.all_voters()
+        self.learner = self.node.id not in self.node.conf_state.voters
         if self.membership.is_removed(self.node.id):
             self.set_removed()
         self._set_addresses()

@@ -47,7 +47,7 @@ class StallHandover:
         if self._pause_ticks:
             self._pause_ticks -= 1
             return
-        voters = node.conf_state.all_voters()
+        voters = node.conf_state.voters
         faster = {
             peer: progress
             for peer, progress in node.followers().items()

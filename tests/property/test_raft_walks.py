@@ -127,11 +127,7 @@ class Walk:
     def reconfigure(self) -> None:
         """Let the leader propose a random membership change, whether it makes sense or not."""
         leader = self.leader()
-        nodes = list(self.group.nodes)
-        joint = ",".join(map(str, sorted(self.random.sample(nodes, self.random.randint(1, 3)))))
         data = self.random.choice((b"+%d", b"~%d", b"-%d")) % self.any_node()
-        if self.random.random() < 0.3:
-            data = f"={joint}".encode()
         self.trace.append((leader, data))
         with suppress(ProposalDropped):
             self.group.nodes[leader].propose_conf_change(data)

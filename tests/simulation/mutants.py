@@ -289,7 +289,7 @@ def snapshots_keep_old_members(original: Any) -> Any:
 @_replaces(RaftNode, "_promotable")
 def campaigns_with_unapplied_members(original: Any) -> Any:
     """A member campaigns although it has not applied a committed member change (raft e6ce296)."""
-    return lambda self: self.id in self.conf_state.all_voters()
+    return lambda self: self.id in self.conf_state.voters
 
 
 @_replaces(RaftNode, "_promotable")
@@ -297,7 +297,7 @@ def campaigns_before_installing_snapshot(original: Any) -> Any:
     """A member campaigns although the snapshot it received is not durable (raft f1f74e0)."""
 
     def promotable(self: Any) -> bool:
-        return (self.installing and self.id in self.conf_state.all_voters()) or bool(original(self))
+        return (self.installing and self.id in self.conf_state.voters) or bool(original(self))
 
     return promotable
 
@@ -307,7 +307,7 @@ def promoted_learners_do_not_vote(original: Any) -> Any:
     """A member that has not applied its own promotion does not vote (raft abb533c)."""
 
     def handle(self: Any, message: Any) -> None:
-        if self.id in self.conf_state.all_voters():
+        if self.id in self.conf_state.voters:
             original(self, message)
 
     return handle

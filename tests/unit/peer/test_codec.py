@@ -30,9 +30,7 @@ u64 = st.integers(0, 2**64 - 1)
 ids = st.tuples(u64, u64, u64)
 nodes = st.lists(u64, max_size=3).map(tuple)
 entries = st.lists(st.builds(Entry, u64, u64, st.sampled_from(EntryKind), st.binary(max_size=300)), max_size=4)
-conf_states = st.builds(
-    ConfState, voters=nodes, learners=nodes, voters_outgoing=nodes, learners_next=nodes, auto_leave=st.booleans()
-)
+conf_states = st.builds(ConfState, voters=nodes, learners=nodes)
 messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(RequestVote, u64, u64, u64, u64, u64, st.booleans(), st.booleans()),
     st.builds(RequestVoteResponse, u64, u64, u64, st.booleans(), st.booleans()),

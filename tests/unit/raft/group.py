@@ -46,16 +46,10 @@ class Disk:
 def changed(conf: ConfState, data: bytes) -> ConfState:
     """Return the configuration after an entry.
 
-    `+4` adds a voter, `~4` adds a learner, and `-4` removes a member. `=1,2;3` enters a joint configuration with these
-    voters and learners, and an empty entry leaves it. Changes that are refused have no effect.
+    `+4` adds a voter, `~4` adds a learner, and `-4` removes a member. Changes that are refused have no effect.
     """
     kind, rest = data[:1], data[1:].decode()
     try:
-        if kind == b"=":
-            voters, _, learners = rest.partition(";")
-            return conf.enter_joint(*([int(node) for node in half.split(",") if node] for half in (voters, learners)))
-        if not data:
-            return conf.leave_joint()
         return {b"+": conf.add_voter, b"~": conf.add_learner, b"-": conf.remove}[kind](int(rest))
     except ChangeRefused:
         return conf
@@ -257,8 +251,7 @@ class Group:
             return False  # a leadership transfer is in progress, and will time out
         self.take(leader.id)
         self.settle()
-        left = not self.conf_at(len(self.committed)).voters_outgoing
-        return left and all(self.applied[node][-1].data == data for node in self.members())
+        return all(self.applied[node][-1].data == data for node in self.members())
 
     def leader(self) -> RaftNode | None:
         """Return the leader of the newest term, if there is one."""

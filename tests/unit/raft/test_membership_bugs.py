@@ -1,11 +1,10 @@
-"""Membership changes and joint consensus, including regression tests for bugs of other implementations."""
+"""Membership changes, including regression tests for bugs of other implementations."""
 
 import pytest
 
 from raftkv.raft import (
     ChangeRefused,
     ConfState,
-    EntryKind,
     Heartbeat,
     Message,
     Role,
@@ -161,48 +160,25 @@ def test_a_removal_is_committed_again_if_the_leader_crashed_before_announcing_it
     assert group.nodes[1].conf_state.voters == (1,) or group.nodes[2].conf_state.voters == (1,)
 
 
-def test_a_joint_configuration_survives_a_restart() -> None:
+def test_a_configuration_survives_a_compaction_and_a_restart() -> None:
     group = group_with_leader(3, spare=2)
-    group.nodes[1].propose_conf_change(b"=1,4,5")
-    group.take(1)
-    # The joint configuration is entered. Leaving it requires a majority of the new voters, which is cut off.
-    group.settle(lambda message: {message.sender, message.to} & {4, 5} != set())
-    group.tick(1)
-    group.settle(lambda message: {message.sender, message.to} & {4, 5} != set())
-    assert group.nodes[2].conf_state.voters_outgoing == (1, 2, 3)
+    change(group, 1, b"+4")
+    change(group, 1, b"~5")
     group.compact(2, group.nodes[2].log.applied)
     group.crash(2)
-    assert group.nodes[2].conf_state == ConfState(voters=(1, 4, 5), voters_outgoing=(1, 2, 3), auto_leave=True)
+    assert group.nodes[2].conf_state == ConfState(voters=(1, 2, 3, 4), learners=(5,))
 
 
-def test_a_commit_in_a_joint_configuration_needs_both_majorities() -> None:
-    group = group_with_leader(3, spare=2)
-    cut = {4, 5}
-    group.nodes[1].propose_conf_change(b"=1,4,5")
-    group.take(1)
-    group.settle(lambda message: bool({message.sender, message.to} & cut))
+def test_a_commit_after_a_change_needs_a_majority_of_the_new_voters() -> None:
+    group = group_with_leader(3, spare=1)
+    change(group, 1, b"+4")
     before = group.nodes[1].log.commit
-    group.nodes[1].propose([b"both"])
+    group.nodes[1].propose([b"two of four"])
     group.take(1)
-    group.settle(lambda message: bool({message.sender, message.to} & cut))
+    group.settle(lambda message: bool({message.sender, message.to} & {3, 4}))
     assert group.nodes[1].log.commit == before
     group.recover()
-    assert group.conf_at(len(group.committed)) == ConfState(voters=(1, 4, 5))
-
-
-def test_a_joint_configuration_is_left_once() -> None:
-    group = group_with_leader(3, spare=1)
-    change(group, 1, b"=1,2,4")
-    left = [entry for entry in group.committed if entry.kind is EntryKind.CONF_CHANGE and not entry.data]
-    assert len(left) == 1
-    assert group.nodes[1].conf_state == ConfState(voters=(1, 2, 4))
-    # The same holds for the next change.
-    group.nodes[1].propose_conf_change(b"=1,2,3")
-    group.take(1)
-    group.settle(lambda message: False)
-    group.recover()
-    left = [entry for entry in group.committed if entry.kind is EntryKind.CONF_CHANGE and not entry.data]
-    assert len(left) == 2
+    assert group.committed[before].data == b"two of four"
 
 
 def test_a_member_does_not_campaign_before_it_has_applied_a_committed_configuration() -> None:
@@ -287,30 +263,19 @@ def test_a_leadership_transfer_times_out_without_check_quorum() -> None:
 
 def test_changes_that_do_not_fit_the_configuration_are_refused() -> None:
     conf = ConfState(voters=(1, 2), learners=(3,))
-    joint = conf.enter_joint((1, 4), (2, 3))
-    assert joint == ConfState(voters=(1, 4), learners=(3,), voters_outgoing=(1, 2), learners_next=(2,), auto_leave=True)
-    assert joint.leave_joint() == ConfState(voters=(1, 4), learners=(2, 3))
     assert conf.add_voter(3) == ConfState(voters=(1, 2, 3))
     for refused in (
         lambda: conf.add_voter(2),
         lambda: conf.add_learner(2),
         lambda: conf.remove(9),
         lambda: ConfState(voters=(1,), learners=(3,)).remove(1),
-        lambda: conf.enter_joint(()),
-        lambda: conf.enter_joint((1,), (1,)),
-        lambda: joint.enter_joint((1,)),
-        lambda: conf.leave_joint(),
-        lambda: joint.add_voter(9),
-        lambda: joint.add_learner(9),
-        lambda: joint.remove(1),
     ):
         with pytest.raises(ChangeRefused):
             refused()
 
 
-def test_a_quorum_of_a_joint_configuration_contains_both_majorities() -> None:
-    joint = ConfState(voters=(1, 4, 5), voters_outgoing=(1, 2, 3))
-    assert not joint.has_quorum({1, 4, 5})
-    assert not joint.has_quorum({1, 2, 3})
-    assert joint.has_quorum({1, 2, 4})
-    assert joint.has_quorum({1, 3, 5})
+def test_a_quorum_is_a_majority_of_the_voters() -> None:
+    conf = ConfState(voters=(1, 2, 3, 4), learners=(5,))
+    assert not conf.has_quorum({1, 2, 5, 6})
+    assert conf.has_quorum({1, 2, 4})
+    assert conf.committed_index({1: 9, 2: 7, 3: 5, 4: 3, 5: 9}.__getitem__) == 5
