@@ -17,8 +17,8 @@ ENTRY, SHARED = Path(__file__), Path(__file__).with_name("__init__.py")
 """Existing files that the workers lock."""
 
 
-def pytest_configure() -> None:
-    """Restore the default handling of signals, and let Python cache bytecode.
+def pytest_configure(config: pytest.Config) -> None:
+    """Restore the default handling of signals, let Python cache bytecode, and run doctests only on plain Python.
 
     Shells ignore SIGINT in background jobs, and nohup ignores SIGHUP. The commands under test would inherit this. Where
     the environment forbids Python to cache bytecode, the thousand members and commands that the suite starts would
@@ -30,6 +30,15 @@ def pytest_configure() -> None:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
+    if COMPILED:
+        # pytest would read the sources, but import the compiled copy, and reject the difference.
+        config.option.doctestmodules = False
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collect_file() -> Generator[None, list[pytest.Collector], list[pytest.Collector]]:
+    """Collect no doctests in this directory. That would import the programs that tests run in other environments."""
+    return [collector for collector in (yield) if type(collector) is pytest.Module]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
