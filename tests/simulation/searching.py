@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 
@@ -30,6 +31,8 @@ def sim(*arguments: str, hash_seed: str = "0", mutant: str | None = None) -> "su
 
 def commit() -> str:
     """Return the hash of the tested commit, or zeros without git."""
+    if shutil.which("git") is None:
+        return "0" * 40
     done = subprocess.run(["git", "rev-parse", "HEAD"], capture_output=True, text=True, check=False)
     return done.stdout.strip() or "0" * 40
 

@@ -2,7 +2,10 @@
 
 import hashlib
 import struct
+from collections.abc import Iterable, Mapping
+from pathlib import Path
 
+from raftkv.backup.bbolt import Writer
 from raftkv.pb import kv_pb2
 from tests.support.bbolt_writer import Builder, inline_bucket
 
@@ -39,3 +42,12 @@ def database(extra: list[tuple[bytes, bytes]] | None = None) -> bytes:
 
 def signed(data: bytes) -> bytes:
     return data + hashlib.sha256(data).digest()
+
+
+def write_buckets(path: Path, buckets: Mapping[bytes, Iterable[tuple[bytes, bytes]]]) -> None:
+    """Write a bbolt file with raftkv's own writer."""
+    with path.open("wb") as file:
+        writer = Writer(file)
+        for name, items in buckets.items():
+            writer.add_bucket(name, items)
+        writer.finish()

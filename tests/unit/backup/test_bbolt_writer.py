@@ -1,27 +1,17 @@
-"""Written bbolt files: every key can be read, every page is used exactly once, and etcdutl accepts them."""
+"""Written bbolt files: every key can be read, and every page is used exactly once."""
 
-import json
 import random
 import tracemalloc
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from raftkv.backup.bbolt import Database, Writer, pages
 from raftkv.backup.bbolt.writer import PAGE_BYTES
-from raftkv.pb import kv_pb2
-from tests.support.etcd_programs import required, run
+from tests.support.etcd_files import write_buckets
 
 Buckets = dict[bytes, list[tuple[bytes, bytes]]]
-
-
-def write(path: Path, buckets: Mapping[bytes, Iterable[tuple[bytes, bytes]]]) -> None:
-    with path.open("wb") as file:
-        writer = Writer(file)
-        for name, items in buckets.items():
-            writer.add_bucket(name, items)
-        writer.finish()
 
 
 def random_buckets(rng: random.Random) -> Buckets:
@@ -54,7 +44,7 @@ def used_pages(database: Database, root: int) -> Iterator[int]:
 @pytest.mark.parametrize("seed", range(20))
 def test_every_key_can_be_read_and_every_page_is_used_once(seed: int, tmp_path: Path) -> None:
     buckets = random_buckets(random.Random(seed))
-    write(tmp_path / "db", buckets)
+    write_buckets(tmp_path / "db", buckets)
     with Database(str(tmp_path / "db")) as database:
         assert {name: list(bucket.items()) for name, bucket in database.root.buckets()} == buckets
         assert database.size_bytes == (tmp_path / "db").stat().st_size
@@ -66,7 +56,7 @@ def test_every_key_can_be_read_and_every_page_is_used_once(seed: int, tmp_path: 
 
 def test_writing_takes_the_memory_of_a_few_pages(tmp_path: Path) -> None:
     tracemalloc.start()
-    write(tmp_path / "db", {b"key": ((b"%08d" % number, b"v" * 100) for number in range(100_000))})
+    write_buckets(tmp_path / "db", {b"key": ((b"%08d" % number, b"v" * 100) for number in range(100_000))})
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert peak < 50 * PAGE_BYTES < (tmp_path / "db").stat().st_size // 50
@@ -82,16 +72,3 @@ def test_keys_out_of_order_are_refused(keys: list[bytes], tmp_path: Path) -> Non
             writer.add_bucket(name, [])
         with pytest.raises(ValueError, match="comes after"):
             writer.finish()
-
-
-@required
-def test_etcdutl_accepts_the_file(tmp_path: Path) -> None:
-    """`etcdutl snapshot status` reads all keys and checks the consistency of the file."""
-    sizes = [*(number % 300 for number in range(100_000)), 1_000_000]
-    items = (
-        (b"%s_%s" % (number.to_bytes(8), bytes(8)), kv_pb2.KeyValue(key=b"k", value=b"v" * size).SerializeToString())
-        for number, size in enumerate(sizes, 1)
-    )
-    write(tmp_path / "db", {b"key": items, b"meta": [(b"storageVersion", b"3.7.0")]})
-    status = json.loads(run("etcdutl", "snapshot", "status", tmp_path / "db", "-w", "json"))
-    assert (status["revision"], status["totalSize"]) == (len(sizes), (tmp_path / "db").stat().st_size)

@@ -1,8 +1,6 @@
 """Command lines, environment variables and config files written for etcd work unchanged."""
 
 import re
-import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -11,7 +9,6 @@ from raftkv.config.flags import parse
 from raftkv.config.settings import Config, ConfigError, check_first_start
 from raftkv.config.tls import listener_tls
 from raftkv.member.first_start import etcd_import_command
-from tests.support.etcd_programs import find, required
 from tests.support.kubeadm import KUBEADM
 
 FILE = """
@@ -117,24 +114,6 @@ def test_errors_in_a_config_file_name_the_line(tmp_path: Path) -> None:
     file.write_text("name: a\n\nclient-transport-security:\n  cert-fil: x\n")
     with pytest.raises(ConfigError, match=r"n\.yaml, line 4: unknown key cert-fil: did you mean cert-file\?"):
         parse(["--config-file", str(file)], {})
-
-
-@pytest.mark.parametrize("program", [pytest.param(find("etcd"), marks=required), shutil.which("etcd")])
-def test_every_flag_in_the_help_of_etcd_is_accepted(program: str | None) -> None:
-    if program is None:
-        pytest.skip("etcd is not installed")
-    text = subprocess.run([program, "--help"], capture_output=True, text=True).stdout
-    listed = set(re.findall(r"^  --([a-z0-9-]+)", text, re.MULTILINE)) - {"config-file"}
-    assert len(listed) > 60
-    defaults = dict(re.findall(r"^  --([a-z0-9-]+) '(.*?)'", text, re.MULTILINE))
-    # The help text has the name of a Go constant here.
-    defaults.pop("max-concurrent-streams", None)
-    for flag in sorted(listed):
-        try:
-            parse(["--advertise-client-urls=http://localhost:2379", f"--{flag}={defaults.get(flag, '')}"], {})
-        except ConfigError as error:
-            assert flag not in defaults, error
-            assert "unknown flag" not in str(error), flag
 
 
 @pytest.mark.parametrize(

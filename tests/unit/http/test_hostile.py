@@ -6,7 +6,6 @@ import gc
 import os
 import socket
 import ssl
-import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -16,6 +15,7 @@ import pytest
 
 from raftkv.http import HttpServer, ServerLoad, Tls, frames, listen
 from raftkv.http import server as module
+from tests.support.certificates import Authority, trusting
 from tests.unit.http.attacks import ATTACKS, FLOODS
 from tests.unit.http.memory import GET, App, plain, wait
 from tests.unit.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, get, read_to_end, requests, send_all, serving
@@ -108,15 +108,12 @@ def test_ghsa_6vch_q96h_7gc3_a_silent_connection_is_closed(first: bytes, monkeyp
 
 @pytest.fixture(scope="module")
 def tls(tmp_path_factory: pytest.TempPathFactory) -> Tls:
-    directory = tmp_path_factory.mktemp("tls")
-    certificate, key = directory / "cert.pem", directory / "key.pem"
-    command = f"openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=localhost -keyout {key} -out {certificate}"
-    subprocess.run(command.split(), check=True, capture_output=True, timeout=30)
+    certificate, key = Authority(tmp_path_factory.mktemp("tls")).issue("server")
     return Tls(certificate=certificate, key=key)
 
 
 def secure(tls: Tls) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=tls.certificate)
+    context = trusting(tls.certificate.with_name("ca.pem"))
     context.check_hostname = False
     return context
 
@@ -269,6 +266,7 @@ def test_a_server_without_file_descriptors_accepts_again_later(tls: Tls, monkeyp
 
 ATTACKER = """
 import socket, sys, time
+from tests.support.certificates import Authority, trusting
 from tests.unit.http.attacks import ATTACKS
 from tests.unit.http.sockets import HANDSHAKE
 port, name = int(sys.argv[1]), sys.argv[2]
