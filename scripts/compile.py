@@ -40,9 +40,9 @@ named `_thread`, which is not a valid name in C. `unsafe` finds other problems."
 SIMULATOR = (
     "auth/store lease/lessor lease/store mvcc/hashing",
     "replica/flush replica/membership",
-    "simulation/calls simulation/clients simulation/cluster simulation/disk simulation/history",
-    "simulation/invariants simulation/linearizability simulation/machine simulation/model simulation/network",
-    "simulation/responses simulation/run simulation/scheduler",
+    "checkers/history checkers/linearizability checkers/model checkers/responses",
+    "simulation/calls simulation/clients simulation/cluster simulation/disk simulation/invariants",
+    "simulation/machine simulation/network simulation/run simulation/scheduler",
 )
 """Additional modules that a simulation uses. replica/snapshot_files and simulation/members are missing because mypyc
 2.4 compiles them incorrectly."""

@@ -13,11 +13,11 @@ import time
 from collections import deque
 from collections.abc import Iterator
 
+from raftkv.checkers.linearizability import FOREVER, Access, linearizable
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
 from raftkv.console.site import Json
 from raftkv.lab.cluster import LabCluster
 from raftkv.pb import rpc_pb2
-from raftkv.simulation.linearizability import FOREVER, Access, linearizable
 from raftkv.testing import MemberProcess
 
 CALL_SECONDS = 2.5

@@ -8,8 +8,7 @@
     cluster     all members, and the invariants that are checked after every event
     faults      what goes wrong, and when
     clients     random operations, and the history of their results
-    model       the state that follows from the committed log, to check responses, watches and leases against
-    run         a phase with faults, the recovery, and the final checks
+    run         a phase with faults, the recovery, and the final checks, which use `raftkv.checkers`
 
 The seed determines everything: the order of events, lost messages, faults and delays. There are no sockets, threads or
 real delays, and nothing depends on PYTHONHASHSEED.

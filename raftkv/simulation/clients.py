@@ -11,14 +11,14 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from raftkv.checkers.history import ClientOperation, History, WatchRecord, WatchSegment, marked
+from raftkv.checkers.linearizability import FOREVER, Access
+from raftkv.checkers.responses import LOGGED
 from raftkv.pb import rpc_pb2, v3lock_pb2
 from raftkv.simulation.calls import Exchange
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.history import ClientOperation, History, WatchRecord, WatchSegment, marked
-from raftkv.simulation.linearizability import FOREVER, Access
 from raftkv.simulation.members import Operator
 from raftkv.simulation.options import MEMBER_CHANGES
-from raftkv.simulation.responses import LOGGED
 from raftkv.status import Code, StatusError
 
 _KV = "/etcdserverpb.KV/"

@@ -5,12 +5,13 @@ import random
 import tempfile
 from collections.abc import Callable, Sequence
 
+from raftkv.checkers.violation import Violation
 from raftkv.config import Config
 from raftkv.member.identity import member_id
 from raftkv.pb import peer_pb2
 from raftkv.raft import Message, NodeId, Role
 from raftkv.simulation.calls import Caller
-from raftkv.simulation.invariants import VOTES, Invariants, Violation
+from raftkv.simulation.invariants import VOTES, Invariants
 from raftkv.simulation.machine import Machine, Process, remove_directory
 from raftkv.simulation.network import Network
 from raftkv.simulation.options import Options

@@ -7,6 +7,7 @@ committed are collected here; every other check compares with them.
 from collections.abc import Callable
 from typing import NamedTuple
 
+from raftkv.checkers.violation import Violation
 from raftkv.raft import (
     AppendEntries,
     AppendEntriesResponse,
@@ -28,10 +29,6 @@ _REVEALING = frozenset((AppendEntries, AppendEntriesResponse, Heartbeat, Heartbe
 """Messages whose term must survive a restart of the sender."""
 LOOK_BACK = 20
 """Number of committed entries that are compared again in each check."""
-
-
-class Violation(Exception):
-    """A guarantee was broken. The message begins with its number in docs/guarantees.md."""
 
 
 class Progress(NamedTuple):

@@ -12,10 +12,10 @@ from itertools import count, islice
 
 from google.protobuf.message import Message
 
+from raftkv.checkers.violation import Violation
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.invariants import Violation
 from raftkv.simulation.options import ADDRESS_CHANGES
 
 _CLUSTER = "/etcdserverpb.Cluster/"

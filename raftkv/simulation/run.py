@@ -8,18 +8,18 @@ import warnings
 from dataclasses import dataclass
 from pathlib import Path
 
+from raftkv.checkers import guarantees, linearizability, responses
+from raftkv.checkers.history import History
+from raftkv.checkers.model import Model
+from raftkv.checkers.violation import Violation
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.hashing import hash_history
 from raftkv.raft import EntryKind
 from raftkv.replica.replica import Replica
-from raftkv.simulation import guarantees, linearizability, responses
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.faults import Fault, Nemesis, plan_faults
-from raftkv.simulation.history import History
-from raftkv.simulation.invariants import Violation
 from raftkv.simulation.members import MembershipModel
-from raftkv.simulation.model import Model
 from raftkv.simulation.options import LONG_STALL, Options, generator
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.stalls import StallTrial

@@ -9,10 +9,10 @@ import asyncio
 import random
 from collections.abc import Callable, Sequence
 
+from raftkv.checkers.violation import Violation
 from raftkv.pb import rpc_pb2
 from raftkv.replica.flush import FLUSH_SECONDS
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.invariants import Violation
 from raftkv.simulation.machine import Process
 from raftkv.simulation.scheduler import SECOND
 

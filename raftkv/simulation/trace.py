@@ -4,8 +4,8 @@ import logging
 from dataclasses import fields
 from typing import Any
 
+from raftkv.checkers.history import ClientOperation, one_line
 from raftkv.raft import Message
-from raftkv.simulation.history import ClientOperation, one_line
 from raftkv.simulation.run import Result, Simulation
 from raftkv.simulation.scheduler import SECOND
 

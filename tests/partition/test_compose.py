@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.checkers.violation import Violation
 from raftkv.client import Client, ClientError
-from raftkv.simulation.invariants import Violation
 from raftkv.testing import until
 from raftkv.testing.workload import verdict
 from raftkv.testing.workload.recorder import Recorder

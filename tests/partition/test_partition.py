@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.checkers.history import History
+from raftkv.checkers.linearizability import FOREVER, Access
+from raftkv.checkers.violation import Violation
 from raftkv.client import ClientError
 from raftkv.pb import rpc_pb2, v3lock_pb2
-from raftkv.simulation.history import History
-from raftkv.simulation.invariants import Violation
-from raftkv.simulation.linearizability import FOREVER, Access
 from raftkv.testing import MemberExited, until
 from raftkv.testing.workload import verdict
 from raftkv.testing.workload.holders import GUARDED, is_gone

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from raftkv.checkers.violation import Violation
 from raftkv.pb import rpc_pb2
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.invariants import Violation
 from raftkv.simulation.options import Options
 from tests.simulation.calls import PUT, RANGE, begin, get, put
 from tests.support.paths import PYTHONPATH

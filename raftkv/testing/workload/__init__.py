@@ -1,7 +1,6 @@
 """Clients that record their operations during faults, and the checks of what they recorded (docs/guarantees.md)."""
 
-from raftkv.simulation.invariants import Violation
 from raftkv.testing.workload.recorder import Recorder
 from raftkv.testing.workload.verdict import WorkloadSummary, verify
 
-__all__ = ["Recorder", "Violation", "WorkloadSummary", "verify"]
+__all__ = ["Recorder", "WorkloadSummary", "verify"]

@@ -13,13 +13,13 @@ import time
 from collections.abc import Sequence
 
 from raftkv import errors
+from raftkv.checkers.history import ClientOperation, History
+from raftkv.checkers.linearizability import FOREVER
+from raftkv.checkers.model import Model
+from raftkv.checkers.violation import Violation
 from raftkv.client import AsyncClient, ClientError
 from raftkv.client import requests as req
 from raftkv.pb import rpc_pb2, v3lock_pb2
-from raftkv.simulation.history import ClientOperation, History
-from raftkv.simulation.invariants import Violation
-from raftkv.simulation.linearizability import FOREVER
-from raftkv.simulation.model import Model
 from raftkv.testing.workload.recording_client import CALL_SECONDS, RecordingClient
 
 LEASERS, LOCKERS = 2, 3

@@ -13,12 +13,12 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Self
 
+from raftkv.checkers.history import History, WatchRecord, WatchSegment
+from raftkv.checkers.linearizability import FOREVER, Access
+from raftkv.checkers.responses import LOGGED
 from raftkv.client import AsyncClient, AsyncWatch, NotConnected, WatchCompacted
 from raftkv.client import requests as req
 from raftkv.pb import rpc_pb2
-from raftkv.simulation.history import History, WatchRecord, WatchSegment
-from raftkv.simulation.linearizability import FOREVER, Access
-from raftkv.simulation.responses import LOGGED
 from raftkv.testing.workload.holders import LEASERS, LOCKERS, LeasingClient, LockingClient, is_gone
 from raftkv.testing.workload.recording_client import CALL_SECONDS, RecordingClient
 

@@ -4,10 +4,10 @@ import random
 import time
 from typing import TYPE_CHECKING
 
+from raftkv.checkers.history import ClientOperation, marked
+from raftkv.checkers.responses import LOGGED
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
 from raftkv.client import requests as req
-from raftkv.simulation.history import ClientOperation, marked
-from raftkv.simulation.responses import LOGGED
 from raftkv.status import StatusError
 
 if TYPE_CHECKING:

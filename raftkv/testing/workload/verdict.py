@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from raftkv.checkers import guarantees, responses
+from raftkv.checkers.history import ClientOperation, one_line
+from raftkv.checkers.linearizability import linearizable
+from raftkv.checkers.model import Model
+from raftkv.checkers.violation import Violation
 from raftkv.client import Client, ClientError
 from raftkv.client import requests as req
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.simulation import guarantees, responses
-from raftkv.simulation.history import ClientOperation, one_line
-from raftkv.simulation.invariants import Violation
-from raftkv.simulation.linearizability import linearizable
-from raftkv.simulation.model import Model
 from raftkv.testing.cluster import Cluster
 from raftkv.testing.waiting import until
 from raftkv.testing.workload.holders import check_fenced, check_left, known_committed_at

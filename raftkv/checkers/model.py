@@ -13,8 +13,8 @@ from typing import Any
 from google.protobuf.message import Message
 
 from raftkv import errors
+from raftkv.checkers.history import mark_of
 from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
-from raftkv.simulation.history import mark_of
 from raftkv.status import StatusError
 
 

@@ -10,10 +10,10 @@ Unlike a search for a linearization, this is exact for all keys and transactions
 from collections.abc import Sequence
 from typing import Any
 
+from raftkv.checkers.history import ClientOperation, History, one_line
+from raftkv.checkers.model import Model, ProposalOutcome
+from raftkv.checkers.violation import Violation
 from raftkv.pb import rpc_pb2, v3lock_pb2
-from raftkv.simulation.history import ClientOperation, History, one_line
-from raftkv.simulation.invariants import Violation
-from raftkv.simulation.model import Model, ProposalOutcome
 from raftkv.status import Code
 
 LOGGED = frozenset({"put", "delete", "txn", "compact", "grant", "revoke"})

@@ -5,12 +5,12 @@ from collections.abc import Callable
 import pytest
 
 from raftkv import errors
+from raftkv.checkers import guarantees, responses
+from raftkv.checkers.history import ClientOperation, History, WatchRecord, WatchSegment, marked
+from raftkv.checkers.linearizability import FOREVER, Access, linearizable
+from raftkv.checkers.model import Model
+from raftkv.checkers.violation import Violation
 from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
-from raftkv.simulation import guarantees, responses
-from raftkv.simulation.history import ClientOperation, History, WatchRecord, WatchSegment, marked
-from raftkv.simulation.invariants import Violation
-from raftkv.simulation.linearizability import FOREVER, Access, linearizable
-from raftkv.simulation.model import Model
 
 
 def put(value: bytes, invoked: int, returned: int = FOREVER) -> Access:

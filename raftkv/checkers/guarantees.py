@@ -4,11 +4,13 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 
+from raftkv.checkers.history import History, WatchRecord, WatchSegment, one_line
+from raftkv.checkers.model import Model, inside
+from raftkv.checkers.violation import Violation
 from raftkv.pb import kv_pb2
-from raftkv.simulation.history import History, WatchRecord, WatchSegment, one_line
-from raftkv.simulation.invariants import Violation
-from raftkv.simulation.model import Model, inside
-from raftkv.simulation.scheduler import SECOND
+
+SECOND = 1_000_000_000
+"""Nanoseconds per second. A history records times in nanoseconds."""
 
 
 def check_watches(history: History, model: Model, *, drained: bool) -> None:
@@ -67,9 +69,8 @@ def _check_segment(number: int, watch: WatchRecord, segment: WatchSegment, model
 def check_leases(history: History, model: Model, committed_at: Sequence[int], *, fastest: float) -> None:
     """Check that no lease expired early or was renewed after its end (I16).
 
-    Args:
-        committed_at: Time (ns) of each entry's commit, or later. Late times hide violations.
-        fastest: Rate of the fastest clock.
+    `committed_at` contains the time (ns) of each entry's commit, or a later one; late times hide violations. `fastest`
+    is the rate of the fastest clock.
 
     Raises:
         Violation

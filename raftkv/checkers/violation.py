@@ -1,0 +1,5 @@
+"""The error that every checker raises."""
+
+
+class Violation(Exception):
+    """A guarantee was broken. The message begins with its number in docs/guarantees.md."""
