@@ -7,18 +7,14 @@ errors. Only HTTP/2 is replaced: by two channels of the simulated network and a 
 import asyncio
 import struct
 from collections.abc import Callable, MutableMapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import unquote
 
 from raftkv.http.asgi import ASGIApp
 from raftkv.rpc.framing import Deframer
-from raftkv.simulation.network import Channel
+from raftkv.simulation.network import Channel, Network
 from raftkv.simulation.scheduler import ProcessLoop
 from raftkv.status import Code, StatusError
-
-if TYPE_CHECKING:
-    from raftkv.simulation.cluster import SimulatedCluster
-    from raftkv.simulation.machine import Process
 
 WINDOW_BYTES = 64 << 10
 _PREFIX = struct.Struct(">BI")
@@ -57,8 +53,8 @@ class Exchange:
         self._metadata = metadata
         self._on_message = on_message
         self._on_end = on_end
-        self._up = Channel(caller.cluster.network, (caller.endpoint, target))
-        self._down = Channel(caller.cluster.network, (target, caller.endpoint))
+        self._up = Channel(caller.network, (caller.endpoint, target))
+        self._down = Channel(caller.network, (target, caller.endpoint))
         self._deframer = Deframer(b"", _MAX_BYTES)
         self._inbox: asyncio.Queue[MutableMapping[str, Any]] = asyncio.Queue()
         self._unread = 0
@@ -127,36 +123,36 @@ class Exchange:
     def broken(self, seconds: float) -> None:
         """End the call because the server's process died. The client notices after a delay."""
         self._gone = True
-        self._caller.cluster.scheduler.after(seconds, self._to_caller, self._end, None, "the connection is lost")
+        self._caller.loop.scheduler.after(seconds, self._to_caller, self._end, None, "the connection is lost")
 
     # The server
 
     def _open(self) -> None:
-        process = self._caller.cluster.process(self._target)
-        app = None if process is None else process.apps.get(self._port)
-        if process is None or app is None:
+        server = self._caller.find_server(self._target)
+        app = None if server is None else server.apps.get(self._port)
+        if server is None or app is None:
             self._gone = True
             self._to_caller(self._end, None, "connection refused")
             return
-        self._process: Process = process
-        process.exchanges[self] = None
-        process.loop.run_in(self._start, app)
+        self._server: Server = server
+        server.exchanges[self] = None
+        server.loop.run_in(self._start, app)
 
     def _in_server(self, callback: Callable[..., None], *args: Any) -> None:
         if not self._gone:
-            self._process.loop.run_in(callback, *args)
+            self._server.loop.run_in(callback, *args)
 
     def _start(self, app: ASGIApp) -> None:
         headers = [(b"content-type", b"application/grpc"), *((k.encode(), v.encode()) for k, v in self._metadata)]
         scope = {"type": "http", "method": "POST", "path": self._path, "headers": headers, "extensions": _TRAILERS}
-        self._task = self._process.loop.create_task(app(scope, self._inbox.get, self._send))
+        self._task = self._server.loop.create_task(app(scope, self._inbox.get, self._send))
         self._task.add_done_callback(self._handler_ended)
 
     def _handler_ended(self, task: "asyncio.Task[None]") -> None:
-        self._process.exchanges.pop(self, None)
+        self._server.exchanges.pop(self, None)
         self._gone = True
         if not task.cancelled() and task.exception() is not None:
-            self._process.loop.call_exception_handler({"message": self._path, "exception": task.exception()})
+            self._server.loop.call_exception_handler({"message": self._path, "exception": task.exception()})
 
     def _increase_window(self, size: int) -> None:
         self._unread -= size
@@ -178,11 +174,32 @@ class Exchange:
             self._to_caller(self._take, event["body"])
 
 
+class Server:
+    """The ports of one process, and the calls that it serves."""
+
+    def __init__(self, loop: ProcessLoop) -> None:
+        self.loop = loop
+        self.apps: dict[str, ASGIApp] = {}
+        """The applications that listen on the client port and the peer port."""
+        self.exchanges: dict[Exchange, None] = {}
+        """The calls in progress, oldest first."""
+
+    def break_calls(self, seconds: float) -> None:
+        """End all calls because the process died. Their clients notice after a delay."""
+        for exchange in self.exchanges:
+            exchange.broken(seconds)
+        self.exchanges.clear()
+
+
 class Caller:
     """Makes calls from one endpoint of the network."""
 
-    def __init__(self, cluster: "SimulatedCluster", endpoint: int, loop: ProcessLoop) -> None:
-        self.cluster = cluster
+    def __init__(
+        self, network: Network, find_server: Callable[[int], Server | None], endpoint: int, loop: ProcessLoop
+    ) -> None:
+        """`find_server` returns the server on the machine with a number, or None if no process runs there."""
+        self.network = network
+        self.find_server = find_server
         self.endpoint = endpoint
         self.loop = loop
 

@@ -10,12 +10,13 @@ from raftkv.config import Config
 from raftkv.member.identity import member_id
 from raftkv.pb import peer_pb2
 from raftkv.raft import Message, NodeId, Role
-from raftkv.simulation.calls import Caller
+from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.invariants import VOTES, Invariants
 from raftkv.simulation.machine import Machine, Process, remove_directory
 from raftkv.simulation.network import Network
 from raftkv.simulation.options import Options
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
+from raftkv.simulation.trigger import Trigger
 
 CLIENTS = 1000
 """Number of the event loop that all clients share. Their endpoints are negative."""
@@ -24,18 +25,18 @@ CLIENTS = 1000
 class SimulatedCluster:
     """Machines 0 to n-1 and what connects them. The first violation ends the run."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, trace: Callable[[Message], None] | None = None) -> None:
+        """`trace` is called for every Raft message."""
         self.options = options
         self.scheduler = Scheduler()
         self.violation = ""
         self.network = Network(self.scheduler, random.Random(f"{options.seed}/network"), options.conditions)
         self.invariants = Invariants(self.scheduler)
-        self.trace: Callable[[Message], None] | None = None
-        """Called for every Raft message."""
-        self.on_message: Callable[[Message], None] | None = None
-        """Called for every Raft message, for a fault that waits for one."""
-        self.on_vote: Callable[[int], None] | None = None
-        """Called with the number of a member that sends its vote or requests one."""
+        self._trace = trace
+        self.on_message: Trigger[Message] = Trigger()
+        """Fires for every Raft message."""
+        self.on_vote: Trigger[int] = Trigger()
+        """Fires with the number of a member that sends its vote or requests one."""
         self.path = tempfile.mkdtemp(prefix="raftkv-sim-", dir="/dev/shm" if os.path.isdir("/dev/shm") else None)
         self._dead: list[Process] = []
         self.stops = 0
@@ -45,7 +46,7 @@ class SimulatedCluster:
         )
         cluster = [(f"m{number}", (f"http://m{number}:2380",)) for number in range(options.nodes)]
         configs = [self._config(number, urls, cluster) for number, (_, urls) in enumerate(cluster)]
-        self.machines = [Machine(number, config, self) for number, config in enumerate(configs)]
+        self.machines = [self._machine(number, config) for number, config in enumerate(configs)]
         self.members: dict[NodeId, int] = {
             member_id(config.initial_advertise_peer_urls, config.initial_cluster_token): number
             for number, config in enumerate(configs)
@@ -53,6 +54,9 @@ class SimulatedCluster:
         """Machine number of each member."""
         self.in_service = list(range(options.nodes))
         """Numbers of the machines whose members are not known to be removed."""
+
+    def _machine(self, number: int, config: Config, known: peer_pb2.KnownMembers | None = None) -> Machine:
+        return Machine(number, config, self.options, self.scheduler, self.network, self, known)
 
     def _config(
         self, number: int, urls: Sequence[str], cluster: Sequence[tuple[str, Sequence[str]]], state: str = "new"
@@ -77,9 +81,7 @@ class SimulatedCluster:
         urls = {one.ID: one.peerURLs for one in known.members}
         cluster = [(f"m{self.members.get(one, number)}", urls[one]) for one in urls]
         config = self._config(number, urls[member], cluster, "existing")
-        machine = Machine(number, config, self)
-        machine.known = known
-        self.machines.append(machine)
+        self.machines.append(self._machine(number, config, known))
         self.members[member] = number
         self.in_service.append(number)
         # As an event of its own: the caller may be in the middle of an iteration.
@@ -108,9 +110,13 @@ class SimulatedCluster:
         removed = self.invariants.removed
         return [process for process in self.processes() if process.replica.node.id not in removed]
 
-    def caller(self, endpoint: int) -> Caller:
-        """Return a client's access to the network."""
-        return Caller(self, endpoint, self.client_loop)
+    def caller(self, endpoint: int, loop: ProcessLoop | None = None) -> Caller:
+        """Return access to the network for calls from `loop`, by default that of the clients."""
+        return Caller(self.network, self._server, endpoint, loop or self.client_loop)
+
+    def _server(self, number: int) -> Server | None:
+        process = self.process(number)
+        return None if process is None else process.server
 
     def leader(self) -> Process | None:
         """Return the member that considers itself leader in the highest term."""
@@ -121,29 +127,17 @@ class SimulatedCluster:
 
     def start(self, number: int) -> None:
         """Start a process on a machine that has none. It is ready when this returns, unless it refuses to start."""
-        machine = self.machines[number]
-        if machine.process is None:
-            machine.lives += 1
-            process = Process(machine)
-            process.loop.run_in(process.start)
+        self.machines[number].start()
 
     def kill(self, number: int, *, power: bool) -> None:
         """Kill the process on a machine, if there is one, or cut the power of the machine. Jobs in progress may be
         interrupted halfway."""
-        machine = self.machines[number]
-        process, machine.process = machine.process, None
+        process = self.process(number)
         if process is not None:
             # Kept alive, because freeing its coroutines would run their `finally` blocks.
             self._dead.append(process)
             self.invariants.died(process.replica.node.id)
-            process.kill(machine.interrupt)
-            for exchange in process.exchanges:
-                exchange.broken(5.0 if power else 0.0)
-            process.exchanges.clear()
-        if power:
-            machine.disk.crash()
-        else:
-            machine.disk.kill()
+        self.machines[number].kill(power=power)
 
     def kill_and_restart(self, number: int, seconds: float) -> None:
         self.kill(number, power=True)
@@ -199,7 +193,7 @@ class SimulatedCluster:
     def fail(self, problem: str) -> None:
         """End the run with a violation, unless there was one before."""
         self.violation = self.violation or problem
-        self.scheduler.stopped = True
+        self.scheduler.stop()
 
     def after_iteration(self, process: Process) -> None:
         """Check a process after an iteration of its event loop."""
@@ -214,9 +208,8 @@ class SimulatedCluster:
             self.invariants.sent(message)
         except Violation as violation:
             self.fail(str(violation))
-        if self.on_vote is not None and isinstance(message, VOTES) and not message.pre_vote:
-            self.on_vote(self.members[message.sender])
-        if self.on_message is not None:
-            self.on_message(message)
-        if self.trace is not None:
-            self.trace(message)
+        if isinstance(message, VOTES) and not message.pre_vote:
+            self.on_vote.fire(self.members[message.sender])
+        self.on_message.fire(message)
+        if self._trace is not None:
+            self._trace(message)

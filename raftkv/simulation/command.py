@@ -19,7 +19,7 @@ from functools import partial
 
 from raftkv.simulation.faults import KINDS
 from raftkv.simulation.options import SECONDS, Options, draw
-from raftkv.simulation.run import Result, Simulation, run
+from raftkv.simulation.run import Result, run
 from raftkv.simulation.shrink import shrink
 from raftkv.simulation.timeline import timeline
 from raftkv.simulation.trace import Trace
@@ -181,7 +181,7 @@ def _run_one(options: Options, *, trace: bool, html: str | None, shrinking: bool
     if shrinking:
         options, plan = shrink(options, _tell)
     if trace or html:
-        log = Trace(Simulation(options, plan))
+        log = Trace(options, plan)
         result = log.run()
         if trace:
             print(*log.lines(), sep="\n")

@@ -12,11 +12,14 @@ from dataclasses import dataclass
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import SYNC_SECONDS, Process
 from raftkv.simulation.options import ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES, Options, generator
-from raftkv.simulation.scheduler import ITERATION_NS, SECOND
+from raftkv.simulation.scheduler import ITERATION_NS
 from raftkv.simulation.staged import FAULTS, StagedFaults, fault
 
 STATIC = frozenset({ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES})
 """Fault types that are a property of the whole run instead of events."""
+
+OnFault = Callable[[str, int, float], None]
+"""Called with the type of a fault, the affected member (-1: several) and the duration (s)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,14 +62,17 @@ class Nemesis(StagedFaults):
     """Applies a plan of faults to a cluster."""
 
     def __init__(
-        self, cluster: SimulatedCluster, faults: list[Fault], crowd: Callable[[random.Random, float], None]
+        self,
+        cluster: SimulatedCluster,
+        faults: list[Fault],
+        crowd: Callable[[random.Random, float], None],
+        trace: OnFault | None = None,
     ) -> None:
-        """`crowd` starts many client operations within some seconds."""
+        """`crowd` starts many client operations within some seconds. `trace` is called for every fault."""
         super().__init__(cluster)
         self._faults = faults
         self._crowd = crowd
-        self.on_fault: Callable[[str, int, float], None] = lambda *_: None
-        """Called with the type of each fault, the affected member (-1: several) and the duration (s)."""
+        self._trace = trace
         self.happened = 0
 
     def start(self) -> None:
@@ -77,7 +83,9 @@ class Nemesis(StagedFaults):
     def heal(self) -> None:
         super().heal()
         cluster = self._cluster
-        cluster.on_vote = cluster.invariants.on_leader = cluster.on_message = None
+        cluster.on_vote.disarm()
+        cluster.on_message.disarm()
+        cluster.invariants.on_leader.disarm()
         cluster.network.cuts.clear()
         cluster.network.held.clear()
         cluster.network.calm()
@@ -95,7 +103,8 @@ class Nemesis(StagedFaults):
         self.happened += 1
         rng = random.Random(f"{self._cluster.options.seed}/fault/{planned.number}")
         member = FAULTS[planned.kind](self, rng, planned.seconds)
-        self.on_fault(planned.kind, member, planned.seconds)
+        if self._trace is not None:
+            self._trace(planned.kind, member, planned.seconds)
 
     def _any(self, rng: random.Random) -> int:
         """Draw a member. The leader has a probability of at least one half."""
@@ -134,12 +143,12 @@ class Nemesis(StagedFaults):
                 cluster.scheduler.after(rng.choice((0.0, 0.0005, 0.002)), cluster.kill_and_restart, number, 0.02)
 
         def end() -> None:
-            cluster.on_vote = None
+            cluster.on_vote.disarm()
             if leader >= 0:
                 cluster.start(leader)
 
         leader = self._leader()
-        cluster.on_vote = voted
+        cluster.on_vote.arm(voted)
         if leader >= 0:
             cluster.kill(leader, power=True)
         self._later(seconds, end)
@@ -269,7 +278,7 @@ class Nemesis(StagedFaults):
     def stalled_disk(self, rng: random.Random, seconds: float) -> int:
         """Delay the disk operations of a member until the end of the fault."""
         number = self._any(rng)
-        self._cluster.machines[number].stall_until = self._cluster.scheduler.now + int(seconds * SECOND)
+        self._cluster.machines[number].stall(seconds)
         return number
 
     @fault
@@ -303,16 +312,13 @@ class Nemesis(StagedFaults):
         machine = self._cluster.machines[number]
         if machine.flipped is None and machine.process is not None:
             self._cluster.kill(number, power=True)
-            machine.flipped = machine.disk.flip_somewhere(rng)
+            machine.flip_bit(rng)
             self._cluster.start(number)
             self._later(seconds, self._flip_back, number)
         return number
 
     def _flip_back(self, number: int) -> None:
-        machine = self._cluster.machines[number]
-        flipped, machine.flipped = machine.flipped, None
-        if machine.process is None and flipped is not None:
-            machine.disk.flip(*flipped)
+        self._cluster.machines[number].restore_bit()
         self._cluster.start(number)
 
     # Requests
@@ -347,17 +353,17 @@ class Nemesis(StagedFaults):
                 cluster.scheduler.after(rng.random() * 0.004, cluster.kill_and_restart, number, 0.5)
 
         def received(receiver: Process) -> None:
-            receiver.machine.on_snapshot_received = None
+            receiver.machine.on_snapshot_received.disarm()
             _defragment(receiver)
             which = rng.random()
             if which < 0.6:
                 cluster.scheduler.after(0.05 + rng.random(), cluster.kill_and_restart, receiver.number, 0.5)
             elif which < 0.9 and (leader := cluster.leader()) is not None:
                 cluster.scheduler.after(0.0, cluster.kill_and_restart, leader.number, 0.5)
-                receiver.machine.stall_until = cluster.scheduler.now + int(3 * self._election * SECOND)
+                receiver.machine.stall(3 * self._election)
 
         for machine in cluster.machines:
-            machine.on_snapshot_received = received
+            machine.on_snapshot_received.arm(received)
         return number
 
 

@@ -4,7 +4,6 @@ Only the member that ran is checked, and only what has changed since its last ch
 committed are collected here; every other check compares with them.
 """
 
-from collections.abc import Callable
 from typing import NamedTuple
 
 from raftkv.checkers.violation import Violation
@@ -23,6 +22,7 @@ from raftkv.raft import (
 from raftkv.replica.replica import Replica
 from raftkv.simulation.machine import Process
 from raftkv.simulation.scheduler import Scheduler
+from raftkv.simulation.trigger import Trigger
 
 VOTES = (RequestVote, RequestVoteResponse)
 _REVEALING = frozenset((AppendEntries, AppendEntriesResponse, Heartbeat, HeartbeatResponse, *VOTES))
@@ -50,8 +50,8 @@ class Invariants:
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
-        self.on_leader: Callable[[int], None] | None = None
-        """Called with the machine number of each new leader."""
+        self.on_leader: Trigger[int] = Trigger()
+        """Fires with the machine number of each new leader."""
         self.committed: list[Entry] = []
         """All entries that any member has committed, starting at index 1."""
         self.committed_at: list[int] = []
@@ -141,8 +141,7 @@ class Invariants:
             raise Violation(f"I1 election safety: {leader:x} and {node.id:x} lead term {node.term}")
         if self._leading.get(node.id) is not replica or self._led.get(node.id, (0, 0))[0] != node.term:
             self.elections += 1
-            if self.on_leader is not None:
-                self.on_leader(process.number)
+            self.on_leader.fire(process.number)
         self._leading[node.id] = replica
         self._led[node.id] = node.term, 0
         self._check_complete(replica)

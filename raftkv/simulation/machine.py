@@ -13,10 +13,10 @@ import os
 import random
 import shutil
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import lmdb
 
@@ -24,7 +24,6 @@ from raftkv import errors
 from raftkv.api.peer_calls import peer_methods
 from raftkv.api.services import client_methods
 from raftkv.config import Config, StartError
-from raftkv.http.asgi import ASGIApp
 from raftkv.member.assembly import assemble, known_members, publish, replica_options
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap, check_store_exists, check_store_follows
@@ -44,16 +43,15 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
 from raftkv.replica.snapshot_files import StoreCopy, settle_at_start
 from raftkv.rpc import App, Context, Method, Requests
-from raftkv.simulation.calls import Caller, Exchange
+from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.disk import FaultyDisk, PowerCut
-from raftkv.simulation.options import MEMBER_CHANGES
-from raftkv.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, ScheduledEvent
+from raftkv.simulation.network import Network
+from raftkv.simulation.options import MEMBER_CHANGES, Options
+from raftkv.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, ScheduledEvent, Scheduler
+from raftkv.simulation.trigger import Trigger
 from raftkv.status import Code, StatusError
 from raftkv.wal import CorruptLog, Wal, WalContents
 from raftkv.wal.log import EntryLike, RecordGroup
-
-if TYPE_CHECKING:
-    from raftkv.simulation.cluster import SimulatedCluster
 
 SYNC_SECONDS = 0.0008
 SNAPSHOT_CHUNK_BYTES = 16 << 10
@@ -61,6 +59,38 @@ SNAPSHOT_SECONDS = 20.0
 CONNECT_SECONDS = 1.0
 LOST_SECONDS = 0.05
 """Time until a sender notices that a connection is broken."""
+
+
+class Supervisor(Protocol):
+    """What a machine needs of its cluster: it finds other members there, and reports what its process does."""
+
+    @property
+    def members(self) -> Mapping[NodeId, int]:
+        """Machine number of each member."""
+
+    def listening(self, member: NodeId, urls: Sequence[str]) -> int | None:
+        """Return the machine number of a member, if it is at one of these URLs."""
+
+    def process(self, number: int) -> "Process | None":
+        """Return the process that runs on a machine."""
+
+    def caller(self, endpoint: int, loop: ProcessLoop) -> Caller:
+        """Return access to the network for calls from `loop`."""
+
+    def kill_and_restart(self, number: int, seconds: float) -> None:
+        """Cut the power of a machine, and start it again after a delay."""
+
+    def member_stopped(self, number: int, reason: str) -> None:
+        """Record that a member has stopped by itself."""
+
+    def after_iteration(self, process: "Process") -> None:
+        """Check a process after an iteration of its event loop."""
+
+    def message_sent(self, message: Message) -> None:
+        """Check a Raft message."""
+
+    def fail(self, problem: str) -> None:
+        """End the run with a violation."""
 
 
 class SimulatedThread:
@@ -88,7 +118,7 @@ class SimulatedThread:
         try:
             work()
         except PowerCut:
-            self._machine.cluster.kill_and_restart(self._machine.number, 0.5)
+            self._machine.supervisor.kill_and_restart(self._machine.number, 0.5)
             return
         except Exception as raised:
             error = raised
@@ -132,50 +162,111 @@ class ObservedWal:
 class Machine:
     """A computer that runs at most one process of its member at a time, and what survives the processes."""
 
-    def __init__(self, number: int, config: Config, cluster: "SimulatedCluster") -> None:
-        options = cluster.options
+    def __init__(
+        self,
+        number: int,
+        config: Config,
+        options: Options,
+        scheduler: Scheduler,
+        network: Network,
+        supervisor: Supervisor,
+        known: peer_pb2.KnownMembers | None = None,
+    ) -> None:
         self.number = number
         self.config = config
         self.url = config.initial_advertise_peer_urls[0]
         """The only address at which other members reach this one."""
-        self.cluster = cluster
+        self.options = options
+        self.scheduler = scheduler
+        self.network = network
+        self.supervisor = supervisor
         self.rng = random.Random(f"{options.seed}/machine/{number}")
         self.disk = FaultyDisk(f"{options.seed}/{number}")
         self.process: Process | None = None
         self.iteration_ns = ITERATION_NS
-        self.sync_seconds = SYNC_SECONDS
-        self.stall_until = 0
+        self._sync_seconds = SYNC_SECONDS
+        self._stall_until = 0
         self.lives = 0
         """Number of processes started so far."""
         self.snapshots = 0
         """Number of snapshots received completely."""
-        self.on_snapshot_received: Callable[[Process], None] | None = None
-        """Called when a snapshot is complete and about to be installed."""
+        self.on_snapshot_received: Trigger[Process] = Trigger()
+        """Fires when a snapshot is complete and about to be installed."""
         self.flipped: tuple[str, int, int] | None = None
         """Position of a flipped bit in the log, as for `FaultyDisk.flip`."""
-        self.known: peer_pb2.KnownMembers | None = None
+        self.known = known
         """For a member that joins a running cluster: the members as an existing one describes them."""
+
+    def start(self) -> None:
+        """Start a process, unless one runs. It is ready when this returns, unless it refuses to start."""
+        if self.process is None:
+            self.lives += 1
+            process = Process(self)
+            process.loop.run_in(self._boot, process)
+
+    def _boot(self, process: "Process") -> None:
+        if process.start():
+            self.flipped = None
+            self.process = process
+
+    def kill(self, *, power: bool) -> None:
+        """Kill the process, if there is one, or cut the power. Jobs in progress may be interrupted halfway."""
+        process, self.process = self.process, None
+        if process is not None:
+            process.kill(self._interrupt)
+            process.server.break_calls(5.0 if power else 0.0)
+        if power:
+            self.disk.crash()
+        else:
+            self.disk.kill()
+
+    def snapshot_received(self, process: "Process") -> None:
+        """Record that the process has received a snapshot completely."""
+        self.snapshots += 1
+        self.on_snapshot_received.fire(process)
+
+    def move(self, url: str) -> None:
+        """Change the address at which other members reach this one."""
+        self.url = url
+
+    def stall(self, seconds: float) -> None:
+        """Let the disk finish no job that begins within `seconds` from now before that time is over."""
+        self._stall_until = self.scheduler.now + int(seconds * SECOND)
+
+    def set_sync_seconds(self, seconds: float) -> None:
+        """Set the mean duration of a thread's job."""
+        self._sync_seconds = seconds
+
+    def flip_bit(self, rng: random.Random) -> None:
+        """Flip a random bit in the log."""
+        self.flipped = self.disk.flip_somewhere(rng)
+
+    def restore_bit(self) -> None:
+        """Undo `flip_bit`, unless a process has started despite it."""
+        flipped, self.flipped = self.flipped, None
+        if self.process is None and flipped is not None:
+            self.disk.flip(*flipped)
 
     def calm(self) -> None:
         """End all faults of the disk and the processor, except a flipped bit."""
-        self.sync_seconds = SYNC_SECONDS
-        self.stall_until = 0
+        self._sync_seconds = SYNC_SECONDS
+        self._stall_until = 0
         self.disk.calm()
-        self.on_snapshot_received = None
+        self.on_snapshot_received.disarm()
         self.set_iteration_ns(ITERATION_NS)
 
     def set_iteration_ns(self, iteration_ns: int) -> None:
         """Set the duration of an event loop iteration."""
         self.iteration_ns = iteration_ns
         if self.process is not None:
-            self.process.loop.iteration_ns = iteration_ns
+            self.process.loop.set_iteration_ns(iteration_ns)
 
     def disk_seconds(self) -> float:
         """Draw the duration of a thread's next job."""
-        seconds = self.sync_seconds * (0.5 + self.rng.random())
-        return seconds + max(0, self.stall_until - self.cluster.scheduler.now) / SECOND
+        seconds = self._sync_seconds * (0.5 + self.rng.random())
+        return seconds + max(0, self._stall_until - self.scheduler.now) / SECOND
 
-    def interrupt(self, work: Work) -> None:
+    def _interrupt(self, work: Work) -> None:
         """Run all, none or a part of a job."""
         chance = self.rng.random()
         if chance < 0.3:
@@ -202,24 +293,23 @@ class Process:
     """One process of a member."""
 
     def __init__(self, machine: Machine) -> None:
-        cluster, options = machine.cluster, machine.cluster.options
+        supervisor, options = machine.supervisor, machine.options
         self.machine = machine
         self.number = machine.number
-        self._cluster = cluster
+        self._supervisor = supervisor
+        self._network = machine.network
         self._rng = random.Random(f"{machine.rng.getrandbits(64)}")
         self.loop = ProcessLoop(
-            cluster.scheduler,
+            machine.scheduler,
             self.number,
             rate=options.rates[self.number % options.nodes],
             offset=options.offsets[self.number % options.nodes],
             iteration_ns=machine.iteration_ns,
-            on_error=lambda problem: cluster.fail(f"member {self.number}: {problem}"),
+            on_error=lambda problem: supervisor.fail(f"member {self.number}: {problem}"),
+            after_iteration=self._after_iteration,
         )
-        self.exchanges: dict[Exchange, None] = {}
-        """Calls that this process serves."""
-        self.apps: dict[str, ASGIApp] = {}
-        """The applications that listen on the client port and the peer port."""
-        self._caller = Caller(cluster, self.number, self.loop)
+        self.server = Server(self.loop)
+        self._caller = supervisor.caller(self.number, self.loop)
         self._threads = [SimulatedThread(machine, self.loop) for _ in range(4)]
         self._disconnected: set[int] = set()
         self._addresses = AddressBook({})
@@ -236,25 +326,28 @@ class Process:
 
     # Life
 
-    def start(self) -> None:
-        """Open the data directory and start the replica. Runs in the event loop."""
+    def start(self) -> bool:
+        """Open the data directory, start the replica, and return whether that succeeded. Runs in the event loop."""
         try:
             self._start()
         except (StartError, OSError, CorruptLog) as error:
             self.kill()
-            self._cluster.member_stopped(self.number, f"refused to start: {error}")
+            self._supervisor.member_stopped(self.number, f"refused to start: {error}")
         except PowerCut:
             self.kill()
-            self._cluster.kill_and_restart(self.number, 0.5)
+            self._supervisor.kill_and_restart(self.number, 0.5)
         else:
-            self.machine.flipped = None
-            self.machine.process = self
-            self.loop.after_iteration = partial(self._cluster.after_iteration, self)
+            return True
+        return False
+
+    def _after_iteration(self) -> None:
+        if self is self.machine.process:
+            self._supervisor.after_iteration(self)
 
     def stopped(self, reason: str) -> None:
         """Report that this process stops by itself."""
         if self is self.machine.process:
-            self._cluster.member_stopped(self.number, reason)
+            self._supervisor.member_stopped(self.number, reason)
 
     def kill(self, interrupt: Callable[[Work], None] = lambda work: None) -> None:
         """Stop immediately. `interrupt` is called with each thread's job in progress."""
@@ -266,7 +359,7 @@ class Process:
         close_environments(self.machine.config.data_dir)
 
     def _start(self) -> None:
-        config, disk, segment_bytes = self.machine.config, self.machine.disk, self._cluster.options.segment_bytes
+        config, disk, segment_bytes = self.machine.config, self.machine.disk, self.machine.options.segment_bytes
         data_dir = DataDir(config.data_dir)
         contents: WalContents | None = None
         if any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
@@ -290,7 +383,7 @@ class Process:
         self._assemble(identity, wal, contents, store)
 
     def _assemble(self, identity: Identity, wal: Wal, contents: WalContents | None, store: Store) -> None:
-        config, drawn = self.machine.config, self._cluster.options
+        config, drawn = self.machine.config, self.machine.options
         self._identity = identity
         self.wal = ObservedWal(wal, contents)
         options = replace(
@@ -312,9 +405,9 @@ class Process:
         replica = self.replica = assemble(
             identity, self.wal, contents, store, Membership(store), self._ports(), options, raft_config
         )
-        self.apps["client"] = App(client_methods(config, replica))
+        self.server.apps["client"] = App(client_methods(config, replica))
         calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica)
-        self.apps["peer"] = App({SNAPSHOT: Method.client_stream(self._receive_snapshot), **calls})
+        self.server.apps["peer"] = App({SNAPSHOT: Method.client_stream(self._receive_snapshot), **calls})
         replica.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result())))
         replica.removed.add_done_callback(lambda _: self.stopped("it was removed"))
         replica.start()
@@ -336,13 +429,8 @@ class Process:
             clock=self.loop.time,
             is_connected=self._is_connected,
             set_addresses=self._set_addresses,
-            on_snapshot_received=self._snapshot_received,
+            on_snapshot_received=partial(self.machine.snapshot_received, self),
         )
-
-    def _snapshot_received(self) -> None:
-        self.machine.snapshots += 1
-        if self.machine.on_snapshot_received is not None:
-            self.machine.on_snapshot_received(self)
 
     # Addresses
 
@@ -351,43 +439,43 @@ class Process:
 
     def find(self, peer: NodeId) -> int | None:
         """Return the machine number of a member, if this process has its current address."""
-        return self._cluster.listening(peer, self._addresses.urls.get(peer, ()))
+        return self._supervisor.listening(peer, self._addresses.urls.get(peer, ()))
 
     def _route(self, message: Message) -> int | None:
         announced = self._announced.get(message.to)
         urls = () if announced is None else self._addresses.response_urls(message.to, announced)
         if urls and isinstance(message, RESPONSES):
-            return self._cluster.listening(message.to, urls)
+            return self._supervisor.listening(message.to, urls)
         return self.find(message.to)
 
     def _is_connected(self, peer: NodeId) -> bool:
-        target = self._cluster.members.get(peer)
+        target = self._supervisor.members.get(peer)
         return target is None or (target not in self._disconnected and self.find(peer) is not None)
 
     # Raft messages
 
     def _send(self, messages: Sequence[Message]) -> None:
-        cluster = self._cluster
+        supervisor = self._supervisor
         for message in messages:
-            cluster.message_sent(message)
+            supervisor.message_sent(message)
             if type(message) is InstallSnapshot:
                 self.replica.transfers.send(message)
                 continue
-            target = cluster.members.get(message.to)
+            target = supervisor.members.get(message.to)
             if target is None:
                 continue
             if self._route(message) is None:
                 self._lost(target, message)
                 continue
-            if cluster.options.on_wire:
+            if self.machine.options.on_wire:
                 message = codec.decode_batch(codec.encode_framed(message))[0]
             # The transport never duplicates a message. Only proposals rely on that.
             once = type(message) is Propose
             deliver = partial(self._deliver, target, message, self._addresses.own)
-            cluster.network.post((self.number, target), deliver, partial(self._lost, target, message), once=once)
+            self._network.post((self.number, target), deliver, partial(self._lost, target, message), once=once)
 
     def _deliver(self, target: int, message: Message, announced: Announcement) -> None:
-        process = self._cluster.process(target)
+        process = self._supervisor.process(target)
         if process is None:
             self._lost(target, message)
         elif process.replica.membership.is_removed(message.sender):
@@ -401,7 +489,7 @@ class Process:
     def _lost(self, target: int, message: Message) -> None:
         if target not in self._disconnected:
             self._disconnected.add(target)
-            self._cluster.scheduler.after(LOST_SECONDS, self.loop.run_in, self.replica.unreachable, message.to)
+            self.machine.scheduler.after(LOST_SECONDS, self.loop.run_in, self.replica.unreachable, message.to)
 
     def _connect(self) -> None:
         """Open a stream to every peer periodically, as the transport does even if there is nothing to send."""
@@ -409,17 +497,17 @@ class Process:
         for peer in self._addresses.urls:
             target = self.find(peer)
             if target is not None and target != self.number:
-                self._cluster.network.post((self.number, target), partial(self._connected, target))
+                self._network.post((self.number, target), partial(self._connected, target))
 
     def _connected(self, target: int) -> None:
-        process = self._cluster.process(target)
+        process = self._supervisor.process(target)
         if process is not None and process.replica.membership.is_removed(self._identity.member_id):
             self._refuse(target)
 
     def _refuse(self, target: int) -> None:
         """Tell this member, as the member at `target` does when it refuses a stream, that it was removed."""
         told = partial(self.loop.run_in, self.replica.set_removed)
-        self._cluster.network.post((target, self.number), told)
+        self._network.post((target, self.number), told)
 
     # Calls between members
 

@@ -147,7 +147,7 @@ class Operator:
             machine = cluster.machines[number]
             url = self._newest[1].get(member, machine.url)
             if url != machine.url:
-                machine.url = url
+                machine.move(url)
                 if machine.process is not None and not self._stopping and self._rng.random() < 0.7:
                     cluster.kill_and_restart(number, self._rng.random())
 

@@ -5,6 +5,7 @@ import gc
 import logging
 import traceback
 import warnings
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,11 +15,11 @@ from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.hashing import hash_history
-from raftkv.raft import EntryKind
+from raftkv.raft import EntryKind, Message
 from raftkv.replica.replica import Replica
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.faults import Fault, Nemesis, plan_faults
+from raftkv.simulation.faults import Fault, Nemesis, OnFault, plan_faults
 from raftkv.simulation.members import MembershipModel
 from raftkv.simulation.options import LONG_STALL, Options, generator
 from raftkv.simulation.scheduler import SECOND
@@ -48,14 +49,21 @@ class Result:
 class Simulation:
     """A cluster with its clients and faults."""
 
-    def __init__(self, options: Options, plan: list[Fault] | None = None) -> None:
-        """`plan` replaces the faults drawn from the seed."""
+    def __init__(
+        self,
+        options: Options,
+        plan: list[Fault] | None = None,
+        *,
+        on_message: Callable[[Message], None] | None = None,
+        on_fault: OnFault | None = None,
+    ) -> None:
+        """`plan` replaces the faults drawn from the seed. The callbacks observe every Raft message and every fault."""
         self.options = options
         self.plan = plan_faults(options) if plan is None else plan
-        self.cluster = SimulatedCluster(options)
+        self.cluster = SimulatedCluster(options, on_message)
         self.history = History()
         self.clients = Clients(self.cluster, self.history)
-        self.nemesis = Nemesis(self.cluster, self.plan, self.clients.crowd)
+        self.nemesis = Nemesis(self.cluster, self.plan, self.clients.crowd, on_fault)
         self._undecided = 0
 
     def run(self) -> Result:

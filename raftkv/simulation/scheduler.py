@@ -71,7 +71,7 @@ class Scheduler:
         self.digest = hash((self.digest, *numbers))
 
     def run(self, until: int) -> None:
-        """Run events up to a time (ns), or until `stopped` is set."""
+        """Run events up to a time (ns), or until `stop` is called."""
         heap = self._heap
         try:
             while heap and heap[0][0] <= until and not self.stopped:
@@ -90,6 +90,10 @@ class Scheduler:
             self.bind(None)
         if not self.stopped:
             self.now = max(self.now, until)
+
+    def stop(self) -> None:
+        """Run no further events."""
+        self.stopped = True
 
     def bind(self, loop: "ProcessLoop | None") -> None:
         """Make a loop the one that `asyncio.get_running_loop` returns."""
@@ -115,14 +119,13 @@ class ProcessLoop:
         offset: float = 0.0,
         iteration_ns: int = ITERATION_NS,
         on_error: Callable[[str], None],
+        after_iteration: Callable[[], None] = lambda: None,
     ) -> None:
         """Create a loop.
 
-        Args:
-            rate: Seconds of the loop's clock per second of virtual time.
-            offset: Seconds of the loop's clock at virtual time 0.
-            iteration_ns: Virtual time that one iteration takes.
-            on_error: Called with a description when a callback fails.
+        Its clock shows `offset` seconds at virtual time 0, and advances by `rate` seconds per second of virtual time.
+        One iteration takes `iteration_ns` of virtual time, and `after_iteration` is called after it. `on_error` is
+        called with a description when a callback fails.
         """
         self.scheduler = scheduler
         self.number = number
@@ -133,7 +136,7 @@ class ProcessLoop:
         self.dead = False
         self.paused = False
         self._on_error = on_error
-        self.after_iteration: Callable[[], None] = lambda: None
+        self._after_iteration = after_iteration
         self._ready: deque[ScheduledEvent] = deque()
         self._busy_until = 0
         self._iteration_planned = False
@@ -189,7 +192,7 @@ class ProcessLoop:
         self._busy_until = self.scheduler.now + self.iteration_ns
         if ready:
             self._plan_iteration()
-        self.after_iteration()
+        self._after_iteration()
 
     def run_in(self, callback: Callable[..., object], *args: Any) -> None:
         """Call `callback` in the next iteration; for callers outside the loop."""
@@ -199,6 +202,10 @@ class ProcessLoop:
         """Stop immediately, without cancelling tasks."""
         self.dead = True
         self._ready.clear()
+
+    def set_iteration_ns(self, iteration_ns: int) -> None:
+        """Set the virtual time that one iteration takes."""
+        self.iteration_ns = iteration_ns
 
     def pause(self) -> None:
         """Stop running callbacks, as after SIGSTOP. The clock keeps running."""

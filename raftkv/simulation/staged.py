@@ -111,10 +111,12 @@ class StagedFaults:
                     self._later(self._max_latency + rng.random() * self._latency, cut, number)
 
         def end() -> None:
-            if cluster.invariants.on_leader is elected:
-                cluster.invariants.on_leader = cluster.on_message = None
+            if cluster.invariants.on_leader.is_armed_with(elected):
+                cluster.invariants.on_leader.disarm()
+                cluster.on_message.disarm()
 
-        cluster.invariants.on_leader, cluster.on_message = elected, accepted
+        cluster.invariants.on_leader.arm(elected)
+        cluster.on_message.arm(accepted)
         self._later(max(seconds, 12 * self._election), end)
         leader = self._leader()
         if leader >= 0:
@@ -172,9 +174,8 @@ class StagedFaults:
         alone = 0.1 + election * (0.4 + 0.5 * rng.random())
         elected = alone + election * (2.0 + rng.random())
         written = elected + election * (0.3 + 0.5 * rng.random())
-        now = cluster.scheduler.now
         for slow, until in ((number, alone + election), (follower, written)):
-            cluster.machines[slow].stall_until = now + int(until * SECOND)
+            cluster.machines[slow].stall(until)
         self._cut(self._links(number, except_to=follower), alone)
         self._cut(self._links(follower, except_to=number), elected)
         self._later(alone, self._lose_power, number)
@@ -184,11 +185,11 @@ class StagedFaults:
         return follower
 
     def _lose_power(self, number: int) -> None:
-        self._cluster.machines[number].stall_until = 0
+        self._cluster.machines[number].stall(0.0)
         self._cluster.kill_and_restart(number, 0.02)
 
     def _set_sync_seconds(self, number: int, seconds: float) -> None:
-        self._cluster.machines[number].sync_seconds = seconds
+        self._cluster.machines[number].set_sync_seconds(seconds)
 
     @fault
     def partitioned_change(self, rng: random.Random, seconds: float) -> int:
@@ -213,10 +214,10 @@ class StagedFaults:
                 self._partition_after_change(rng, process)
 
         def end() -> None:
-            if cluster.on_message is sent:
-                cluster.on_message = None
+            if cluster.on_message.is_armed_with(sent):
+                cluster.on_message.disarm()
 
-        cluster.on_message = sent
+        cluster.on_message.arm(sent)
         self._later(max(seconds, 20 * self._election), end)
         leader.loop.run_in(_request_changes, leader, self._two_changes(rng, leader.replica.node))
         return leader.number

@@ -128,7 +128,7 @@ class StallTrial:
 
     def stall(self, number: int, seconds: float) -> None:
         """Delay every disk operation that a member starts from now on until `seconds` have passed."""
-        self._cluster.machines[number].stall_until = self._cluster.scheduler.now + int(seconds * SECOND)
+        self._cluster.machines[number].stall(seconds)
 
     def writers(self, numbers: Sequence[int]) -> list[Probe]:
         """Start to put a key through each of these members."""
@@ -172,7 +172,7 @@ class StallTrial:
         """Make all disks slow. No member may start an election, because no other one would lead better."""
         cluster, term = self._cluster, self.leader().replica.node.term
         for machine in cluster.machines:
-            machine.sync_seconds = SLOW_ELECTIONS * self._election
+            machine.set_sync_seconds(SLOW_ELECTIONS * self._election)
         self.writers(self.voters())
         cluster.run_for(5 * SLOW_ELECTIONS * self._election)
         newest = max(process.replica.node.term for process in cluster.serving())

@@ -6,6 +6,8 @@ from typing import Any
 
 from raftkv.checkers.history import ClientOperation, one_line
 from raftkv.raft import Message
+from raftkv.simulation.faults import Fault
+from raftkv.simulation.options import Options
 from raftkv.simulation.run import Result, Simulation
 from raftkv.simulation.scheduler import SECOND
 
@@ -13,10 +15,10 @@ from raftkv.simulation.scheduler import SECOND
 class Trace(logging.Handler):
     """Runs a simulation and collects the lines of its trace."""
 
-    def __init__(self, simulation: Simulation) -> None:
+    def __init__(self, options: Options, plan: list[Fault] | None = None) -> None:
         super().__init__(logging.INFO)
-        self.simulation = simulation
-        self._cluster = simulation.cluster
+        self.simulation = Simulation(options, plan, on_message=self._message, on_fault=self._fault)
+        self._cluster = self.simulation.cluster
         self._lines: list[tuple[int, int, str]] = []
         self.messages: list[tuple[int, int, int, str]] = []
         """Time (ns), sender, receiver and type of each message."""
@@ -25,8 +27,6 @@ class Trace(logging.Handler):
 
     def run(self) -> Result:
         """Run the simulation."""
-        self._cluster.trace = self._message
-        self.simulation.nemesis.on_fault = self._fault
         logger = logging.getLogger("raftkv")
         before = logger.level, logger.propagate
         logger.addHandler(self)

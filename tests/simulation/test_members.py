@@ -140,10 +140,10 @@ def test_a_change_from_the_backlog_does_not_replace_the_configuration_of_a_snaps
     cluster.run_for(5.0)
 
     def received(_: object) -> None:
-        follower.machine.stall_until = cluster.scheduler.now + SECOND // 2
+        follower.machine.stall(0.5)
         replica.apply_budget = budget
 
-    follower.machine.on_snapshot_received = received
+    follower.machine.on_snapshot_received.arm(received)
     cluster.network.cuts.clear()
     assert cluster.run_until(lambda: replica.applier.index == len(cluster.invariants.committed), 10.0)
     assert follower.machine.snapshots == 1
@@ -161,12 +161,12 @@ def test_a_leader_is_elected_although_no_survivor_knows_that_a_move_is_committed
             cluster.network.cuts[leader, other] = 1
 
     cluster.run_for(1.0)
-    cluster.on_message = cut_after_the_acknowledgement
+    cluster.on_message.arm(cut_after_the_acknowledgement)
     member = next(member for member, number in cluster.members.items() if number == moved)
     request = rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=["http://moved:2380"])
     call(cluster, leader, CLUSTER + "MemberUpdate", request.SerializeToString())
     cluster.kill(leader, power=True)
-    cluster.machines[moved].url = request.peerURLs[0]
+    cluster.machines[moved].move(request.peerURLs[0])
     cluster.start(moved)
     assert [process.replica.membership.changed_at for process in cluster.processes()] == [0, 0]
     put(cluster, moved, b"a", b"1")
@@ -195,7 +195,7 @@ def test_a_leader_that_cannot_hand_over_does_not_remove_itself(cluster: Simulate
     def lose_transfers(message: Message) -> None:
         cluster.network.conditions.loss = float(type(message) is TimeoutNow)
 
-    cluster.on_message = lose_transfers
+    cluster.on_message.arm(lose_transfers)
     request = rpc_pb2.MemberRemoveRequest(ID=leader).SerializeToString()
     with pytest.raises(StatusError, match="request timed out"):
         call(cluster, number, CLUSTER + "MemberRemove", request)

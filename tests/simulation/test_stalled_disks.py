@@ -168,7 +168,7 @@ def test_leadership_stays_where_it_is_when_all_disks_are_slow(
 ) -> None:
     stage = start(nodes)
     for machine in stage.cluster.machines:
-        machine.sync_seconds = seconds
+        machine.set_sync_seconds(seconds)
     stage.serve(stage.others, 40.0)
     assert stage.elections() == 0
     assert caplog.text.count("keeping leadership") <= 1
@@ -267,11 +267,11 @@ def test_another_successor_is_chosen_if_the_first_one_dies(start: Start) -> None
 
     def kill_successor(message: Message) -> None:
         if isinstance(message, TimeoutNow):
-            stage.cluster.on_message = None
+            stage.cluster.on_message.disarm()
             stage.others.remove(stage.cluster.members[message.to])
             stage.cluster.scheduler.after(0.0, stage.cluster.kill_and_restart, stage.cluster.members[message.to], 60.0)
 
-    stage.cluster.on_message = kill_successor
+    stage.cluster.on_message.arm(kill_successor)
     stage.stall(stage.first, 20.0)
     renewers = stage.renewers(stage.others)
     stage.serve(stage.others, 10.0)
@@ -289,7 +289,7 @@ def test_transfers_that_keep_failing_become_rare(start: Start) -> None:
             attempts.append(message)
             message.to = NOBODY
 
-    stage.cluster.on_message = lose
+    stage.cluster.on_message.arm(lose)
     stage.stall(stage.first, 60.0)
     stage.serve(stage.others, 40.0)
     assert len(attempts) == 6
@@ -326,12 +326,14 @@ def test_members_with_fast_disks_campaign_first(start: Start, seed: int) -> None
     stage = start(5, seed)
     *slow, healthy = stage.others[:3]
     for number in slow:
-        stage.cluster.machines[number].sync_seconds = 2.0
+        stage.cluster.machines[number].set_sync_seconds(2.0)
     stage.serve([healthy], 4.0)
     stage.cluster.kill(stage.first, power=True)
     candidates: set[int] = set()
-    stage.cluster.on_message = lambda message: candidates.update(
-        number for number in slow if stage.replica(number).node.role is not Role.FOLLOWER
+    stage.cluster.on_message.arm(
+        lambda message: candidates.update(
+            number for number in slow if stage.replica(number).node.role is not Role.FOLLOWER
+        )
     )
     stage.run_for(2.5)
     assert not candidates

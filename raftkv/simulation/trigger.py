@@ -1,0 +1,30 @@
+"""Lets a fault wait for a moment in a run, such as an election or a vote."""
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+
+class Trigger(Generic[T]):
+    """Calls at most one callback whenever something happens."""
+
+    def __init__(self) -> None:
+        self._callback: Callable[[T], None] | None = None
+
+    def arm(self, callback: Callable[[T], None]) -> None:
+        """Call `callback` from now on, instead of any earlier one."""
+        self._callback = callback
+
+    def disarm(self) -> None:
+        """Call nothing from now on."""
+        self._callback = None
+
+    def is_armed_with(self, callback: Callable[[T], None]) -> bool:
+        """Return whether `callback` is the current one."""
+        return self._callback is callback
+
+    def fire(self, value: T) -> None:
+        """Pass `value` to the callback, if there is one."""
+        if self._callback is not None:
+            self._callback(value)
