@@ -8,7 +8,6 @@ it was at its first one.
 """
 
 from collections.abc import Sequence
-from typing import Final
 
 from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import encoding as enc
@@ -94,10 +93,7 @@ class Store(Keyspace):
             return self._conflict(request.txn)
         self.counts.ranges += 1
         body = self.put(request.put)
-        if body:
-            return SUCCEEDED + op_head(PUT, self.revision, len(body)) + body
-        revision = enc.varint(self.revision)
-        return _PUT_SUCCEEDED[len(revision)] + revision
+        return SUCCEEDED + op_head(PUT, self.revision, len(body)) + body
 
     def _conflict(self, request: rpc_pb2.TxnRequest) -> bytes | Txn:
         """Start a `CompareAndPut` whose compare fails. Kubernetes then reads the key."""
@@ -112,7 +108,3 @@ class Store(Keyspace):
         txn = Txn(self)
         finish(txn.prepare(request))
         return txn
-
-
-_PUT_SUCCEEDED: Final = {size: SUCCEEDED + op_head(PUT, 128 ** (size - 1), 0)[:-size] for size in range(1, 10)}
-"""The response to a `CompareAndPut` up to the revision at its end, by the size of that revision in bytes."""
