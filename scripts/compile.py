@@ -22,7 +22,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
-    "api/call_checks api/kv api/messages chunked observe/histogram",
+    "api/call_checks api/kv api/messages chunked observe/histogram wire",
     "http/connection http/frames http/hpack http/http2 http/limits http/requests http/stream",
     "mvcc/encoding mvcc/interval mvcc/keyspace mvcc/lmdb_backend mvcc/ranges mvcc/store mvcc/table mvcc/validate",
     "mvcc/duplicates mvcc/txn mvcc/view mvcc/writer",

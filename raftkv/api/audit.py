@@ -14,6 +14,8 @@ from google.protobuf.message import Message
 from raftkv.api.access import caller
 from raftkv.api.audit_fields import Fields, message_fields, request_fields, request_type
 from raftkv.api.audit_log import AuditLog
+from raftkv.mvcc.encoding import RESPONSE_HEADER
+from raftkv.mvcc.txn import SUCCEEDED
 from raftkv.pb import rpc_pb2
 from raftkv.rpc import Context, FramedMessages, Incoming, Method, Response, close_stream
 from raftkv.status import GO_NAMES, Code, StatusError
@@ -120,7 +122,7 @@ def response_fields(path: str, response: Response) -> Fields:
     """Return the revision of a response; also `succeeded` of a transaction, and the ID of a granted lease."""
     pieces = (response,) if isinstance(response, bytes) else islice(response, 2)
     head = b"".join(piece[:_MAX_HEADER_BYTES] for piece in pieces)
-    if head[:1] != b"\x0a":
+    if head[:1] != RESPONSE_HEADER:
         return {}
     end = 2 + head[1]
     fields: Fields = {}
@@ -129,7 +131,7 @@ def response_fields(path: str, response: Response) -> Fields:
         fields["revision"] = revision
     # Both messages have it in their second field: a bool in Txn, an integer in LeaseGrant.
     if path == "/etcdserverpb.KV/Txn":
-        fields["succeeded"] = head[end : end + 2] == b"\x10\x01"
+        fields["succeeded"] = head.startswith(SUCCEEDED, end)
     elif path == "/etcdserverpb.Lease/LeaseGrant":
         fields["ID"] = rpc_pb2.LeaseGrantResponse.FromString(head).ID
     return fields

@@ -4,18 +4,24 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
+from typing import Final
 
 from raftkv import errors
 from raftkv.api.access import authenticate, caller, check_user
 from raftkv.api.messages import decode
 from raftkv.lease import MAX_TTL_SECONDS
 from raftkv.mvcc import validate
-from raftkv.mvcc.encoding import bytes_field, int_field, varint
 from raftkv.pb import rpc_pb2
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context, Incoming
 from raftkv.status import Code, StatusError
 from raftkv.steps import OPERATION_COST, Steps, slices
+from raftkv.wire import bytes_field, field_tag, int_field
+
+_KEEP_ALIVE_ID: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "ID")
+_KEEP_ALIVE_TTL: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "TTL")
+_LEASES_LEASES: Final = field_tag(rpc_pb2.LeaseLeasesResponse, "leases")
+_STATUS_ID: Final = field_tag(rpc_pb2.LeaseStatus, "ID")
 
 MAX_RENEWALS_PER_BATCH = 1024
 """Maximum number of renewals on one stream that wait for the leader at the same time. Further requests are read
@@ -77,7 +83,7 @@ class LeaseService:
                     start, future = renewals[0]
                     ttl = await future
                     renewals.popleft()
-                    yield start + (b"\x18" + varint(ttl) if ttl else b"")
+                    yield start + int_field(_KEEP_ALIVE_TTL, ttl)
             if failure is not None:
                 raise failure
         finally:
@@ -100,7 +106,7 @@ class LeaseService:
         if context.on_request is not None:
             context.on_request(wanted, Code.OK)
         # The header is encoded before the renewal, at a revision at which the lease existed.
-        start = self._replica.header() + (b"\x10" + varint(lease_id) if lease_id else b"")
+        start = self._replica.header() + int_field(_KEEP_ALIVE_ID, lease_id)
         return start, self._leases.renew(lease_id)
 
     async def lease_time_to_live(self, request: bytes, context: Context) -> list[bytes]:
@@ -136,6 +142,7 @@ class LeaseService:
         pieces = [self._replica.header()]
         ranking = yield from self._leases.lessor.soonest_first()
         while some := ranking.take():
-            pieces.append(b"".join([bytes_field(b"\x12", int_field(b"\x08", lease_id)) for _, lease_id in some]))
+            statuses = [bytes_field(_LEASES_LEASES, int_field(_STATUS_ID, lease_id)) for _, lease_id in some]
+            pieces.append(b"".join(statuses))
             yield 2 * len(some)
         return pieces

@@ -1,13 +1,16 @@
 """KV.RangeStream. It is apart from `raftkv.api.kv` because mypyc cannot compile asynchronous generators."""
 
 from collections.abc import AsyncIterator
+from typing import Final
 
 from raftkv.api.access import caller
 from raftkv.mvcc import RangeStream
-from raftkv.mvcc.encoding import bytes_field
 from raftkv.pb import rpc_pb2
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context
+from raftkv.wire import bytes_field, field_tag
+
+_STREAM_RANGE_RESPONSE: Final = field_tag(rpc_pb2.RangeStreamResponse, "range_response")
 
 
 async def range_stream(
@@ -24,5 +27,5 @@ async def range_stream(
     header = replica.header()
     stream = RangeStream(replica.store, wanted, max_bytes)
     while not (part := await replica.scheduler.run(stream.next_part)).last:
-        yield bytes_field(b"\x0a", part.body)
-    yield bytes_field(b"\x0a", header + part.body)
+        yield bytes_field(_STREAM_RANGE_RESPONSE, part.body)
+    yield bytes_field(_STREAM_RANGE_RESPONSE, header + part.body)

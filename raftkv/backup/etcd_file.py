@@ -23,8 +23,11 @@ from google.protobuf.message import DecodeError
 from raftkv.backup.bbolt import DamagedFile, Database
 from raftkv.backup.snapshot_file import OfflineError, Progress, Summary, content_bytes, no_progress, unreadable
 from raftkv.lease import MAX_TTL_SECONDS
-from raftkv.mvcc.encoding import decode_varint
 from raftkv.pb import auth_pb2, kv_pb2
+from raftkv.wire import VARINT, decode_varint, split_tag
+
+LEASE_ID, LEASE_TTL, LEASE_REMAINING_TTL = 1, 2, 3
+"""Field numbers of etcd's `leasepb.Lease`, which is not part of its API and has no descriptor here."""
 
 N = TypeVar("N", auth_pb2.User, auth_pb2.Role)
 
@@ -197,19 +200,20 @@ def _member(name: bytes) -> int:
 
 
 def _lease(packed: bytes, encoded: bytes) -> LeaseRecord:
-    fields = {1: 0, 2: 0, 3: 0}
+    fields = {LEASE_ID: 0, LEASE_TTL: 0, LEASE_REMAINING_TTL: 0}
     offset = 0
     try:
         while offset < len(encoded):
             tag, offset = decode_varint(encoded, offset)
             value, offset = decode_varint(encoded, offset)
+            number, wire_type = split_tag(tag)
             # Leases contain only varints, which hold signed 64-bit numbers.
-            if tag & 7 or not 0 <= value < 1 << 64:
+            if wire_type != VARINT or not 0 <= value < 1 << 64:
                 raise DamagedFile(f"lease {packed.hex()} is malformed")
-            fields[tag >> 3] = value - (1 << 64) if value > _INT64_MAX else value
+            fields[number] = value - (1 << 64) if value > _INT64_MAX else value
     except IndexError:
         raise DamagedFile(f"lease {packed.hex()} is malformed") from None
-    found = LeaseRecord(fields[1], fields[2], fields[3])
+    found = LeaseRecord(fields[LEASE_ID], fields[LEASE_TTL], fields[LEASE_REMAINING_TTL])
     in_bounds = 0 < found.ttl <= MAX_TTL_SECONDS and 0 <= found.remaining <= found.ttl
     if not found.id or packed != _ID.pack(found.id) or not in_bounds:
         raise DamagedFile(f"lease {packed.hex()} is malformed")

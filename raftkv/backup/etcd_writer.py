@@ -20,14 +20,15 @@ from typing import Any, BinaryIO
 
 from raftkv.auth import stored_auth
 from raftkv.backup.bbolt import Writer
+from raftkv.backup.etcd_file import LEASE_ID, LEASE_REMAINING_TTL, LEASE_TTL
 from raftkv.lease import stored_leases
 from raftkv.mvcc import Tables, View, etcd_history, stored_compaction
-from raftkv.mvcc.encoding import int_field
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState
 from raftkv.replica.alarms import stored_alarms
 from raftkv.replica.apply import applied_position
 from raftkv.replica.membership import stored_conf_state, stored_members
+from raftkv.wire import VARINT, int_field, tag
 
 Items = Iterator[tuple[bytes, bytes]]
 STORAGE_VERSION = b"3.6.0"
@@ -71,8 +72,9 @@ def write_etcd_file(tables: Tables, file: BinaryIO) -> None:
 
 def _leases(tables: Tables) -> Items:
     for lease in stored_leases(tables):
-        fields = int_field(b"\x08", lease.id), int_field(b"\x10", lease.ttl), int_field(b"\x18", lease.remaining_ttl)
-        yield lease.id.to_bytes(8, "big", signed=True), b"".join(fields)
+        fields = {LEASE_ID: lease.id, LEASE_TTL: lease.ttl, LEASE_REMAINING_TTL: lease.remaining_ttl}
+        encoded = b"".join(int_field(tag(number, VARINT), value) for number, value in fields.items())
+        yield lease.id.to_bytes(8, "big", signed=True), encoded
 
 
 def _meta(tables: Tables) -> dict[bytes, bytes]:

@@ -24,6 +24,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.gateway.json_text import InvalidJson, Number, dumps, parse_first_value
+from raftkv.wire import LENGTH_DELIMITED, split_tag
 
 M = TypeVar("M", bound=Message)
 
@@ -32,7 +33,6 @@ MAX_DEPTH = 100
 PIECE_BYTES = 32 << 10
 """Size of the encoded fields that are converted to JSON at once."""
 
-_LENGTH_DELIMITED = 2
 _INTEGERS = {
     "enum": (-(1 << 31), 1 << 31),
     "int32": (-(1 << 31), 1 << 31),
@@ -103,7 +103,8 @@ def _field(encoded: memoryview, offset: int) -> tuple[int, int, int]:
     fields."""
     tag, start = _varint(encoded, offset)
     value, end = _varint(encoded, start)
-    return (tag >> 3, end, end + value) if tag & 7 == _LENGTH_DELIMITED else (tag >> 3, start, end)
+    number, wire_type = split_tag(tag)
+    return (number, end, end + value) if wire_type == LENGTH_DELIMITED else (number, start, end)
 
 
 def _varint(encoded: memoryview, offset: int) -> tuple[int, int]:

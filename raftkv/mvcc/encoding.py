@@ -9,78 +9,52 @@ from collections.abc import Iterable
 from typing import Final
 
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.wire import decode_varint, field_tag, varint
 
-FIELD_2: Final = b"\x12"
-FIELD_3: Final = b"\x1a"
+RESPONSE_HEADER: Final = field_tag(rpc_pb2.RangeResponse, "header")
+"""The tag of the header, which is the same in all responses."""
+HEADER_REVISION: Final = field_tag(rpc_pb2.ResponseHeader, "revision")
 
-_SMALL: Final = [bytes([value]) if value < 128 else bytes([value & 127 | 128, value >> 7]) for value in range(1 << 14)]
-"""Precomputed varints of one and two bytes: most lengths and versions."""
-_LOW: Final = [bytes([value & 127 | 128, value >> 7 | 128]) for value in range(1 << 14)]
-"""The first two bytes of longer varints."""
-
-
-def varint(value: int) -> bytes:
-    """Encode an integer as a protobuf varint. Negative int64 values take ten bytes."""
-    if 0 <= value < 1 << 14:
-        return _SMALL[value]
-    if 0 <= value < 1 << 28:
-        # The fast path for most revisions.
-        return _LOW[value & 0x3FFF] + _SMALL[value >> 14]
-    value &= (1 << 64) - 1
-    out = bytearray()
-    while value >= 128:
-        out.append(value & 127 | 128)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
-
-
-def int_field(tag: bytes, value: int) -> bytes:
-    """Encode a varint field; 0 is omitted."""
-    return tag + varint(value) if value else b""
-
-
-def bytes_field(tag: bytes, value: bytes) -> bytes:
-    """Encode a bytes or message field, even if it is empty."""
-    return tag + varint(len(value)) + value
+KV: Final = field_tag(rpc_pb2.RangeResponse, "kvs")
+"""The tag with which an encoded KeyValue starts."""
+KV_KEY: Final = field_tag(kv_pb2.KeyValue, "key")
+_KV_CREATE_REVISION: Final = field_tag(kv_pb2.KeyValue, "create_revision")
+_KV_MOD_REVISION: Final = field_tag(kv_pb2.KeyValue, "mod_revision")
+_KV_VERSION: Final = field_tag(kv_pb2.KeyValue, "version")
+_KV_VALUE: Final = field_tag(kv_pb2.KeyValue, "value")
+_KV_VALUE_BYTE: Final = _KV_VALUE[0]
+_KV_LEASE: Final = field_tag(kv_pb2.KeyValue, "lease")
 
 
 def encode_kv(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> bytes:
     """Encode a KeyValue."""
-    parts = [b"\x0a", varint(len(key)), key, b"\x10", varint(create), b"\x18", varint(mod), b"\x20", varint(version)]
+    parts = [
+        KV_KEY, varint(len(key)), key,
+        _KV_CREATE_REVISION, varint(create),
+        _KV_MOD_REVISION, varint(mod),
+        _KV_VERSION, varint(version),
+    ]  # fmt: skip
     if value:
-        parts += (b"\x2a", varint(len(value)), value)
+        parts += (_KV_VALUE, varint(len(value)), value)
     if lease:
-        parts += (b"\x30", varint(lease))
+        parts += (_KV_LEASE, varint(lease))
     body = b"".join(parts)
-    return b"".join((FIELD_2, varint(len(body)), body))
+    return b"".join((KV, varint(len(body)), body))
 
 
 def encode_tombstones(keys: Iterable[bytes], mod: int) -> list[bytes]:
     """Encode the KeyValues of deletions at one revision: each has the key and this revision."""
-    tail = b"\x18" + varint(mod)
+    tail = _KV_MOD_REVISION + varint(mod)
     heads: dict[int, bytes] = {}
     encoded = []
     for key in keys:
         size = len(key)
         head = heads.get(size)
         if head is None:
-            before_key = b"\x0a" + varint(size)
-            head = heads[size] = FIELD_2 + varint(len(before_key) + size + len(tail)) + before_key
+            before_key = KV_KEY + varint(size)
+            head = heads[size] = KV + varint(len(before_key) + size + len(tail)) + before_key
         encoded.append(head + key + tail)
     return encoded
-
-
-def decode_varint(data: bytes, offset: int) -> tuple[int, int]:
-    """Return the integer at `offset`, and the offset after it."""
-    byte = data[offset]
-    value, shift = byte & 127, 7
-    while byte > 127:
-        offset += 1
-        byte = data[offset]
-        value |= (byte & 127) << shift
-        shift += 7
-    return value, offset + 1
 
 
 def decode_kv(encoded_kv: bytes) -> kv_pb2.KeyValue:
@@ -126,7 +100,7 @@ def kv_metadata(encoded_kv: bytes) -> tuple[int, int, int]:
     """Return create revision, version and lease of an encoded KeyValue, without copying its value."""
     create, at = decode_varint(encoded_kv, _after_key(encoded_kv))
     version, at = decode_varint(encoded_kv, _after_varint(encoded_kv, at + 1) + 1)
-    if at < len(encoded_kv) and encoded_kv[at] == 0x2A:
+    if at < len(encoded_kv) and encoded_kv[at] == _KV_VALUE_BYTE:
         length, at = decode_varint(encoded_kv, at + 1)
         at += length
     return create, version, kv_pb2.KeyValue.FromString(encoded_kv[at:]).lease if at < len(encoded_kv) else 0
@@ -137,8 +111,8 @@ def without_value(encoded_kv: bytes) -> bytes:
     start, at = _after_varint(encoded_kv, 1), _after_key(encoded_kv) - 1
     for _ in range(3):
         at = _after_varint(encoded_kv, at + 1)
-    if encoded_kv[at : at + 1] != b"\x2a":
+    if encoded_kv[at : at + 1] != _KV_VALUE:
         return encoded_kv
     length, value = decode_varint(encoded_kv, at + 1)
     body = encoded_kv[start:at] + encoded_kv[value + length :]
-    return b"".join((FIELD_2, varint(len(body)), body))
+    return b"".join((KV, varint(len(body)), body))

@@ -17,9 +17,10 @@ import google_crc32c
 
 from raftkv import errors
 from raftkv.mvcc.backend import RECORD, REVISIONS, Tables
-from raftkv.mvcc.encoding import FIELD_2, bytes_field, kv_key
+from raftkv.mvcc.encoding import KV, KV_KEY, kv_key
 from raftkv.mvcc.records import DELETED, REVISION, stored_bump, stored_compaction, stored_revision
 from raftkv.mvcc.store import Store
+from raftkv.wire import bytes_field
 
 
 def etcd_history(tables: Tables) -> Iterator[tuple[bytes, bytes]]:
@@ -35,7 +36,7 @@ def _bump_records(tables: Tables) -> list[tuple[bytes, bytes]]:
     watches would have to skip it. It is never above the compacted revision.
     """
     revision = stored_bump(tables)
-    return [(REVISION.pack(revision, 0), bytes_field(FIELD_2, b""))] if revision else []
+    return [(REVISION.pack(revision, 0), bytes_field(KV, b""))] if revision else []
 
 
 def _etcd_items(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
@@ -44,7 +45,7 @@ def _etcd_items(records: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes,
         # The sub revision has 4 bytes here and 8 in etcd.
         key = revision[:8] + b"_\0\0\0\0" + revision[8:]
         if record[0] == DELETED[0]:
-            yield key + b"t", bytes_field(b"\x0a", record[len(DELETED) :])
+            yield key + b"t", bytes_field(KV_KEY, record[len(DELETED) :])
         else:
             # Skip the tag and the length.
             start = 2

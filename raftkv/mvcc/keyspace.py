@@ -20,8 +20,13 @@ from raftkv.mvcc.backend import META, REVISIONS, Backend, Flush
 from raftkv.mvcc.interval import Interval
 from raftkv.mvcc.records import COMPACTED, CURRENT, DELETED, NUMBER, REVISION, stored_compaction, stored_revision
 from raftkv.mvcc.table import KeyLifetimes, Position, ShardedDict, SortedTable
-from raftkv.pb import rpc_pb2
+from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, SLICE_ITEMS
+from raftkv.wire import bytes_field, field_tag, varint
+
+_WATCH_EVENTS: Final = field_tag(rpc_pb2.WatchResponse, "events")
+_EVENT_DELETE: Final = field_tag(kv_pb2.Event, "type") + varint(kv_pb2.Event.DELETE)
+_EVENT_PREV_KV: Final = field_tag(kv_pb2.Event, "prev_kv")
 
 COMPACTION_KEYS = 100
 """Number of keys that compaction reads ahead."""
@@ -92,7 +97,7 @@ class Event:
         self._plain = self._with_previous = b""
 
     def encoded(self, with_previous: bool) -> bytes:
-        """Return the event as field 11 of a WatchResponse."""
+        """Return the event as an element of `WatchResponse.events`."""
         if not with_previous:
             self._plain = self._plain or self._encode(None)
             return self._plain
@@ -101,8 +106,8 @@ class Event:
         return self._with_previous
 
     def _encode(self, previous: bytes | None) -> bytes:
-        body = b"\x08\x01" + self.encoded_kv if self.deleted else self.encoded_kv
-        return enc.bytes_field(b"\x5a", body if previous is None else body + enc.FIELD_3 + previous[1:])
+        body = _EVENT_DELETE + self.encoded_kv if self.deleted else self.encoded_kv
+        return bytes_field(_WATCH_EVENTS, body if previous is None else body + _EVENT_PREV_KV + previous[1:])
 
 
 class LeaseAttachments(Protocol):

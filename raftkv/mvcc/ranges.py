@@ -18,6 +18,7 @@ from raftkv.mvcc.validate import has_revision_filter
 from raftkv.mvcc.view import ReadView
 from raftkv.pb import rpc_pb2
 from raftkv.steps import BYTES_PER_UNIT, LARGE, OPERATION_COST, SORT_COST, Ranking, Steps
+from raftkv.wire import field_tag, int_field, true_field
 
 _SORT_FIELDS: Final[dict[int, str]] = {
     rpc_pb2.RangeRequest.VERSION: "version",
@@ -27,7 +28,9 @@ _SORT_FIELDS: Final[dict[int, str]] = {
 }
 _DESCEND: Final = rpc_pb2.RangeRequest.DESCEND
 _NO_MAXIMUM: Final = (1 << 62) - 1
-COUNT_OF_ONE: Final = b"\x20\x01"
+_RANGE_HAS_MORE: Final = true_field(rpc_pb2.RangeResponse, "more")
+_RANGE_COUNT: Final = field_tag(rpc_pb2.RangeResponse, "count")
+COUNT_OF_ONE: Final = int_field(_RANGE_COUNT, 1)
 
 LARGE_KEYS: Final = 2_000
 """Number of small keys above which a response is large."""
@@ -176,7 +179,7 @@ class RangeStream:
 
 
 def _tail(count: int, *, more: bool) -> bytes:
-    return (b"\x18\x01" if more else b"") + enc.int_field(b"\x20", count)
+    return (_RANGE_HAS_MORE if more else b"") + int_field(_RANGE_COUNT, count)
 
 
 def _filter(encoded_kvs: list[bytes], request: rpc_pb2.RangeRequest) -> list[bytes]:

@@ -24,9 +24,9 @@ from raftkv.mvcc.view import ReadView
 from raftkv.mvcc.writer import Writer
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, SLICE_ITEMS, Steps
+from raftkv.wire import field_tag, int_field, true_field, varint
 
 _Compare = rpc_pb2.Compare
-SUCCEEDED: Final = b"\x10\x01"
 _MISSING = kv_pb2.KeyValue()
 _FIELDS: dict[int, str] = {
     _Compare.VERSION: "version",
@@ -41,11 +41,12 @@ _RESULTS: dict[int, Callable[[Any, Any], bool]] = {
     _Compare.GREATER: operator.gt,
     _Compare.LESS: operator.lt,
 }
-RANGE: Final = b"\x0a"
-PUT: Final = b"\x12"
-_DELETE: Final = b"\x1a"
-_TXN: Final = b"\x22"
-"""The tags of the fields of ResponseOp."""
+SUCCEEDED: Final = true_field(rpc_pb2.TxnResponse, "succeeded")
+_TXN_RESPONSES: Final = field_tag(rpc_pb2.TxnResponse, "responses")
+RANGE: Final = field_tag(rpc_pb2.ResponseOp, "response_range")
+PUT: Final = field_tag(rpc_pb2.ResponseOp, "response_put")
+_DELETE: Final = field_tag(rpc_pb2.ResponseOp, "response_delete_range")
+_TXN: Final = field_tag(rpc_pb2.ResponseOp, "response_txn")
 
 Branch = tuple[bool, list[tuple[bytes, Any]]]
 """Whether the compares hold, and the operations that will run: a tag, with the request or the nested branch."""
@@ -256,11 +257,11 @@ def satisfies(kv: kv_pb2.KeyValue, compare: rpc_pb2.Compare) -> bool:
 
 def op_head(tag: bytes, revision: int, body_bytes: int) -> bytes:
     """Encode an element of `TxnResponse.responses` up to its body. Its header has only the revision, if any."""
-    header = enc.int_field(b"\x18", revision)
+    header = int_field(enc.HEADER_REVISION, revision)
     size = 2 + len(header) + body_bytes
-    length = enc.varint(size)
-    outer = enc.varint(1 + len(length) + size)
-    return b"".join((b"\x1a", outer, tag, length, b"\x0a", enc.varint(len(header)), header))
+    length = varint(size)
+    outer = varint(1 + len(length) + size)
+    return b"".join((_TXN_RESPONSES, outer, tag, length, enc.RESPONSE_HEADER, varint(len(header)), header))
 
 
 def _embed(response: ChunkedMessage, tag: bytes, revision: int, body: ChunkedMessage) -> int:

@@ -2,12 +2,17 @@
 
 from collections.abc import Sequence
 from itertools import repeat
+from typing import Final
 
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.interval import interval
 from raftkv.mvcc.keyspace import Event, Keyspace
 from raftkv.mvcc.table import Position
 from raftkv.pb import rpc_pb2
+from raftkv.wire import field_tag, int_field
+
+_DELETE_DELETED: Final = field_tag(rpc_pb2.DeleteRangeResponse, "deleted")
+_DELETE_PREV_KVS: Final = field_tag(rpc_pb2.DeleteRangeResponse, "prev_kvs")
 
 
 class Writer:
@@ -61,9 +66,9 @@ class Writer:
             # Faster than an interval, and a transaction may delete thousands of single keys.
             keys = [] if self._keyspace.newest(key) is None else [key]
         deleted = self.delete(keys) if keys else []
-        body = enc.int_field(b"\x10", len(deleted))
+        body = int_field(_DELETE_DELETED, len(deleted))
         if request.prev_kv:
-            body += b"".join(enc.FIELD_3 + encoded_kv[1:] for encoded_kv in deleted)
+            body += b"".join(_DELETE_PREV_KVS + encoded_kv[1:] for encoded_kv in deleted)
         return body
 
     def delete(self, keys: Sequence[bytes]) -> list[bytes]:

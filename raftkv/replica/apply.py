@@ -13,7 +13,7 @@ import struct
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from raftkv import errors
 from raftkv.auth import AuthStore
@@ -22,7 +22,7 @@ from raftkv.auth.passwords import decode_hash
 from raftkv.chunked import ChunkedMessage
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import META, Store, StoreReplacedError, Tables, Txn
-from raftkv.mvcc.encoding import int_field, varint
+from raftkv.mvcc.encoding import HEADER_REVISION, RESPONSE_HEADER
 from raftkv.mvcc.interval import interval
 from raftkv.mvcc.validate import CompareAndPut, as_compare_and_put
 from raftkv.pb import log_pb2, rpc_pb2
@@ -34,6 +34,13 @@ from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.timings import Timings
 from raftkv.status import StatusError
 from raftkv.steps import BYTES_PER_UNIT, Steps, finish
+from raftkv.wire import field_tag, int_field, varint
+
+_HEADER_CLUSTER_ID: Final = field_tag(rpc_pb2.ResponseHeader, "cluster_id")
+_HEADER_MEMBER_ID: Final = field_tag(rpc_pb2.ResponseHeader, "member_id")
+_HEADER_RAFT_TERM: Final = field_tag(rpc_pb2.ResponseHeader, "raft_term")
+_GRANT_ID: Final = field_tag(rpc_pb2.LeaseGrantResponse, "ID")
+_GRANT_TTL: Final = field_tag(rpc_pb2.LeaseGrantResponse, "TTL")
 
 _APPLIED = b"applied"
 LONG_KEYS = 5000
@@ -64,7 +71,7 @@ class HeaderEncoder:
     """Encodes `etcdserverpb.ResponseHeader` as field 1 of a response."""
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
-        self._member = b"\x08" + varint(cluster_id) + b"\x10" + varint(member_id)
+        self._member = _HEADER_CLUSTER_ID + varint(cluster_id) + _HEADER_MEMBER_ID + varint(member_id)
         self._revision = self._term = -1
         self._term_field = b""
         self._encoded = b""
@@ -73,10 +80,10 @@ class HeaderEncoder:
     def encode(self, revision: int, term: int) -> bytes:
         """Encode a header. A revision or term of 0 is omitted, as in protobuf."""
         if term != self._term:
-            self._revision, self._term, self._term_field = -1, term, int_field(b"\x20", term)
+            self._revision, self._term, self._term_field = -1, term, int_field(_HEADER_RAFT_TERM, term)
         if revision != self._revision:
-            body = self._member + int_field(b"\x18", revision) + self._term_field
-            self._revision, self._encoded = revision, b"\x0a" + varint(len(body)) + body
+            body = self._member + int_field(HEADER_REVISION, revision) + self._term_field
+            self._revision, self._encoded = revision, RESPONSE_HEADER + varint(len(body)) + body
         return self._encoded
 
 
@@ -292,7 +299,7 @@ class Applier:
     def _grant_lease(self, request: rpc_pb2.LeaseGrantRequest) -> bytes:
         lease = self._leases.grant(request.ID, request.TTL)
         self._timings.lease_ttl.observe(lease.ttl)
-        return b"\x10" + varint(lease.id) + b"\x18" + varint(lease.ttl)
+        return _GRANT_ID + varint(lease.id) + _GRANT_TTL + varint(lease.ttl)
 
     def _expire_leases(self, request: log_pb2.LeaseExpiry) -> None:
         if request.term == self.term:

@@ -13,15 +13,17 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from raftkv import errors
 from raftkv.lease import LeaseStore, Lessor
-from raftkv.mvcc.encoding import bytes_field
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import NodeId, Role
 from raftkv.status import StatusError
 from raftkv.steps import SORT_COST, Ranking, Steps, slices
+from raftkv.wire import bytes_field, field_tag
+
+_TIME_TO_LIVE_KEYS: Final = field_tag(rpc_pb2.LeaseTimeToLiveResponse, "keys")
 
 if TYPE_CHECKING:
     from raftkv.replica.replica import Replica
@@ -319,6 +321,6 @@ def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, keys: list[bytes]) -> 
         ranking.add(some)
     pieces = [response.SerializeToString()]
     while some := ranking.take():
-        pieces.append(b"".join([bytes_field(b"\x2a", key) for key in some]))
+        pieces.append(b"".join([bytes_field(_TIME_TO_LIVE_KEYS, key) for key in some]))
         yield 2 * len(some)
     return b"".join(pieces)

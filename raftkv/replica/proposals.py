@@ -20,19 +20,19 @@ from typing import Any, Final
 
 from raftkv import errors
 from raftkv.auth import Caller
-from raftkv.mvcc.encoding import varint
 from raftkv.pb import log_pb2
 from raftkv.raft import ProposalDropped
 from raftkv.replica.failures import UnknownEntry
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.rpc.framing import decode
 from raftkv.status import StatusError
+from raftkv.wire import field_tag, varint
 
-_TAGS: Final = {field.name: varint(field.number << 3 | 2) for field in log_pb2.Proposal.DESCRIPTOR.fields}
-"""Encoded tag of each operation in `raftkvpb.Proposal`, and of `caller`."""
+_TAGS: Final = {name: field_tag(log_pb2.Proposal, name) for name in log_pb2.Proposal.DESCRIPTOR.fields_by_name}
+"""Encoded tag of each field of `raftkvpb.Proposal`, by name."""
 _ID: Final = struct.Struct("<BQ")
-_ID_TAG: Final = log_pb2.Proposal.ID_FIELD_NUMBER << 3 | 1
-_PROPOSAL_TAG: Final = b"\x0a"
+_ID_TAG: Final = _TAGS["id"][0]
+_PROPOSAL_TAG: Final = field_tag(log_pb2.Batch, "proposals")
 
 
 def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Caller | None = None) -> bytes:

@@ -7,9 +7,11 @@ import struct
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from operator import attrgetter
+from typing import Final
 
 from raftkv.mvcc import Event
-from raftkv.mvcc.encoding import bytes_field, int_field
+from raftkv.pb import rpc_pb2
+from raftkv.wire import bytes_field, field_tag, int_field, true_field
 
 PREV_KV = 1
 NO_PUT = 2
@@ -22,9 +24,12 @@ MAX_HEAD_BYTES = 128
 MERGE_BYTES = 256 << 10
 """Size above which no further revision is added to a response. The events of one revision always share a response."""
 
-CREATED = b"\x18\x01"
-_CANCELED = b"\x20\x01"
-_FRAGMENT = b"\x38\x01"
+CREATED: Final = true_field(rpc_pb2.WatchResponse, "created")
+_CANCELED: Final = true_field(rpc_pb2.WatchResponse, "canceled")
+_FRAGMENT: Final = true_field(rpc_pb2.WatchResponse, "fragment")
+_WATCH_ID: Final = field_tag(rpc_pb2.WatchResponse, "watch_id")
+_WATCH_COMPACT_REVISION: Final = field_tag(rpc_pb2.WatchResponse, "compact_revision")
+_WATCH_CANCEL_REASON: Final = field_tag(rpc_pb2.WatchResponse, "cancel_reason")
 _PREFIX = struct.Struct(">BI")
 _REVISION = attrgetter("revision")
 
@@ -51,13 +56,13 @@ class EventBatch:
         """Return the part of the response before the events, of at most `MAX_HEAD_BYTES`."""
         head = self._heads.get(watch_id)
         if head is None:
-            fields = self.header + int_field(b"\x10", watch_id)
+            fields = self.header + int_field(_WATCH_ID, watch_id)
             head = self._heads[watch_id] = _PREFIX.pack(0, len(fields) + self.size) + fields
         return head
 
     def fragments(self, watch_id: int, max_bytes: int) -> list[bytes]:
         """Split the response between events into responses below `max_bytes`. A larger event gets its own response."""
-        base = len(self.header) + len(int_field(b"\x10", watch_id)) + len(_FRAGMENT)
+        base = len(self.header) + len(int_field(_WATCH_ID, watch_id)) + len(_FRAGMENT)
         groups: list[list[bytes]] = []
         size = max_bytes
         for event in self.events:
@@ -117,7 +122,7 @@ def first_batch(
 
 def encode_response(header: bytes, watch_id: int, fields: bytes = b"") -> bytes:
     """Encode a WatchResponse. Without further fields, it reports progress."""
-    message = header + int_field(b"\x10", watch_id) + fields
+    message = header + int_field(_WATCH_ID, watch_id) + fields
     return _PREFIX.pack(0, len(message)) + message
 
 
@@ -128,5 +133,7 @@ def encode_canceled(
 
     `compact_revision` is set if the watcher needs history that was compacted.
     """
-    fields = (CREATED if created else b"") + _CANCELED + int_field(b"\x28", compact_revision)
-    return encode_response(header, watch_id, fields + bytes_field(b"\x32", reason.encode()) if reason else fields)
+    fields = (CREATED if created else b"") + _CANCELED + int_field(_WATCH_COMPACT_REVISION, compact_revision)
+    if reason:
+        fields += bytes_field(_WATCH_CANCEL_REASON, reason.encode())
+    return encode_response(header, watch_id, fields)

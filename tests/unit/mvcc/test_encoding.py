@@ -1,20 +1,18 @@
-"""Varints and KeyValues, compared with protobuf's."""
+"""KeyValues, compared with protobuf's."""
 
 import pytest
 
-from raftkv.mvcc.encoding import decode_varint, encode_kv, kv_key, kv_metadata, kv_mod_revision, varint, without_value
-from raftkv.pb import kv_pb2
+from raftkv.mvcc.encoding import encode_kv, kv_key, kv_metadata, kv_mod_revision, without_value
+from raftkv.pb import kv_pb2, rpc_pb2
 
 EDGES = sorted({min(max(0, (1 << bits) + step), (1 << 63) - 1) for bits in range(0, 64, 7) for step in (-1, 0, 1)})
 
 
-@pytest.mark.parametrize("value", [*EDGES, -1, -(1 << 63)])
-def test_varints_match_protobuf(value: int) -> None:
-    encoded = varint(value)
-    assert kv_pb2.KeyValue.FromString(b"\x18" + encoded).mod_revision == value
-    if value:
-        assert kv_pb2.KeyValue(mod_revision=value).SerializeToString() == b"\x18" + encoded
-    assert decode_varint(b"x" + encoded + b"\xff", 1) == (value & ((1 << 64) - 1), 1 + len(encoded))
+def test_an_encoded_key_value_fits_every_message_that_includes_it_unchanged() -> None:
+    encoded = encode_kv(b"key", 2, 3, 4, b"value", 5)
+    kv = kv_pb2.KeyValue(key=b"key", create_revision=2, mod_revision=3, version=4, value=b"value", lease=5)
+    for message in (rpc_pb2.RangeResponse(kvs=[kv]), rpc_pb2.PutResponse(prev_kv=kv), kv_pb2.Event(kv=kv)):
+        assert message.SerializeToString() == encoded
 
 
 @pytest.mark.parametrize("key_bytes", [1, 127, 128, 20_000])
