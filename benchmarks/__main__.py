@@ -11,14 +11,16 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks import awake, engines, machine, plots, report
-from benchmarks.arguments import count, counts, loads, some_of
-from benchmarks.command_line import CLI
-from benchmarks.measure import Cell, Plan, measure
-from benchmarks.mixing import BACKGROUND, MIXED
-from benchmarks.renewing import RENEW
-from benchmarks.watching import FAN_OUT, WATCH
-from benchmarks.work import KEYSPACE, MEMORY, OVERLOADED, RESTART, VALUES, WATCHERS, WORKS
+from benchmarks.argument_types import count, counts, loads, some_of
+from benchmarks.machine import description, keep_awake
+from benchmarks.reports import plots, table
+from benchmarks.runner.phases import Cell, Plan, measure
+from benchmarks.scenarios.cli_get import CLI
+from benchmarks.scenarios.lease_renewal import RENEW
+from benchmarks.scenarios.mixed import BACKGROUND, MIXED
+from benchmarks.scenarios.repeated_request import KEYSPACE, MEMORY, OVERLOADED, RESTART, VALUES, WATCHERS, WORKS
+from benchmarks.scenarios.watch import FAN_OUT, WATCH
+from benchmarks.servers import engines
 
 USUAL = ("put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART)
 NAMES = (*WORKS, MIXED, OVERLOADED, BACKGROUND, RENEW, FAN_OUT, WATCH, CLI, MEMORY, RESTART, VALUES, KEYSPACE, WATCHERS)
@@ -86,26 +88,26 @@ def main(argv: Sequence[str] | None = None) -> int:
     command = f"make bench ARGS={shlex.quote(shlex.join(argv))}" if argv else "make bench"
     with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=arguments.dir) as name:
         directory = Path(name).resolve()
-        properties = machine.describe(directory, plan.contenders)
+        properties = description.describe(directory, plan.contenders)
         properties["load average before"] = f"{os.getloadavg()[0]:.2f}"
         properties["CPUs"] = "may sleep" if arguments.let_sleep else "kept awake"
         cells: list[Cell] = []
         complete = False
         try:
-            with contextlib.nullcontext() if arguments.let_sleep else awake.processors():
+            with contextlib.nullcontext() if arguments.let_sleep else keep_awake.processors():
                 cells.extend(measure(plan, directory))
             complete = True
         except (engines.EngineError, RuntimeError, KeyboardInterrupt) as error:
             print(f"The table is incomplete: {str(error) or 'interrupted'}", file=sys.stderr)
-    text = report.markdown(cells, properties, command)
+    text = table.markdown(cells, properties, command)
     print(text)
     if arguments.json is not None:
-        arguments.json.write_text(json.dumps(report.document(cells, properties, command), indent=1) + "\n")
+        arguments.json.write_text(json.dumps(table.document(cells, properties, command), indent=1) + "\n")
     if arguments.plots is not None:
         for path in plots.write(cells, arguments.plots):
             print(path, file=sys.stderr)
     if arguments.write and complete:
-        report.write_readme(text)
+        table.write_readme(text)
     return 1 if not complete or any(cell.failure is not None for cell in cells) else 0
 
 

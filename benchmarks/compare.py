@@ -16,11 +16,13 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from benchmarks import awake, engines, machine, report
-from benchmarks.arguments import at_least, count, counts, loads, some_of
-from benchmarks.load import Load
-from benchmarks.measure import Cell, Plan, measure
-from benchmarks.work import WORKS
+from benchmarks.argument_types import at_least, count, counts, loads, some_of
+from benchmarks.generators.h2load import Load
+from benchmarks.machine import description, keep_awake
+from benchmarks.reports.table import document
+from benchmarks.runner.phases import Cell, Plan, measure
+from benchmarks.scenarios.repeated_request import WORKS
+from benchmarks.servers import engines
 
 HERE = "."
 """Stands for the working tree, including uncommitted changes."""
@@ -61,19 +63,19 @@ def main(argv: Sequence[str] | None = None) -> int:
             tls=(options.tls,),
             contenders=(engines.sources(f"A ({options.a})", first), engines.sources(f"B ({options.b})", second)),
         )
-        stack.enter_context(awake.processors())
+        stack.enter_context(keep_awake.processors())
         try:
             cells = list(measure(plan, directory))
         except (engines.EngineError, RuntimeError) as error:
             print(error, file=sys.stderr)
             return 1
-        properties = machine.describe(directory)
+        properties = description.describe(directory)
     for name in ("machine", "disk", "h2load"):
         print(f"- {name}: {properties[name]}")
     print(f"- A: {_described(options.a)}\n- B: {_described(options.b)}\n")
     print("\n".join(table(cells)))
     if options.json is not None:
-        options.json.write_text(json.dumps(report.document(cells, properties, "make bench-compare"), indent=1) + "\n")
+        options.json.write_text(json.dumps(document(cells, properties, "make bench-compare"), indent=1) + "\n")
     return 1 if any(cell.failure is not None for cell in cells) else 0
 
 

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import grpc
 
-from benchmarks.engines import CONTENDERS, Contender, Engine, EngineError, Member, missing, running
-from benchmarks.machine import describe
-from benchmarks.wire import PUT
+from benchmarks.clients.grpc_channel import PUT
+from benchmarks.machine.description import describe
+from benchmarks.servers.engines import CONTENDERS, Contender, Engine, EngineError, Member, missing, running
 from raftkv.pb import rpc_pb2 as pb
 
 ATTEMPT_SECONDS = 0.25

@@ -8,14 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import awake, calm, engines, report
 from benchmarks.__main__ import main
-from benchmarks.load import CheckFailed
-from benchmarks.measure import Cell
-from benchmarks.renewing import RENEWALS, RenewJob, grant_many
-from benchmarks.restart import restart, store_small
-from benchmarks.wire import Connection
-from benchmarks.work import PUT, WORKS, store_many
+from benchmarks.clients.grpc_channel import Connection
+from benchmarks.generators.h2load import CheckFailed
+from benchmarks.machine import keep_awake, wait_idle
+from benchmarks.reports import table
+from benchmarks.runner.phases import Cell
+from benchmarks.scenarios.lease_renewal import RENEWALS, RenewJob, grant_many
+from benchmarks.scenarios.repeated_request import PUT, WORKS, store_many
+from benchmarks.scenarios.restart import restart, store_small
+from benchmarks.servers import engines
 
 needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
 
@@ -115,7 +117,7 @@ def test_all_keys_are_stored_before_a_benchmark(tmp_path: Path) -> None:
 
 @needs_h2load
 def test_stored_keys_are_counted_after_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("benchmarks.restart.SINGLE_PUTS", 250)
+    monkeypatch.setattr("benchmarks.scenarios.restart.SINGLE_PUTS", 250)
     with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
         store_small(engine, 500)
         found = restart(engine, 2)
@@ -140,15 +142,15 @@ def test_every_lease_renewal_is_counted_and_a_missing_lease_fails(tmp_path: Path
 
 @pytest.mark.skipif(not hasattr(os, "SCHED_IDLE"), reason="this system has no SCHED_IDLE")
 def test_an_idle_priority_process_keeps_each_processor_awake() -> None:
-    with awake.processors() as keepers:
+    with keep_awake.processors() as keepers:
         assert {os.sched_getscheduler(keeper) for keeper in keepers} == {os.SCHED_IDLE}
         assert sorted(os.sched_getaffinity(keeper).pop() for keeper in keepers) == sorted(os.sched_getaffinity(0))
         deadline = time.monotonic() + 30
-        while not awake.cpu_seconds() and time.monotonic() < deadline:
+        while not keep_awake.cpu_seconds() and time.monotonic() < deadline:
             time.sleep(0.01)
-        assert awake.cpu_seconds() > 0
+        assert keep_awake.cpu_seconds() > 0
     assert not any(Path(f"/proc/{keeper}").exists() for keeper in keepers)
-    assert awake.cpu_seconds() == 0
+    assert keep_awake.cpu_seconds() == 0
 
 
 def test_a_missing_program_is_named(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
@@ -161,15 +163,15 @@ def test_the_table_is_written_between_the_markers_in_the_readme(tmp_path: Path) 
     cell = Cell(members=3, work="put", title="Put", load="1×1", unit="/s")
     cell.figures = {"etcd": [100.0, 300.0, 200.0], "plain": [50.0, 150.0, 100.0]}
     cell.cpu = {"etcd": [10.0], "plain": [20.0]}
-    text = report.markdown([cell], {"disk": "slow"}, "make bench")
+    text = table.markdown([cell], {"disk": "slow"}, "make bench")
     readme = tmp_path / "README.md"
-    readme.write_text(f"before\n{report.BEGIN}\nold\n{report.END}\nafter\n")
-    report.write_readme(text, readme)
-    assert readme.read_text() == f"before\n{report.BEGIN}\n{text}\n{report.END}\nafter\n"
+    readme.write_text(f"before\n{table.BEGIN}\nold\n{table.END}\nafter\n")
+    table.write_readme(text, readme)
+    assert readme.read_text() == f"before\n{table.BEGIN}\n{text}\n{table.END}\nafter\n"
     assert "| 3 | off | Put | 1×1 | 200/s ±50% | **0.50** ±50% | 10.0 / 20.0 |" in text
     readme.write_text("no markers\n")
     with pytest.raises(ValueError, match="figures: begin"):
-        report.write_readme(text, readme)
+        table.write_readme(text, readme)
 
 
 def test_a_disturbed_run_is_repeated_until_the_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,12 +186,12 @@ def test_a_disturbed_run_is_repeated_until_the_time_limit(monkeypatch: pytest.Mo
         nonlocal now
         now += seconds
 
-    monkeypatch.setattr(calm, "Processors", Others)
-    monkeypatch.setattr(calm.time, "monotonic", lambda: now)
-    monkeypatch.setattr(calm.time, "sleep", sleep)
-    patience = calm.Patience(5.0, lambda: 0.0)
+    monkeypatch.setattr(wait_idle, "Processors", Others)
+    monkeypatch.setattr(wait_idle.time, "monotonic", lambda: now)
+    monkeypatch.setattr(wait_idle.time, "sleep", sleep)
+    patience = wait_idle.Patience(5.0, lambda: 0.0)
     patience.wait()
-    assert now == 2 * calm.WINDOW_SECONDS, "it waits while other processes are busy"
+    assert now == 2 * wait_idle.WINDOW_SECONDS, "it waits while other processes are busy"
     assert patience.judge() == (0.3, False)
     patience.wait()
     now = 5.0

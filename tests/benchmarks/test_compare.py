@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import engines
 from benchmarks.compare import interval, main, verdict
+from benchmarks.servers import engines
 
 needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason="not installed: h2load")
 needs_git = pytest.mark.skipif(not (engines.ROOT / ".git").exists(), reason="not a git repository")

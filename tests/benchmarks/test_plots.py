@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import plots
-from benchmarks.measure import Cell
+from benchmarks.reports import plots
+from benchmarks.runner.phases import Cell
 
 SVG = "{http://www.w3.org/2000/svg}"
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import engines
 from benchmarks.__main__ import main
+from benchmarks.servers import engines
 
 MAX_SECONDS = 10.0
 MAX_MEMORY_RATIO = 1.5

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.engines import process_cpu_seconds
+from benchmarks.servers.engines import process_cpu_seconds
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
 from tests.support import etcd_programs

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import engines
-from benchmarks.wire import certificates
+from benchmarks.clients.grpc_channel import certificates
+from benchmarks.servers import engines
 from tests.interop.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 from tests.support import etcd_programs
 from tests.support.certificates import Authority

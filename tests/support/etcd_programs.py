@@ -1,4 +1,4 @@
-"""Runs the programs of etcd 3.7, for comparison. `benchmarks.etcd_build` provides them."""
+"""Runs the programs of etcd 3.7, for comparison. `benchmarks.servers.etcd_build` provides them."""
 
 import contextlib
 import subprocess
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.etcd_build import find, missing
+from benchmarks.servers.etcd_build import find, missing
 from raftkv.client import ClientError
 from tests.support.processes import START_SECONDS, Process
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.etcd_build import CACHE
+from benchmarks.servers.etcd_build import CACHE
 from scripts.go import BUILD_FLAGS, GoError, go
 
 

@@ -42,7 +42,7 @@ def certificates() -> Path:
     """Return a directory with the files of `make certs`. It is removed when this process exits."""
     directory = tempfile.mkdtemp(prefix="raftkv-certs-")
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
-    script = Path(__file__).parents[1] / "scripts" / "certs.py"
+    script = Path(__file__).parents[2] / "scripts" / "certs.py"
     subprocess.run([sys.executable, script, "--directory", directory], stdout=subprocess.DEVNULL, check=True)
     return Path(directory)
 

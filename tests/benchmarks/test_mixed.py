@@ -7,15 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import engines, load, measure, mixing, plots
 from benchmarks.__main__ import main
-from benchmarks.generator import BadResponse
-from benchmarks.load import CheckFailed, Load
-from benchmarks.mixer import Driver, Mix, Outcome, PendingRequest, key_of
-from benchmarks.mixing import BACKGROUND_WORK, BackgroundJob, BackgroundWork, MixJob, store_mixed
-from benchmarks.watching import CROWD_SIZES
-from benchmarks.wire import Connection, frame
-from benchmarks.work import store_many
+from benchmarks.clients.grpc_channel import Connection, frame
+from benchmarks.generators import h2load
+from benchmarks.generators.child_process import BadResponse
+from benchmarks.generators.h2load import CheckFailed, Load
+from benchmarks.generators.reads_and_puts import Driver, Mix, Outcome, PendingRequest, key_of
+from benchmarks.reports import plots
+from benchmarks.runner import phases
+from benchmarks.scenarios import mixed
+from benchmarks.scenarios.mixed import BACKGROUND_WORK, BackgroundJob, BackgroundWork, MixJob, store_mixed
+from benchmarks.scenarios.repeated_request import store_many
+from benchmarks.scenarios.watch import CROWD_SIZES
+from benchmarks.servers import engines
 from raftkv.pb import rpc_pb2 as pb
 
 needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
@@ -25,15 +29,15 @@ TINY = ["--quick", "--let-sleep", "--forms=plain", "--tls=off", "--members=1", "
 @needs_h2load
 @pytest.mark.etcd
 def test_the_other_benchmarks_measure_both_engines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(measure, "KEYS", (20, 50))
-    monkeypatch.setattr(measure, "VALUE_BYTES", (10, 1_000_000))
-    monkeypatch.setattr(measure, "CROWD_SIZES", CROWD_SIZES[:2])
+    monkeypatch.setattr(phases, "KEYS", (20, 50))
+    monkeypatch.setattr(phases, "VALUE_BYTES", (10, 1_000_000))
+    monkeypatch.setattr(phases, "CROWD_SIZES", CROWD_SIZES[:2])
     monkeypatch.setattr(engines, "SETTLE_SECONDS", 0.4)
-    monkeypatch.setattr(measure, "POINTS", (Load(1, 1), Load(2, 5)))
+    monkeypatch.setattr(phases, "POINTS", (Load(1, 1), Load(2, 5)))
     monkeypatch.setattr(plots, "CURVE", (Load(1, 1), Load(2, 5)))
-    monkeypatch.setattr(measure, "OVERLOAD", Load(4, 5))
-    monkeypatch.setattr(load, "PEAK", Load(1, 5))
-    monkeypatch.setattr(load, "OVERLOAD", Load(4, 5))
+    monkeypatch.setattr(phases, "OVERLOAD", Load(4, 5))
+    monkeypatch.setattr(h2load, "PEAK", Load(1, 5))
+    monkeypatch.setattr(h2load, "OVERLOAD", Load(4, 5))
     figures = tmp_path / "figures.json"
     works = "mixed,overload,values,keyspace,watchers"
     pictures = tmp_path / "plots"
@@ -93,7 +97,7 @@ def test_puts_without_a_revision_fail_the_benchmark(tmp_path: Path, monkeypatch:
         def generate(*_: object) -> dict[str, object]:
             return dataclasses.asdict(Outcome(seconds=1, puts=3, p50_ms=1, p99_ms=1, busy=0))
 
-        monkeypatch.setattr(mixing, "generate", generate)
+        monkeypatch.setattr(mixed, "generate", generate)
         with pytest.raises(CheckFailed, match="3 puts made 0 revisions"):
             MixJob(Load(1, 4), 10).run(leader.endpoint, 4)
 

@@ -6,11 +6,11 @@ from itertools import islice
 
 from google.protobuf.message import Message
 
-from benchmarks.engines import Engine, settle
-from benchmarks.http2 import END_STREAM, HEADERS, RST_STREAM, Connection
-from benchmarks.load import CheckFailed
-from benchmarks.wire import PUT, TXN
-from benchmarks.work import PUTS_PER_TXN, SMALL
+from benchmarks.clients.grpc_channel import PUT, TXN
+from benchmarks.clients.http2 import END_STREAM, HEADERS, RST_STREAM, Connection
+from benchmarks.generators.h2load import CheckFailed
+from benchmarks.scenarios.repeated_request import PUTS_PER_TXN, SMALL
+from benchmarks.servers.engines import Engine, settle
 from raftkv.pb import rpc_pb2 as pb
 
 IN_FLIGHT = 200

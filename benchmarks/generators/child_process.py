@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from benchmarks.engines import ROOT
-from benchmarks.load import CheckFailed
+from benchmarks.generators.h2load import CheckFailed
+from benchmarks.servers.engines import ROOT
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance

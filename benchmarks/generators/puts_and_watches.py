@@ -1,4 +1,4 @@
-"""Load generator of the watch benchmark (`python -m benchmarks.watchers PLAN`).
+"""Load generator of the watch benchmark (`python -m benchmarks.generators.puts_and_watches PLAN`).
 
 During the measurement, it only sends puts and stores the received bytes with their time of arrival. It counts markers
 in the values to detect that all events have arrived. The events are decoded and checked afterwards: every watcher must
@@ -15,9 +15,9 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks.generator import BadResponse, serve_plan
-from benchmarks.http2 import DATA, END_STREAM, HEADERS, RECEIVE_BYTES, RST_STREAM, Connection, Frame, split
-from benchmarks.wire import FRAME_HEAD_BYTES, PUT
+from benchmarks.clients.grpc_channel import FRAME_HEAD_BYTES, PUT
+from benchmarks.clients.http2 import DATA, END_STREAM, HEADERS, RECEIVE_BYTES, RST_STREAM, Connection, Frame, split
+from benchmarks.generators.child_process import BadResponse, serve_plan
 from raftkv.pb import rpc_pb2 as pb
 
 WATCH = "/etcdserverpb.Watch/Watch"

@@ -1,4 +1,4 @@
-"""Load generator that reads and writes random keys (`python -m benchmarks.mixer PLAN`).
+"""Load generator that reads and writes random keys (`python -m benchmarks.generators.reads_and_puts PLAN`).
 
 It checks every response. A read must return its key, with a value of the right size and a mod revision that is at least
 as new as the last write of this key acknowledged before the read began.
@@ -14,9 +14,9 @@ import time
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from benchmarks.generator import BadResponse, serve_plan
-from benchmarks.http2 import DATA, END_STREAM, HEADERS, RST_STREAM, Connection, Frame
-from benchmarks.wire import FRAME_HEAD_BYTES, PUT, RANGE
+from benchmarks.clients.grpc_channel import FRAME_HEAD_BYTES, PUT, RANGE
+from benchmarks.clients.http2 import DATA, END_STREAM, HEADERS, RST_STREAM, Connection, Frame
+from benchmarks.generators.child_process import BadResponse, serve_plan
 from raftkv.pb import rpc_pb2 as pb
 
 PREFIX = b"/mixed/"

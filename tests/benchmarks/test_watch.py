@@ -6,15 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import engines, measure, report
 from benchmarks.__main__ import main
-from benchmarks.generator import BadResponse
-from benchmarks.http2 import DATA, Frame
-from benchmarks.load import Load
-from benchmarks.measure import Cell
-from benchmarks.watchers import MARK, Marks, Messages, Watching, judge, run
-from benchmarks.watching import Shape
-from benchmarks.wire import frame
+from benchmarks.clients.grpc_channel import frame
+from benchmarks.clients.http2 import DATA, Frame
+from benchmarks.generators.child_process import BadResponse
+from benchmarks.generators.h2load import Load
+from benchmarks.generators.puts_and_watches import MARK, Marks, Messages, Watching, judge, run
+from benchmarks.reports import table
+from benchmarks.runner import phases
+from benchmarks.runner.phases import Cell
+from benchmarks.scenarios.watch import Shape
+from benchmarks.servers import engines
 from raftkv.pb import rpc_pb2 as pb
 
 needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
@@ -29,7 +31,7 @@ SMALL = (
 @needs_h2load
 @pytest.mark.etcd
 def test_events_and_latency_of_both_engines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(measure, "SHAPES", SMALL)
+    monkeypatch.setattr(phases, "SHAPES", SMALL)
     figures = tmp_path / "figures.json"
     tiny = [
         "--quick",
@@ -112,7 +114,7 @@ def test_marks_are_counted_across_pieces_of_any_size(size: int) -> None:
 
 def test_events_count_even_if_their_markers_are_split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Marks, "count", lambda *_: 0)
-    monkeypatch.setattr("benchmarks.watchers.RECOUNT_SECONDS", 0.0)
+    monkeypatch.setattr("benchmarks.generators.puts_and_watches.RECOUNT_SECONDS", 0.0)
     with engines.running(engines.PLAIN, 1, tmp_path / "data") as engine:
         endpoint = engine.members[0].endpoint
         plan = Watching(
@@ -136,4 +138,4 @@ def test_the_table_shows_latency_and_a_busy_generator() -> None:
     cell.saturated = {"etcd": 0, "plain": 2}
     assert (
         "| 1,000/s | **2.00** (generator busy or late in 2 runs) |  | 2.00 / 2.00 | 30.0 / 4.00 |"
-    ) in report.markdown([cell], {}, "")
+    ) in table.markdown([cell], {}, "")

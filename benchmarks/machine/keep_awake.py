@@ -12,7 +12,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
-from benchmarks.engines import process_cpu_seconds
+from benchmarks.servers.engines import process_cpu_seconds
 
 _SPIN = """
 import os, sys

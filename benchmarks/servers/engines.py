@@ -13,11 +13,11 @@ from pathlib import Path
 
 import grpc
 
-from benchmarks import etcd_build
-from benchmarks.wire import Connection, certificates
+from benchmarks.clients.grpc_channel import Connection, certificates
+from benchmarks.servers import etcd_build
 from raftkv.pb import rpc_pb2 as pb
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 START_SECONDS = 30.0
 SETTLE_SECONDS = 3.0
 SETTLE_WINDOW_SECONDS = 0.05
@@ -72,7 +72,7 @@ class Member:
 
     def _start(self) -> None:
         with self._log.open("wb") as output:
-            # Not a new session: with autogroups, sessions get equal CPU shares, and the loops of `awake` would compete.
+            # Not a new session: with autogroups, sessions get equal CPU shares, and the `keep_awake` would compete.
             self._process = subprocess.Popen(
                 self._command, cwd=self._directory, stdout=output, stderr=output, process_group=0
             )

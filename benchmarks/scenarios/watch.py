@@ -1,10 +1,10 @@
-"""The watch benchmark: combinations of watchers and puts, measured with the load generator `watchers`."""
+"""The watch benchmark: combinations of watchers and puts, measured with the load generator `puts_and_watches`."""
 
 from dataclasses import dataclass
 
-from benchmarks.generator import BUSY_MAX, generate
-from benchmarks.load import Load, Sample
-from benchmarks.watchers import Outcome, Watching
+from benchmarks.generators.child_process import BUSY_MAX, generate
+from benchmarks.generators.h2load import Load, Sample
+from benchmarks.generators.puts_and_watches import Outcome, Watching
 
 WATCH, FAN_OUT = "watch", "fanout"
 """Names of the benchmarks on the command line."""
@@ -101,7 +101,7 @@ class WatchJob:
         Raises:
             CheckFailed: events were missing, wrong or duplicated, or did not arrive in time.
         """
-        outcome = Outcome(**generate("benchmarks.watchers", self.shape.plan(endpoint, requests)))
+        outcome = Outcome(**generate("benchmarks.generators.puts_and_watches", self.shape.plan(endpoint, requests)))
         return Sample(
             rate=outcome.events / outcome.seconds,
             operations=outcome.events,

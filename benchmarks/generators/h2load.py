@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from benchmarks.wire import FRAME_HEAD_BYTES, Connection, frame
+from benchmarks.clients.grpc_channel import FRAME_HEAD_BYTES, Connection, frame
 
 RUN_SECONDS_MAX = 180.0
 PILOT_PER_SLOT = 4

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import grpc
 
-from benchmarks import awake, engines
-from benchmarks.calm import Patience
-from benchmarks.command_line import CLI, CommandJob
-from benchmarks.engines import CONTENDERS, Contender, Engine, EngineError
-from benchmarks.load import OVERLOAD, PEAK, CallJob, CheckFailed, Job, Load, OverloadJob
-from benchmarks.mixing import (
+from benchmarks.generators.h2load import OVERLOAD, PEAK, CallJob, CheckFailed, Job, Load, OverloadJob
+from benchmarks.machine import keep_awake
+from benchmarks.machine.wait_idle import Patience
+from benchmarks.scenarios.cli_get import CLI, CommandJob
+from benchmarks.scenarios.lease_renewal import KEYS_PER_LEASE, RENEW, STREAMS, RenewJob, grant_many
+from benchmarks.scenarios.mixed import (
     BACKGROUND,
     BACKGROUND_WORK,
     MIXED,
@@ -28,10 +28,7 @@ from benchmarks.mixing import (
     MixJob,
     store_mixed,
 )
-from benchmarks.renewing import KEYS_PER_LEASE, RENEW, STREAMS, RenewJob, grant_many
-from benchmarks.restart import restart, store_small
-from benchmarks.watching import CROWD_SIZES, FAN_OUT, ONE_KEY, SHAPES, WATCH, Shape, WatchJob
-from benchmarks.work import (
+from benchmarks.scenarios.repeated_request import (
     KEYS,
     KEYSPACE,
     LIST_KEYS,
@@ -47,6 +44,10 @@ from benchmarks.work import (
     sized,
     store_many,
 )
+from benchmarks.scenarios.restart import restart, store_small
+from benchmarks.scenarios.watch import CROWD_SIZES, FAN_OUT, ONE_KEY, SHAPES, WATCH, Shape, WatchJob
+from benchmarks.servers import engines
+from benchmarks.servers.engines import CONTENDERS, Contender, Engine, EngineError
 
 MEBIBYTE = 2**20
 MIXTURE = f"{READS:.0%} reads, {1 - READS:.0%} puts of 256 B"
@@ -367,7 +368,7 @@ def _named(engine: Engine) -> Iterator[None]:
 def _run(cell: Cell, plan: Plan, clusters: Clusters, kind: str, job: Job) -> None:
     """Run a job on one engine and record the result. Repeat the run if other processes disturbed it."""
     patience = Patience(
-        plan.patience, lambda: awake.cpu_seconds() + sum(engine.cpu_seconds() for engine in clusters.values())
+        plan.patience, lambda: keep_awake.cpu_seconds() + sum(engine.cpu_seconds() for engine in clusters.values())
     )
     while True:
         engines.settle(*clusters.values())

@@ -4,9 +4,9 @@ import statistics
 from collections.abc import Iterable
 from pathlib import Path
 
-from benchmarks.measure import Cell
+from benchmarks.runner.phases import Cell
 
-README = Path(__file__).with_name("README.md")
+README = Path(__file__).parents[1] / "README.md"
 BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
 
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass, replace
 
 import grpc
 
-from benchmarks.generator import BUSY_MAX, generate
-from benchmarks.load import CheckFailed, Load, Sample
-from benchmarks.mixer import PREFIX, Mix, Outcome, key_of
-from benchmarks.wire import COMPACT, DEFRAGMENT, RANGE, SNAPSHOT, TXN, Connection
-from benchmarks.work import MANY, MANY_END, PUTS_PER_TXN, SMALL, store_many
+from benchmarks.clients.grpc_channel import COMPACT, DEFRAGMENT, RANGE, SNAPSHOT, TXN, Connection
+from benchmarks.generators.child_process import BUSY_MAX, generate
+from benchmarks.generators.h2load import CheckFailed, Load, Sample
+from benchmarks.generators.reads_and_puts import PREFIX, Mix, Outcome, key_of
+from benchmarks.scenarios.repeated_request import MANY, MANY_END, PUTS_PER_TXN, SMALL, store_many
 from raftkv.pb import rpc_pb2 as pb
 
 MIXED = "mixed"
@@ -41,7 +41,7 @@ def _generate(endpoint: str, plan: Mix) -> Outcome:
     connection = Connection(endpoint)
     try:
         revision = connection.revision()
-        outcome = Outcome(**generate("benchmarks.mixer", plan))
+        outcome = Outcome(**generate("benchmarks.generators.reads_and_puts", plan))
         made = connection.revision() - revision
     finally:
         connection.close()

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.load import Load
-from benchmarks.measure import Cell
+from benchmarks.generators.h2load import Load
+from benchmarks.runner.phases import Cell
 
 CURVE = tuple(Load(connections, streams) for connections, streams in ((1, 1), (2, 1), (4, 1), (8, 1), (16, 1), (32, 1)))
 CURVE += (Load(64, 1), Load(64, 2), Load(64, 4), Load(64, 8), Load(64, 16))

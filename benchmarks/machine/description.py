@@ -9,7 +9,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.engines import ROOT, TICKS_PER_SECOND, Contender
+from benchmarks.servers.engines import ROOT, TICKS_PER_SECOND, Contender
 
 RECORD_BYTES = 320
 SYNCS = 200

@@ -3,11 +3,11 @@
 import time
 from dataclasses import dataclass
 
-from benchmarks.generator import BUSY_MAX
-from benchmarks.http2 import DATA, END_STREAM, RST_STREAM, Connection
-from benchmarks.load import CheckFailed, Sample
-from benchmarks.restart import call_each
-from benchmarks.wire import FRAME_HEAD_BYTES, GRANT, KEEP_ALIVE, TXN
+from benchmarks.clients.grpc_channel import FRAME_HEAD_BYTES, GRANT, KEEP_ALIVE, TXN
+from benchmarks.clients.http2 import DATA, END_STREAM, RST_STREAM, Connection
+from benchmarks.generators.child_process import BUSY_MAX
+from benchmarks.generators.h2load import CheckFailed, Sample
+from benchmarks.scenarios.restart import call_each
 from raftkv.pb import rpc_pb2 as pb
 
 RENEW = "renew"

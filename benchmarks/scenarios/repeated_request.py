@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from benchmarks.load import Call, Load
-from benchmarks.wire import GRANT, KEEP_ALIVE, PUT, RANGE, TXN, Connection
+from benchmarks.clients.grpc_channel import GRANT, KEEP_ALIVE, PUT, RANGE, TXN, Connection
+from benchmarks.generators.h2load import Call, Load
 from raftkv.pb import rpc_pb2 as pb
 
 SMALL = b"v" * 256

@@ -5,10 +5,10 @@ import subprocess
 import time
 from dataclasses import dataclass
 
-from benchmarks.engines import Contender, Engine
-from benchmarks.load import CheckFailed, Sample
-from benchmarks.wire import PUT, certificates, uses_tls
-from benchmarks.work import HOT, SMALL
+from benchmarks.clients.grpc_channel import PUT, certificates, uses_tls
+from benchmarks.generators.h2load import CheckFailed, Sample
+from benchmarks.scenarios.repeated_request import HOT, SMALL
+from benchmarks.servers.engines import Contender, Engine
 from raftkv.pb import rpc_pb2 as pb
 
 CLI = "cli"

@@ -1,0 +1,1 @@
+"""The results for people and programs: a Markdown table, JSON and plots."""

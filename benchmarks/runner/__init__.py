@@ -1,0 +1,1 @@
+"""Runs the scenarios of a plan on all servers in turn, and collects the results."""
