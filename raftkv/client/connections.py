@@ -94,11 +94,14 @@ class Connections:
             method = channel.unary_unary(rpc.path, rpc.request.SerializeToString, rpc.response.FromString)
             seconds = attempts.call_seconds(time.monotonic())
             try:
-                response: A = await method(request, timeout=seconds, metadata=metadata(token, leader=rpc.leader))
-                return response
+                response: A | None = await method(request, timeout=seconds, metadata=metadata(token, leader=rpc.leader))
+                if response is not None:
+                    return response
+                # grpc.aio returns None for the status OK without a message that it can parse.
+                failed = Code.UNAVAILABLE, f"the response of {target} is missing or damaged"
             except grpc.aio.AioRpcError as error:
-                pause = attempts.call_failed(target, *status(error), time.monotonic())
-            await asyncio.sleep(pause)
+                failed = status(error)
+            await asyncio.sleep(attempts.call_failed(target, *failed, time.monotonic()))
 
     async def _connect(self, attempts: Attempts | None = None) -> tuple[str, grpc.aio.Channel]:
         """Return an endpoint that can be reached, and a ready channel to it.
