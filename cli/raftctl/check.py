@@ -9,7 +9,7 @@ import time
 import urllib.request
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import click
 
@@ -18,12 +18,9 @@ from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, ERROR, INVALID_INPUT, Fa
 from raftctl.flags import DURATION, CommandGroup, switch
 from raftctl.progress import ProgressBar
 from raftctl.session import session
-from raftkv.client import ClientError
+from raftkv.client import AsyncClient, ClientError
 from raftkv.client.requests import DEFRAGMENT
 from raftkv.pb.rpc_pb2 import DefragmentRequest
-
-if TYPE_CHECKING:
-    from raftkv.client import AsyncClient
 
 VALUE = b"v" * 1024
 MEBIBYTE = 1 << 20
@@ -173,7 +170,7 @@ def _put(endpoints: list[str], prefix: str, count: int, clients: int, rate: int 
         result.seconds = time.perf_counter() - started
         result.busy = (time.process_time() - used) / result.seconds
 
-    async def work(client: "AsyncClient", started: float) -> None:
+    async def work(client: AsyncClient, started: float) -> None:
         for number in numbers:
             if rate and (early := started + number / rate - time.perf_counter()) > 0:
                 await asyncio.sleep(early)

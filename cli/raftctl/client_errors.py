@@ -5,17 +5,14 @@ import socket
 import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING
 
 from raftctl.failure import BAD_CONNECTION, ERROR, Failure
 from raftctl.session import session
 from raftkv import errors
 from raftkv.client import ClientError, NotConnected, OutcomeUnknown
 from raftkv.client.requests import HTTPS, targets
+from raftkv.client.tls import ClientTls
 from raftkv.status import Code
-
-if TYPE_CHECKING:
-    from raftkv.client.tls import ClientTls
 
 SECONDS = 1.0
 """Time limit for connecting and for each read."""
@@ -66,7 +63,7 @@ def _reasons(unreached: str) -> Iterator[str]:
                 yield f"{address}: {reason}"
 
 
-def _reason(address: str, tls: "ClientTls | None") -> str:
+def _reason(address: str, tls: ClientTls | None) -> str:
     secured = address.startswith(HTTPS)
     host, _, port = address.removeprefix(HTTPS).rpartition(":")
     try:
@@ -92,7 +89,7 @@ def _plain(connection: socket.socket) -> str:
     return f"the server closed the connection; if it uses TLS, write {HTTPS}"
 
 
-def _shaken(connection: socket.socket, host: str, tls: "ClientTls | None") -> str:
+def _shaken(connection: socket.socket, host: str, tls: ClientTls | None) -> str:
     name = tls.server_name if tls is not None and tls.server_name else host
     with ssl_context(tls).wrap_socket(connection, server_hostname=name) as secured:
         secured.sendall(_PREFACE)
@@ -104,12 +101,13 @@ def _shaken(connection: socket.socket, host: str, tls: "ClientTls | None") -> st
     return f"the server closed the connection: {reason}"
 
 
-def ssl_context(tls: "ClientTls | None") -> ssl.SSLContext:
+def ssl_context(tls: ClientTls | None) -> ssl.SSLContext:
     """Return the TLS settings of the client for a connection without gRPC.
 
     Raises:
         ValueError: a file is not valid.
     """
+    # Imported here because it is slow, and most commands import this module without needing it.
     from raftkv.http.tls import DialTls
 
     if tls is None:

@@ -6,7 +6,7 @@ import os
 import signal
 import sys
 from collections.abc import Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
 
@@ -14,10 +14,8 @@ from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, Command, switch
 from raftctl.printers import Printer
 from raftctl.session import FORMATS, session
+from raftkv.client import AsyncClient, AsyncLock
 from raftkv.pb import rpc_pb2
-
-if TYPE_CHECKING:
-    from raftkv.client import AsyncClient, AsyncLock
 
 T = TypeVar("T")
 
@@ -44,7 +42,7 @@ def lock(name: str, *command: str, ttl: int) -> None:
     asyncio.run(_lock(session().async_client(), name, command, ttl, printer))
 
 
-async def _lock(client: "AsyncClient", name: str, command: Sequence[str], ttl: int, printer: Printer) -> None:
+async def _lock(client: AsyncClient, name: str, command: Sequence[str], ttl: int, printer: Printer) -> None:
     stop = Stop()
     async with client, contextlib.AsyncExitStack() as stack:
         held = await stop.unless(stack.enter_async_context(client.lock(os.fsencode(name), ttl=ttl)))
@@ -61,7 +59,7 @@ async def _lock(client: "AsyncClient", name: str, command: Sequence[str], ttl: i
             raise Failure(_EXPIRED)
 
 
-async def _run(command: Sequence[str], held: "AsyncLock", stop: "Stop") -> None:
+async def _run(command: Sequence[str], held: AsyncLock, stop: "Stop") -> None:
     """Run a command, and terminate it if the lock is lost.
 
     Raises:
@@ -111,7 +109,7 @@ def elect(name: str, value: str | None = None, *, listen: bool) -> None:
         asyncio.run(_campaign(session().async_client(), os.fsencode(name), os.fsencode(value), printer))
 
 
-async def _campaign(client: "AsyncClient", name: bytes, value: bytes, printer: Printer) -> None:
+async def _campaign(client: AsyncClient, name: bytes, value: bytes, printer: Printer) -> None:
     stop = Stop()
     async with client, client.election(name) as election:
         await stop.unless(election.campaign(value))
@@ -122,7 +120,7 @@ async def _campaign(client: "AsyncClient", name: bytes, value: bytes, printer: P
             raise Failure("leadership was lost: the lease expired")
 
 
-async def _observe(client: "AsyncClient", name: bytes, printer: Printer) -> None:
+async def _observe(client: AsyncClient, name: bytes, printer: Printer) -> None:
     stop = Stop()
 
     async def show() -> None:

@@ -4,7 +4,6 @@ import asyncio
 import sys
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
@@ -15,14 +14,11 @@ from raftctl.flags import INT, CommandGroup, switch
 from raftctl.printers import Row
 from raftctl.progress import at
 from raftctl.session import TABLE_FORMATS, session
-from raftkv.client import ClientError, NotConnected
+from raftkv.client import AsyncClient, ClientError, NotConnected
 from raftkv.client.requests import ALARM, HASH_KV, STATUS, A, Q, Rpc
 from raftkv.observe.enum_names import enum_name
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
-
-if TYPE_CHECKING:
-    from raftkv.client import AsyncClient
 
 STATUS_HEADINGS = (
     *("ENDPOINT", "ID", "VERSION", "STORAGE VERSION", "DB SIZE", "IN USE", "PERCENTAGE NOT IN USE", "QUOTA"),
@@ -170,13 +166,13 @@ def health(*_: str, cluster: bool) -> None:
         raise Failure(f"{unhealthy} of {len(found)} endpoints unhealthy")
 
 
-async def _check_all(client: "AsyncClient", targets: Sequence[str]) -> list[tuple[str, str, str]]:
+async def _check_all(client: AsyncClient, targets: Sequence[str]) -> list[tuple[str, str, str]]:
     """Check all endpoints concurrently. Return each with its duration and its error, empty if it is healthy."""
     async with client:
         return await asyncio.gather(*(_check(client, one) for one in targets))
 
 
-async def _check(client: "AsyncClient", one: str) -> tuple[str, str, str]:
+async def _check(client: AsyncClient, one: str) -> tuple[str, str, str]:
     started, error = time.perf_counter_ns(), ""
     try:
         await client.health(one)
@@ -188,7 +184,7 @@ async def _check(client: "AsyncClient", one: str) -> tuple[str, str, str]:
     return one, took, error or await _alarms(client, one)
 
 
-async def _alarms(client: "AsyncClient", one: str) -> str:
+async def _alarms(client: AsyncClient, one: str) -> str:
     """Return the active alarms as etcdctl prints them, or an empty text."""
     try:
         alarms = (await client.call(ALARM, rpc_pb2.AlarmRequest(), endpoint=one)).alarms

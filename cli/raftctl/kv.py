@@ -94,6 +94,7 @@ def put(*words: str, file: BinaryIO | None, lease: str, **switches: Any) -> None
     if file is not None:
         if len(words) > 1 or lease != "0" or any(switches.values()):
             raise Failure("--filename cannot be used with VALUE or other flags of put", BAD_ARGUMENTS)
+        # Imported here because YAML and the types of Kubernetes would slow down every put and get.
         from raftctl.kubernetes.edit import write_back
 
         printer = session().printer()
@@ -202,12 +203,12 @@ def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None
     """
     request = range_request(*words, **flags)
     printer = range_printer(request, value_only=print_value_only)
-    if stream or (printer.streams and request.range_end and not request.count_only and _in_order(request)):
-        with session().client() as client:
+    with session().client() as client:
+        if stream or (printer.streams and request.range_end and not request.count_only and _in_order(request)):
             responses = client.range_stream(request) if stream else client.pages(request)
             print_range(printer, request, responses if printer.streams else [_joined(responses)])
-    else:
-        print_range(printer, request, [session().read(range_rpc(request), request)])
+        else:
+            print_range(printer, request, [client.call(range_rpc(request), request)])
 
 
 def _in_order(request: rpc_pb2.RangeRequest) -> bool:

@@ -5,9 +5,11 @@ import gc
 import importlib
 import os
 import sys
+import traceback
 from typing import NamedTuple
 
 import click
+from click.shell_completion import get_completion_class
 
 from raftctl.failure import BROKEN_PIPE, INTERRUPTED, Failure
 from raftctl.flags import GLOBAL_OPTIONS, CommandGroup, program_name
@@ -53,7 +55,7 @@ PLACES = {
 
 
 class Commands(CommandGroup):
-    """All commands. Each is imported on first use, because importing all of them would double the start-up time."""
+    """All commands. Each is imported on first use, because importing all of them would slow down each one."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted({*super().list_commands(ctx), *PLACES})
@@ -151,8 +153,6 @@ def completion(*, shell: str) -> None:
       raftctl completion zsh > "${fpath[1]}/_raftctl"
       raftctl completion fish > ~/.config/fish/completions/raftctl.fish
     """
-    from click.shell_completion import get_completion_class
-
     found = get_completion_class(shell)
     assert found is not None
     print(found(raftctl, {}, "raftctl", "_RAFTCTL_COMPLETE").source())
@@ -162,8 +162,6 @@ def main() -> None:
     """Run raftctl and exit."""
     # gRPC would log to stderr. It reads the variable when it is imported.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-    # Imports create many objects and little garbage. Collections, including the one at exit, slow down short commands.
-    gc.set_threshold(50_000)
     if "_RAFTCTL_COMPLETE" in os.environ:
         raftctl.main(prog_name="raftctl")
     try:
@@ -173,6 +171,7 @@ def main() -> None:
         # Exit as if killed by SIGPIPE. The interpreter flushes stdout again at exit, which must not fail.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         status = BROKEN_PIPE
+    # The collection at exit would visit every imported object, which adds a fifth to a short command.
     gc.freeze()
     sys.exit(status)
 
@@ -193,8 +192,6 @@ def _run() -> int:
         # The environment variable of --debug may itself be invalid.
         with contextlib.suppress(Failure):
             if session["debug"]:
-                import traceback
-
                 traceback.print_exception(error)
         for note in error.notes:
             print(note, file=sys.stderr)
@@ -208,7 +205,7 @@ def _invoke(context: click.Context) -> None:
     try:
         raftctl.invoke(context)
     except Exception as error:
-        # Imported here to keep `raftctl --help` fast.
+        # Imported here because `raftctl --help` does not need the client.
         from raftkv.client import ClientError
 
         if not isinstance(error, ClientError):

@@ -1,9 +1,16 @@
-"""The global flags, and the client and the printer that they configure."""
+"""The global flags, and the client and the printer that they configure.
+
+The client, the printers and DNS are imported on first use. With them, `raftctl --help` and each completion by the shell
+would take several times as long.
+"""
 
 import os
+import shlex
 import sys
 from collections.abc import Callable, Mapping
-from functools import cached_property, partial
+from functools import cached_property
+from getpass import GetPassWarning, getpass
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from warnings import catch_warnings, simplefilter
 
@@ -13,11 +20,8 @@ from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from raftctl.printers import Printer
     from raftkv.client import AsyncClient, Client
-    from raftkv.client.requests import A, Q, Rpc
     from raftkv.client.tls import ClientTls
 
 C = TypeVar("C")
@@ -70,8 +74,6 @@ SETTINGS = {
 
 def ask_password(prompt: str) -> str:
     """Read a password from the terminal without echo or, if there is none, a line of standard input."""
-    from getpass import GetPassWarning, getpass
-
     with catch_warnings():
         # getpass warns that the input is echoed, which does not matter without a terminal.
         simplefilter("ignore", GetPassWarning)
@@ -144,7 +146,6 @@ class Session:
         Raises:
             Failure: the settings are invalid.
         """
-        # Imported here because it takes most of the start-up time.
         from raftkv.client import Client
 
         return self._make(Client, endpoints)
@@ -154,12 +155,6 @@ class Session:
         from raftkv.client import AsyncClient
 
         return self._make(AsyncClient, endpoints)
-
-    def read(self, rpc: "Rpc[Q, A]", request: "Q") -> "A":
-        """Make the only call of a command, which must be a read. This starts faster than a client."""
-        from raftctl.single_read import read
-
-        return self._make(partial(read, rpc, request), None)
 
     def _make(self, kind: Callable[..., C], endpoints: list[str] | None) -> C:
         # Refuse an unknown format, even if the command prints the same in all of them.
@@ -204,7 +199,7 @@ class Session:
             password = password if given else ask_password("Password: ")
         return (user, password) if user and password else ("", "")
 
-    def _file(self, name: str) -> "Path | None":
+    def _file(self, name: str) -> Path | None:
         text, source = self._find(name)
         if not text and name in self._given:
             raise Failure(f"{source} needs the path of a file", BAD_ARGUMENTS)
@@ -212,8 +207,6 @@ class Session:
             return None
         if not os.access(text, os.R_OK):
             raise Failure(f"{source}: cannot read {text}", BAD_ARGUMENTS)
-        from pathlib import Path
-
         return Path(text)
 
     def tls(self) -> "ClientTls | None":
@@ -228,8 +221,6 @@ class Session:
         from raftkv.client.tls import ClientTls, is_encrypted
 
         if key and is_encrypted(key.read_bytes()):
-            import shlex
-
             remedy = f"openssl pkey -in {shlex.quote(str(key))} -out NEW"
             raise Failure(f"--{self._prefix}key: {key} is encrypted: decrypt it with `{remedy}`", BAD_ARGUMENTS)
         tls = ClientTls(
@@ -257,7 +248,7 @@ class Session:
         """
         if self.form not in (formats or MESSAGE_FORMATS):
             raise Failure(f"--write-out {self.form} is not supported by this command: use simple or json", BAD_FEATURE)
-        from raftctl.printers import make_printer
+        from raftctl.printers.formats import make_printer
 
         return make_printer(self.form, hexadecimal=self["hex"])
 

@@ -5,7 +5,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -17,12 +17,9 @@ from raftctl.golang import raw
 from raftctl.printers import Printer, write_line
 from raftctl.session import MESSAGE_FORMATS, session
 from raftctl.txn import split_words
-from raftkv.client import NotConnected, Refused, WatchCompacted
+from raftkv.client import Client, NotConnected, Refused, Watch, WatchCompacted
 from raftkv.observe.enum_names import enum_name
 from raftkv.pb import kv_pb2, rpc_pb2
-
-if TYPE_CHECKING:
-    from raftkv.client import Client, Watch
 
 
 def _variable(name: str) -> str:
@@ -78,7 +75,7 @@ def watch(*words: str, interactive: bool, **flags: Any) -> None:
 
 
 def _begin(
-    client: "Client",
+    client: Client,
     printer: Printer,
     words: Sequence[str],
     *,
@@ -87,7 +84,7 @@ def _begin(
     rev: int,
     prev_kv: bool,
     progress_notify: bool,
-) -> "Watch":
+) -> Watch:
     """Open a watch for `[KEY] [RANGE_END] [-- COMMAND...]` and the flags.
 
     Raises:
@@ -114,7 +111,7 @@ def _begin(
     )
 
 
-def _show(watching: "Watch", printer: Printer, command: Sequence[str] | None, lock: threading.Lock) -> None:
+def _show(watching: Watch, printer: Printer, command: Sequence[str] | None, lock: threading.Lock) -> None:
     """Print changes, and run the command for each, until the server cancels the watch."""
     try:
         for response in watching:
@@ -157,7 +154,7 @@ def _run(command: Sequence[str], response: rpc_pb2.WatchResponse, event: kv_pb2.
 class _Interactive:
     """Reads commands from standard input. Each watch has its own thread."""
 
-    def __init__(self, client: "Client", printer: Printer) -> None:
+    def __init__(self, client: Client, printer: Printer) -> None:
         self._client = client
         self._printer = printer
         self._lock = threading.Lock()

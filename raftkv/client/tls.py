@@ -1,16 +1,11 @@
 """TLS settings of the client."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from pathlib import Path
+
+import grpc.aio
 
 from raftkv.client.requests import CHANNEL_OPTIONS
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    import grpc.aio
 
 
 def is_encrypted(key: bytes) -> bool:
@@ -38,9 +33,6 @@ class ClientTls:
             OSError: a file cannot be read, or the key is encrypted; with `verify=False`, also if the server cannot be
                 reached.
         """
-        # Imported here because `raftctl get` uses these settings without gRPC.
-        import grpc.aio
-
         files = (self.ca, self.key, self.certificate)
         roots, key, chain = (path.read_bytes() if path else None for path in files)
         if key and is_encrypted(key):

@@ -7,7 +7,7 @@ import pytest
 from raftctl import watch
 from raftctl.access import role_lines
 from raftctl.maintenance import alarm_text
-from raftctl.printers import make_printer
+from raftctl.printers.formats import make_printer
 from raftkv.pb import auth_pb2, kv_pb2, rpc_pb2
 
 

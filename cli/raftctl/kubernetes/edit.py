@@ -1,7 +1,7 @@
 """put --filename: write a changed object back to the key that it was read from."""
 
 import sys
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 from yaml import YAMLError
 
@@ -11,11 +11,9 @@ from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import Json, NotAnObject, decode
 from raftctl.kubernetes.schema import message_class
 from raftctl.kubernetes.yaml import load
+from raftkv.client import Client
 from raftkv.client.requests import TXN
 from raftkv.pb import rpc_pb2
-
-if TYPE_CHECKING:
-    from raftkv.client import Client
 
 ROOT = "/registry"
 """The API server's default --etcd-prefix."""
@@ -32,7 +30,7 @@ _RESOURCES = {
 _IDENTITY = ("name", "namespace", "uid")
 
 
-def write_back(client: "Client", file: BinaryIO, key: str = "") -> rpc_pb2.PutResponse:
+def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResponse:
     """Write an object that `get -w yaml` printed, unless its key has changed since.
 
     Args:

@@ -2,12 +2,11 @@
 
 import sys
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
+from google.protobuf.message import Message
 
-    from raftkv.pb import rpc_pb2
+from raftctl.golang import raw
+from raftkv.pb import rpc_pb2
 
 Row = tuple[str, ...]
 
@@ -25,15 +24,15 @@ class Printer:
     def __init__(self, *, hexadecimal: bool) -> None:
         self.hexadecimal = hexadecimal
 
-    def answer(self, response: "Message", *lines: str) -> None:
+    def answer(self, response: Message, *lines: str) -> None:
         """Print a response, or in the simple format the `lines` that describe it."""
         raise NotImplementedError
 
-    def keys(self, response: "Message") -> None:
+    def keys(self, response: Message) -> None:
         """Print the response to a put, get, del, txn or watch."""
         self.answer(response)
 
-    def pages(self, responses: "Iterable[rpc_pb2.RangeResponse]", *, one_key: bool) -> None:
+    def pages(self, responses: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
         """Print the pages of a range, or the response for one key."""
         for response in responses:
             self.keys(response)
@@ -44,14 +43,6 @@ class Printer:
         The other formats print `records`, which are a message, a dictionary or a list of dictionaries.
         """
         raise NotImplementedError
-
-
-def make_printer(form: str, *, hexadecimal: bool) -> Printer:
-    """Return the printer of an output format. Only its module is imported."""
-    from importlib import import_module
-
-    kind: type[Printer] = getattr(import_module(f"raftctl.printers.{form}"), f"{form.capitalize()}Printer")
-    return kind(hexadecimal=hexadecimal)
 
 
 def shown(data: bytes) -> str:
@@ -66,4 +57,4 @@ def write(data: bytes) -> None:
 
 def write_line(text: str) -> None:
     """Write a line to stdout in UTF-8, regardless of the locale."""
-    write(text.encode("utf-8", "surrogateescape") + b"\n")
+    write(raw(text) + b"\n")
