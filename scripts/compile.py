@@ -38,7 +38,7 @@ MODULES = (
 named `_thread`, which is not a valid name in C. `unsafe` finds other problems."""
 
 SIMULATOR = (
-    "auth/store lease/lessor lease/store mvcc/hashing",
+    "auth/store lease/lessor lease/store mvcc/attachments mvcc/hashing",
     "replica/flush replica/membership",
     "checkers/history checkers/linearizability checkers/model checkers/responses",
     "simulation/calls simulation/clients simulation/cluster simulation/disk simulation/invariants",

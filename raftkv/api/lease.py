@@ -140,7 +140,7 @@ class LeaseService:
             for lease in list(self._leases.store.leases.values()):
                 yield from self._check_keys(context, list(lease.keys or ()))
         pieces = [self._replica.header()]
-        ranking = yield from self._leases.lessor.soonest_first()
+        ranking = yield from self._leases.lessor.soonest_first(self._leases.store.leases)
         while some := ranking.take():
             statuses = [bytes_field(_LEASES_LEASES, int_field(_STATUS_ID, lease_id)) for _, lease_id in some]
             pieces.append(b"".join(statuses))

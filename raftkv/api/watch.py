@@ -38,6 +38,8 @@ class WatchService:
         self._progress_seconds = progress_seconds
         self._jitter = 0.0
         self._ready: deque[_Stream] = deque()
+        self._scheduled: set[_Stream] = set()
+        """The streams in `_ready`."""
         self._budget = IterationBudget(BYTES_PER_ITERATION)
 
     async def watch(self, requests: Incoming, context: Context) -> AsyncIterator[FramedMessages]:
@@ -51,9 +53,9 @@ class WatchService:
 
     def _schedule(self, stream: "_Stream") -> None:
         """Send the responses of a stream in the next event loop iteration, together with those of others."""
-        if stream.scheduled:
+        if stream in self._scheduled:
             return
-        stream.scheduled = True
+        self._scheduled.add(stream)
         if not self._ready:
             asyncio.get_running_loop().call_soon(self._send)
         self._ready.append(stream)
@@ -64,11 +66,10 @@ class WatchService:
                 break
             stream = self._ready[0]
             # Meanwhile the stream stays in the queue, so that `_schedule` does not start another round.
-            stream.scheduled = not stream.send()
-            if stream.scheduled:
-                self._ready.rotate(-1)
+            if stream.send():
+                self._scheduled.remove(self._ready.popleft())
             else:
-                self._ready.popleft()
+                self._ready.rotate(-1)
         if self._ready:
             asyncio.get_running_loop().call_soon(self._send)
 
@@ -92,14 +93,12 @@ class _Stream:
     ) -> None:
         self._schedule = schedule
         self._budget = budget
-        self.scheduled = False
-        """Whether the service will call `send`."""
         self._loop = asyncio.get_running_loop()
         self._replica = replica
         self._context = context
         self._user = ""
         """The user that created the latest watcher."""
-        replica.authenticator.watchers[self._recheck] = None
+        replica.auth.subscribe(self._recheck)
         self._progress_seconds = progress_seconds
         self._sent = 0
         """Number of responses sent."""
@@ -179,7 +178,7 @@ class _Stream:
             self._reader.cancel()
             # Break the reference cycle with the exception of the task, so that both are freed immediately.
             self._reader = None
-        self._replica.authenticator.watchers.pop(self._recheck, None)
+        self._replica.auth.unsubscribe(self._recheck)
         self._watches.close()
 
     async def _read(self, requests: AsyncIterator[bytes]) -> None:

@@ -79,12 +79,11 @@ class AuthStore:
     2. `revision` increases with every change, and only then.
     """
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, revoke_tokens: Callable[[str | None], None] = lambda user: None) -> None:
+        """`revoke_tokens` is called with a user whose tokens are no longer valid, or with None for all users."""
         self._store = store
-        self.on_change: Callable[[], None] = lambda: None
-        """Called after permissions may have changed."""
-        self.on_tokens_revoked: Callable[[str | None], None] = lambda user: None
-        """Called with a user whose tokens are no longer valid, or None for all users."""
+        self._revoke_tokens = revoke_tokens
+        self._listeners: dict[Callable[[], None], None] = {}
         self.enabled = False
         self.revision = 0
         self._users: dict[str, auth_pb2.User] = {}
@@ -96,8 +95,20 @@ class AuthStore:
         """Load everything from the backend, at start or after installing a snapshot. This revokes all tokens."""
         self.enabled, self.revision, self._users, self._changed, self._roles = stored_auth(self._store.backend)
         self._permissions.clear()
-        self.on_tokens_revoked(None)
-        self.on_change()
+        self._revoke_tokens(None)
+        self._notify()
+
+    def subscribe(self, listener: Callable[[], None]) -> None:
+        """Call `listener` whenever permissions may have changed. Open streams then check theirs again."""
+        self._listeners[listener] = None
+
+    def unsubscribe(self, listener: Callable[[], None]) -> None:
+        """Stop calling a listener. Safe to call twice."""
+        self._listeners.pop(listener, None)
+
+    def _notify(self) -> None:
+        for listener in tuple(self._listeners):
+            listener()
 
     # Permission checks
 
@@ -212,13 +223,13 @@ class AuthStore:
         if ROOT not in root.roles:
             raise errors.RootRoleNotExist
         self._switch(on=True)
-        self.on_change()
+        self._notify()
 
     def disable(self) -> None:
         """Stop requiring authentication."""
         if self.enabled:
             self._switch(on=False)
-            self.on_tokens_revoked(None)
+            self._revoke_tokens(None)
             self._commit()
 
     def _switch(self, *, on: bool) -> None:
@@ -244,7 +255,7 @@ class AuthStore:
         self._user(name)
         del self._users[name], self._changed[name]
         self._store.backend.delete(AUTH, _key(_USER, name.encode()))
-        self.on_tokens_revoked(name)
+        self._revoke_tokens(name)
         self._commit()
 
     def user_change_password(self, name: str, password_hash: bytes) -> None:
@@ -253,7 +264,7 @@ class AuthStore:
         if not user.options.no_password:
             user.password = password_hash
         self._save_user(user)
-        self.on_tokens_revoked(name)
+        self._revoke_tokens(name)
         self._commit()
 
     def user_grant_role(self, name: str, role: str) -> None:
@@ -299,7 +310,7 @@ class AuthStore:
             if name in user.roles:
                 user.roles.remove(name)
                 self._save_user(user)
-                self.on_tokens_revoked(user.name.decode())
+                self._revoke_tokens(user.name.decode())
         self._commit()
 
     def role_grant_permission(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> None:
@@ -341,4 +352,4 @@ class AuthStore:
         self.revision += 1
         self._store.backend.put(AUTH, _REVISION, _NUMBER.pack(self.revision))
         self._permissions.clear()
-        self.on_change()
+        self._notify()

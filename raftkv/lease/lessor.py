@@ -21,9 +21,9 @@ slices, or when a lease is used; its time counts from then.
 
 import heapq
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from raftkv.lease.store import Lease, LeaseStore
+from raftkv.lease.store import Lease
 from raftkv.steps import SORT_COST, Ranking, Steps, slices
 
 LONGEST_CHECKPOINT_SECONDS = 60.0
@@ -55,9 +55,10 @@ class Lessor:
     3. `_pending_checkpoints` counts the checkpoints of a lease that were proposed and may still be applied.
     """
 
-    def __init__(self, store: LeaseStore, *, clock: Callable[[], float], slack_seconds: float) -> None:
+    def __init__(self, *, clock: Callable[[], float], slack_seconds: float) -> None:
         """`clock` is monotonic. `slack_seconds` is the election timeout, which a new primary adds to each lease."""
-        self._store = store
+        self._leases: Mapping[int, Lease] = {}
+        """All leases by ID; empty unless this member is primary."""
         self._clock = clock
         self._slack = slack_seconds
         self.term = 0
@@ -69,20 +70,22 @@ class Lessor:
         self._expiring: set[int] = set()
         self._checkpoints: list[Due] = []
         self._pending_checkpoints: dict[int, int] = {}
-        store.lessor = self
 
-    def promote(self, term: int) -> None:
-        """Become primary, as the leader of a term that has applied all earlier entries. `start_timers` must follow."""
+    def promote(self, term: int, leases: Mapping[int, Lease]) -> None:
+        """Become primary, as the leader of a term that has applied all earlier entries. `start_timers` must follow.
+
+        `leases` is the `LeaseStore.leases` of the store that this lessor observes.
+        """
         self.demote()
-        self.term = term
+        self.term, self._leases = term, leases
         self._last_reading, self._time = self._clock(), 0.0
-        self._not_started = list(self._store.leases)
+        self._not_started = list(leases)
 
     def start_timers(self, limit: int) -> bool:
         """Start the timers of up to `limit` leases, and return whether others are left."""
         started, self._not_started = self._not_started[-limit:], self._not_started[:-limit]
         for lease_id in started:
-            lease = self._store.get(lease_id)
+            lease = self._leases.get(lease_id)
             if lease is not None:
                 self._start_timer(lease)
         return bool(self._not_started)
@@ -94,7 +97,7 @@ class Lessor:
 
     def demote(self) -> None:
         """Stop all timers: another member is the primary now."""
-        self.term = 0
+        self.term, self._leases = 0, {}
         self._not_started, self._expiry, self._expiries, self._expiring = [], {}, [], set()
         self._checkpoints, self._pending_checkpoints = [], {}
 
@@ -105,7 +108,7 @@ class Lessor:
         self._last_reading = reading
         return self._time
 
-    # Called by the store when an entry is applied
+    # `LeaseObserver`: called by the store when an entry is applied
 
     def granted(self, lease: Lease) -> None:
         if self.term:
@@ -146,7 +149,7 @@ class Lessor:
         Return whether the log may say that less is left. In that case a checkpoint of 0 must be applied before the
         renewal is confirmed to the client.
         """
-        lease = self._store.get(lease_id)
+        lease = self._leases.get(lease_id)
         if lease is None or lease_id in self._expiring:
             return False
         self._start_timer(lease)
@@ -162,13 +165,13 @@ class Lessor:
         self._start_timer(lease)
         return max(0.0, self._expiry[lease.id] - self._now())
 
-    def soonest_first(self) -> Steps[Ranking[tuple[float, int]]]:
-        """Sort the leases that exist at the first step by expiry, or by id if this member is not primary.
+    def soonest_first(self, lease_ids: Iterable[int]) -> Steps[Ranking[tuple[float, int]]]:
+        """Sort the leases that `lease_ids` holds at the first step by expiry, or by id if this member is not primary.
 
         Return their expiry and id.
         """
         ranking = Ranking[tuple[float, int]]()
-        ids, expiry = list(self._store.leases), self._expiry.copy()
+        ids, expiry = list(lease_ids), self._expiry.copy()
         for some in slices(ids):
             ranking.add([(expiry.get(lease_id, math.inf), lease_id) for lease_id in some])
             yield SORT_COST * len(some)
@@ -193,7 +196,7 @@ class Lessor:
             if not self._expiries or self._expiries[0][0] > now:
                 break
             lease_id = self._expiries[0][1]
-            lease = self._store.get(lease_id)
+            lease = self._leases.get(lease_id)
             if lease is None:
                 heapq.heappop(self._expiries)
                 continue
@@ -230,7 +233,7 @@ class Lessor:
             if not self._checkpoints or self._checkpoints[0][0] > now or len(taken) >= limit:
                 break
             lease_id = heapq.heappop(self._checkpoints)[1]
-            lease = self._store.get(lease_id)
+            lease = self._leases.get(lease_id)
             if lease is None:
                 continue
             remaining = math.ceil(self._expiry[lease_id] - now)
@@ -254,7 +257,7 @@ class Lessor:
     def checkpoints_failed(self, lease_ids: Iterable[int]) -> None:
         """Schedule new checkpoints for these leases. Their pending checkpoints may or may not be applied."""
         for lease_id in lease_ids:
-            lease = self._store.get(lease_id)
+            lease = self._leases.get(lease_id)
             if lease is not None:
                 self._schedule_checkpoint(lease)
 

@@ -10,16 +10,14 @@ newest version of every key names its lease.
 import struct
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from raftkv import errors
 from raftkv.mvcc import LEASES, META, Backend, Store, Tables
 from raftkv.mvcc import encoding as enc
+from raftkv.mvcc.attachments import AttachedKeys
 from raftkv.mvcc.interval import Interval
 from raftkv.pb import rpc_pb2
-
-if TYPE_CHECKING:
-    from raftkv.lease.lessor import Lessor
 
 MAX_TTL_SECONDS = 9_000_000_000
 """The same limit as etcd's."""
@@ -31,8 +29,8 @@ _NUMBER = struct.Struct(">Q")
 
 
 @dataclass(slots=True)
-class Lease:
-    """One lease. Times are whole seconds."""
+class Lease(AttachedKeys):
+    """One lease and its keys. Times are whole seconds."""
 
     id: int
     ttl: int
@@ -40,15 +38,6 @@ class Lease:
     """Number of the grant in this cluster. A lease id can be reused, a serial cannot."""
     remaining_ttl: int = 0
     """Time that was left at the last checkpoint; 0: not checkpointed since the last renewal."""
-    keys: dict[bytes, None] | None = None
-    """Attached keys; None until the first is attached.
-
-    A dict, because the garbage collector does not traverse a dict of bytes, but does traverse a set: with a hundred
-    thousand leases that takes longer than a heartbeat interval.
-    """
-    lowest: bytes = b""
-    highest: bytes = b""
-    """Bounds of `keys`. Detaching a key does not narrow them, so they may differ between members."""
 
     @property
     def last_known_ttl(self) -> int:
@@ -71,8 +60,21 @@ def stored_leases(tables: Tables) -> Iterator[Lease]:
         yield Lease(_ID.unpack(packed)[0], ttl, serial, remaining_ttl)
 
 
+class LeaseObserver(Protocol):
+    """Learns of each change of the leases when it is applied. `Lessor` sets its timers accordingly."""
+
+    def granted(self, lease: Lease) -> None:
+        """Record a new lease."""
+
+    def revoked(self, lease_id: int) -> None:
+        """Record that a lease was revoked or has expired."""
+
+    def checkpointed(self, lease: Lease) -> None:
+        """Record that the `remaining_ttl` of a lease was set."""
+
+
 class LeaseStore:
-    """The leases of one member. It registers itself with the keyspace.
+    """The leases of one member.
 
     Invariants:
     1. A key is in the `keys` of exactly the lease that its newest version names, if that lease exists.
@@ -80,29 +82,29 @@ class LeaseStore:
     3. `grants` counts all leases ever granted.
     """
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, observer: LeaseObserver | None = None) -> None:
         """Load the leases and their keys."""
         self._store = store
+        self._observer = observer
         self.leases = {lease.id: lease for lease in stored_leases(store.backend)}
         """All leases by id."""
         grants = store.get_meta(_GRANTS)
         self.grants = 0 if grants is None else _NUMBER.unpack(grants)[0]
         self.granted_here = self.revoked_here = self.expired_here = 0
         """Operations that this member applied since it started."""
-        self.lessor: Lessor | None = None
-        """Keeps the time if this member leads."""
+        for lease in self.leases.values():
+            store.leases.add(lease.id, lease)
         if self.leases:
             for encoded_kv in store.select((b"", None)):
                 kv = enc.decode_kv(encoded_kv)
                 # A restored etcd snapshot may have keys whose lease is gone. etcd ignores that as well.
                 if kv.lease in self.leases:
-                    self.attach(kv.lease, kv.key)
-        store.leases = self
+                    store.leases.attach(kv.lease, kv.key)
 
     def replace(self, other: "LeaseStore") -> None:
         """Take over the leases of another store, which must not be used afterwards, together with its keyspace.
 
-        The lessor is not notified: only the leader has timers, and a leader never installs a snapshot.
+        The observer is not notified: only the leader has timers, and a leader never installs a snapshot.
         """
         self.leases, self.grants = other.leases, other.grants
 
@@ -150,9 +152,10 @@ class LeaseStore:
         self.granted_here += 1
         self._store.set_meta(_GRANTS, _NUMBER.pack(self.grants))
         lease = self.leases[lease_id] = Lease(lease_id, ttl, self.grants)
+        self._store.leases.add(lease_id, lease)
         self._save(lease)
-        if self.lessor is not None:
-            self.lessor.granted(lease)
+        if self._observer is not None:
+            self._observer.granted(lease)
         return lease
 
     def revoke(self, lease_id: int) -> None:
@@ -165,11 +168,12 @@ class LeaseStore:
         if lease is None:
             raise errors.LeaseNotFound
         self.revoked_here += 1
+        self._store.leases.remove(lease_id)
         self._store.backend.delete(LEASES, _ID.pack(lease_id))
         if lease.keys:
             self._store.delete_keys(sorted(lease.keys))
-        if self.lessor is not None:
-            self.lessor.revoked(lease_id)
+        if self._observer is not None:
+            self._observer.revoked(lease_id)
 
     def expire(self, lease_ids: Iterable[int], grants: int) -> None:
         """Revoke those of the leases that still exist, each at its own revision.
@@ -190,24 +194,5 @@ class LeaseStore:
             if lease is not None and lease.serial <= grants:
                 lease.remaining_ttl = checkpoint.remaining_TTL
                 self._save(lease)
-                if self.lessor is not None:
-                    self.lessor.checkpointed(lease)
-
-    # Called by the keyspace
-
-    def attach(self, lease_id: int, key: bytes) -> None:
-        lease = self.leases[lease_id]
-        if not lease.keys:
-            lease.keys = {}
-            lease.lowest = lease.highest = key
-        elif key > lease.highest:
-            lease.highest = key
-        elif key < lease.lowest:
-            lease.lowest = key
-        lease.keys[key] = None
-
-    def detach(self, lease_id: int, key: bytes) -> None:
-        # While a lease is being revoked, it is no longer in `leases`.
-        lease = self.leases.get(lease_id)
-        if lease is not None and lease.keys is not None:
-            lease.keys.pop(key, None)
+                if self._observer is not None:
+                    self._observer.checkpointed(lease)

@@ -190,7 +190,7 @@ def _take_over(
     Alarms(store).forget()
     set_applied_position(store, INDEX, TERM)
     if bump_revision:
-        store.revision += bump_revision
+        store.skip_revisions(bump_revision)
         if store.revision > REVISION_MAX:
             raise OfflineError(f"--bump-revision {bump_revision} is too large")
         store.compact(store.revision)

@@ -12,10 +12,11 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate, islice
-from typing import Final, Protocol
+from typing import Final
 
 from raftkv import errors
 from raftkv.mvcc import encoding as enc
+from raftkv.mvcc.attachments import LeaseAttachments
 from raftkv.mvcc.backend import META, REVISIONS, Backend, Flush
 from raftkv.mvcc.interval import Interval
 from raftkv.mvcc.records import COMPACTED, CURRENT, DELETED, NUMBER, REVISION, stored_compaction, stored_revision
@@ -110,17 +111,8 @@ class Event:
         return bytes_field(_WATCH_EVENTS, body if previous is None else body + _EVENT_PREV_KV + previous[1:])
 
 
-class LeaseAttachments(Protocol):
-    """Tracks the keys attached to each lease. A key is attached to the lease that its newest version names."""
-
-    def __len__(self) -> int:
-        """Return the number of leases."""
-
-    def exists(self, lease_id: int) -> bool: ...
-
-    def attach(self, lease_id: int, key: bytes) -> None: ...
-
-    def detach(self, lease_id: int, key: bytes) -> None: ...
+CommitListener = Callable[[Sequence[Event]], None]
+"""Receives the changes of each new revision."""
 
 
 class Keyspace:
@@ -133,13 +125,12 @@ class Keyspace:
     4. Physical compaction pauses while a read is in progress that started before the compaction.
     """
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, *, slice_keys: int = SLICE_ITEMS) -> None:
         """Load the newest versions and the revisions of older ones from the backend."""
         self.backend = backend
         self.counts = StoreCounters()
-        self.leases: LeaseAttachments | None = None
-        self.on_commit: Callable[[Sequence[Event]], None] | None = None
-        """Called with the changes of each new revision."""
+        self.leases = LeaseAttachments()
+        self._listeners: list[CommitListener] = []
         self._newest: SortedTable[bytes] = SortedTable()
         self._history: SortedTable[Versions] = SortedTable()
         self._subs: ShardedDict[int] = ShardedDict()
@@ -151,7 +142,7 @@ class Keyspace:
         self._superseded: dict[Position, bytes] = {}
         """Cache of the versions replaced during those reads, by their position."""
         self._superseded_bytes = 0
-        self.slice_keys = SLICE_ITEMS
+        self.slice_keys = slice_keys
         """Maximum number of keys per slice."""
         self.generation = 0
         """Number of times that another store has replaced this one."""
@@ -197,9 +188,29 @@ class Keyspace:
         self.backend = other.backend
         self.revision, self.compacted_revision = other.revision, other.compacted_revision
         self._newest, self._history, self._subs = other._newest, other._history, other._subs
-        self.lifetimes = other.lifetimes
+        self.lifetimes, self.leases = other.lifetimes, other.leases
         self.generation += 1
         self._compaction = self._compact_history() if self.compacted_revision > 0 else None
+
+    # New revisions
+
+    def subscribe(self, listener: CommitListener) -> None:
+        """Call `listener` with the changes of each later revision."""
+        self._listeners.append(listener)
+
+    def unsubscribe(self, listener: CommitListener) -> None:
+        """Stop calling a listener."""
+        self._listeners.remove(listener)
+
+    def commit(self, revision: int, events: Sequence[Event]) -> None:
+        """Make a revision current, after its changes have been recorded."""
+        self.revision = revision
+        for listener in self._listeners:
+            listener(events)
+
+    def skip_revisions(self, count: int) -> None:
+        """Advance the revision without a change, as a restore does with `--bump-revision`."""
+        self.revision += count
 
     # Metadata and flushes
 
@@ -220,7 +231,7 @@ class Keyspace:
 
     def check_put(self, request: rpc_pb2.PutRequest) -> None:
         """Raises: LeaseNotFound, KeyNotFound; in etcd's order."""
-        if request.lease and (self.leases is None or not self.leases.exists(request.lease)):
+        if request.lease and not self.leases.exists(request.lease):
             raise errors.LeaseNotFound
         needs_key = request.ignore_value or request.ignore_lease
         self.counts.ranges += needs_key or request.prev_kv

@@ -43,7 +43,7 @@ class Writer:
                 value = enc.decode_kv(previous).value
             if lease != old_lease and request.ignore_lease:
                 lease = old_lease
-        if lease != old_lease and keyspace.leases is not None:
+        if lease != old_lease:
             if old_lease:
                 keyspace.leases.detach(old_lease, key)
             if lease:
@@ -89,6 +89,4 @@ class Writer:
         counts = self._keyspace.counts
         counts.txns += counts.operations > self._counted + 1
         if self._events:
-            self._keyspace.revision = self._main
-            if self._keyspace.on_commit is not None:
-                self._keyspace.on_commit(self._events)
+            self._keyspace.commit(self._main, self._events)

@@ -106,7 +106,7 @@ class RaftNode:
         self.role = Role.FOLLOWER
         self.leader: NodeId = NOBODY
         self.disk = DiskStatus()
-        """State of this node's disk, which the caller keeps up to date."""
+        """State of this node's disk, as last reported by `report_disk`."""
         self._members = ConfigurationHistory(conf_state, snapshot_index)
         self._poison: InvariantViolation | None = None
         self._durable_vote = (self.term, self.voted_for)
@@ -240,6 +240,10 @@ class RaftNode:
             self._become_pre_candidate()
         else:
             self._become_candidate(transfer=False)
+
+    def report_disk(self, status: DiskStatus) -> None:
+        """Report the state of this node's disk. A slow one lengthens the election timeout."""
+        self.disk = status
 
     @_guarded
     def report_unreachable(self, peer: NodeId) -> None:

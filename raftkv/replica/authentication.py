@@ -38,15 +38,6 @@ class Authenticator:
         self._cost = replica.options.bcrypt_cost
         self._checks = 0
         self._nobodys_hash: bytes | None = None
-        self.watchers: dict[Callable[[], None], None] = {}
-        """Callbacks for when permissions may have changed."""
-        if isinstance(tokens, SimpleTokens):
-            store.on_tokens_revoked = tokens.revoke
-        store.on_change = self._changed
-
-    def _changed(self) -> None:
-        for changed in tuple(self.watchers):
-            changed()
 
     # Callers
 

@@ -54,14 +54,13 @@ class LeaseManager:
     2. At most one batch of expired leases and one entry of checkpoints are in progress.
     """
 
-    def __init__(self, replica: "Replica", store: LeaseStore) -> None:
+    def __init__(self, replica: "Replica", store: LeaseStore, lessor: Lessor) -> None:
         self._loop = asyncio.get_running_loop()
         self._replica = replica
         self._node = replica.node
         self.store = store
         self._election_seconds = replica.options.election_seconds
-        # A lease runs from its renewal, so this clock advances within an event loop iteration.
-        self.lessor = Lessor(store, clock=replica.ports.clock, slack_seconds=self._election_seconds)
+        self.lessor = lessor
         # etcd's minimum: one and a half election timeouts, rounded up to whole seconds.
         self.min_ttl_seconds = -int(-1.5 * self._election_seconds // 1)
         self._waiting: list[tuple[int, asyncio.Future[int]]] = []
@@ -85,7 +84,7 @@ class LeaseManager:
             self._redirect()
         leading = node.role is Role.LEADER and applied_term == node.term
         if leading and self.lessor.term != node.term:
-            self.lessor.promote(node.term)
+            self.lessor.promote(node.term, self.store.leases)
             self._take_up()
         elif not leading and self.lessor.term:
             self.lessor.demote()

@@ -20,7 +20,7 @@ from typing import Any, TypeVar, cast
 from raftkv import errors
 from raftkv.auth import MEMBER, AuthStore, Caller
 from raftkv.auth.tokens import SimpleTokens
-from raftkv.lease import LeaseStore
+from raftkv.lease import LeaseStore, Lessor
 from raftkv.mvcc import Store
 from raftkv.observe.enum_names import enum_name
 from raftkv.observe.failpoints import failpoint
@@ -137,14 +137,14 @@ class Replica:
         )
         self.reads = LinearizableReads(node, ports.rng, self.slow_requests, self.timings, options.request_seconds)
         self.scheduler = ReadScheduler(options.read_budget)
-        store.slice_keys = min(store.slice_keys, options.read_budget)
         self.member_changes = MemberChanges(self)
 
         # The replicated state
-        self.auth = AuthStore(store)
         tokens = SimpleTokens(TOKEN_TTL_SECONDS, self._loop.time) if options.tokens is None else options.tokens
+        self.auth = AuthStore(store, tokens.revoke) if isinstance(tokens, SimpleTokens) else AuthStore(store)
         self.authenticator = Authenticator(self, self.auth, tokens)
-        self.leases = LeaseManager(self, LeaseStore(store))
+        lessor = Lessor(clock=ports.clock, slack_seconds=options.election_seconds)
+        self.leases = LeaseManager(self, LeaseStore(store, lessor), lessor)
         self.applier = Applier(
             store,
             self.auth,
@@ -390,7 +390,7 @@ class Replica:
 
     @_fail_stop
     def _tick(self) -> None:
-        self.node.disk = self.disk.tick()
+        self.node.report_disk(self.disk.tick())
         self.node.tick()
         self._schedule_tick()
         self._stall_handover.tick(self.disk.blocked_ticks)

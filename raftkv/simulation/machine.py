@@ -50,6 +50,7 @@ from raftkv.simulation.options import MEMBER_CHANGES, Options
 from raftkv.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, ScheduledEvent, Scheduler
 from raftkv.simulation.trigger import Trigger
 from raftkv.status import Code, StatusError
+from raftkv.steps import SLICE_ITEMS
 from raftkv.wal import CorruptLog, Wal, WalContents
 from raftkv.wal.log import EntryLike, RecordGroup
 
@@ -361,13 +362,14 @@ class Process:
     def _start(self) -> None:
         config, disk, segment_bytes = self.machine.config, self.machine.disk, self.machine.options.segment_bytes
         data_dir = DataDir(config.data_dir)
+        slice_keys = min(SLICE_ITEMS, self._cluster.options.large_keys)
         contents: WalContents | None = None
         if any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
             wal, contents = Wal.open(disk, data_dir.wal, segment_bytes)
             identity = Identity.decode(contents.identity)
             check_store_exists(data_dir)
             settle_at_start(data_dir.path, contents.snapshot[0])
-            store = Store(LmdbBackend(data_dir.store))
+            store = Store(LmdbBackend(data_dir.store), slice_keys=slice_keys)
             check_store_follows(data_dir, store, contents)
             check_not_removed(config, Membership(store), identity.member_id)
         else:
@@ -377,7 +379,7 @@ class Process:
             else:
                 identity, founders = joined_identity(config, known), known.founders
             members = () if known is None else known.members
-            store = Store(LmdbBackend(data_dir.store))
+            store = Store(LmdbBackend(data_dir.store), slice_keys=slice_keys)
             wal = bootstrap(disk, data_dir, store, identity, founders, introduced=members, segment_bytes=segment_bytes)
         wal.repair()
         self._assemble(identity, wal, contents, store)

@@ -85,7 +85,7 @@ class WatchStream:
     Invariant: a watcher is either in `unsynced` or in the hub's index.
     """
 
-    __slots__ = ("_hub", "_ids", "_send_now", "_sending", "queue", "unsynced", "watchers")
+    __slots__ = ("_hub", "_ids", "_send_now", "_sending", "events_sent", "queue", "unsynced", "watchers")
 
     def __init__(
         self, hub: "Hub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
@@ -98,6 +98,7 @@ class WatchStream:
         self.queue = ResponseQueue(hub.memory, on_ready, deep=deep)
         self.watchers: dict[int, Watcher] = {}
         self.unsynced: dict[Watcher, None] = {}
+        self.events_sent = 0
 
     # Requests of the client
 
@@ -113,7 +114,7 @@ class WatchStream:
         watch_id = request.watch_id or next(filterfalse(self.watchers.__contains__, self._ids))
         watcher = Watcher(self, watch_id, request)
         self.watchers[watcher.id] = watcher
-        self._hub.memory.watcher_bytes += watcher.held_bytes
+        self._hub.memory.add_watcher(watcher.held_bytes)
         self.queue.add(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
         self._hub.join(watcher, request.start_revision)
         return Code.OK
@@ -130,8 +131,7 @@ class WatchStream:
             return Code.INVALID_ARGUMENT, EMPTY_RANGE
         if request.watch_id in self.watchers and request.watch_id:
             return Code.INVALID_ARGUMENT, DUPLICATE_ID
-        if bounded and self._hub.memory.watchers_full:
-            self._hub.rejected += 1
+        if bounded and not self._hub.admit_watcher():
             return Code.RESOURCE_EXHAUSTED, TOO_MANY
         return Code.OK, ""
 
@@ -168,7 +168,7 @@ class WatchStream:
 
     def _remove(self, watcher: Watcher) -> None:
         del self.watchers[watcher.id]
-        self._hub.memory.watcher_bytes -= watcher.held_bytes
+        self._hub.memory.remove_watcher(watcher.held_bytes)
         self._hub.leave(watcher)
 
     # Responses
@@ -176,7 +176,7 @@ class WatchStream:
     def send(self, watcher: Watcher, batch: EventBatch) -> None:
         """Queue events for a watcher. The queue must not be full."""
         watcher.quiet = False
-        self._hub.events_sent += len(batch.events)
+        self.events_sent += len(batch.events)
         if watcher.fragment and batch.size + wire.MAX_HEAD_BYTES >= self._hub.fragment_bytes:
             for fragment in batch.fragments(watcher.id, self._hub.fragment_bytes):
                 self.queue.add(fragment)
@@ -244,7 +244,8 @@ class Hub:
         self.fragment_bytes = fragment_bytes
         self.memory = WatchMemory(max_bytes)
         self.revision = store.revision
-        self.events_sent = 0
+        self._closed_events = 0
+        """Number of events sent to streams that are closed."""
         self.rejected = 0
         """Number of watchers rejected because of `max_bytes`."""
         self._committed: list[Event] = []
@@ -253,7 +254,7 @@ class Hub:
         self._streams: dict[WatchStream, None] = {}
         self._resumable: dict[WatchStream, None] = {}
         self.progress_requests: dict[WatchStream, None] = {}
-        store.on_commit = self.committed
+        store.subscribe(self.committed)
 
     def open(
         self, on_ready: Callable[[], None], send_now: Callable[[], None] | None = None, *, deep: bool = False
@@ -269,14 +270,23 @@ class Hub:
 
     def closed(self, stream: WatchStream) -> None:
         """Forget a stream, which has no watchers left."""
-        self._streams.pop(stream, None)
+        if stream in self._streams:
+            del self._streams[stream]
+            self._closed_events += stream.events_sent
         self._resumable.pop(stream, None)
         self.progress_requests.pop(stream, None)
 
     def count(self) -> WatchCounters:
         streams = self._streams
         watchers = sum(len(stream.watchers) for stream in streams)
-        return WatchCounters(len(streams), watchers, self._unsynced, self.events_sent)
+        events = self._closed_events + sum(stream.events_sent for stream in streams)
+        return WatchCounters(len(streams), watchers, self._unsynced, events)
+
+    def admit_watcher(self) -> bool:
+        """Return whether there is memory for another watcher, and count the rejection otherwise."""
+        full = self.memory.watchers_full
+        self.rejected += full
+        return not full
 
     def header(self, revision: int | None = None) -> bytes:
         """Return an encoded response header, by default with the store's revision."""
@@ -307,9 +317,9 @@ class Hub:
         The changes between the two are read from the new store's history. Watchers that need compacted history are
         canceled, as after any compaction.
         """
-        self._store.on_commit = None
+        self._store.unsubscribe(self.committed)
         self._store = store
-        store.on_commit = self.committed
+        store.subscribe(self.committed)
         self._committed.clear()
         for watcher in self._index.all_watchers():
             self._index.remove(watcher.span, watcher.options, watcher)

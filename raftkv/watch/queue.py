@@ -39,6 +39,14 @@ class WatchMemory:
         """Whether deep queues may exceed `QUEUE_BYTES`. They leave half of the memory to the others."""
         return self.queued_bytes < self._max_bytes // 2
 
+    def add_watcher(self, size_bytes: int) -> None:
+        """Count a new watcher."""
+        self.watcher_bytes += size_bytes
+
+    def remove_watcher(self, size_bytes: int) -> None:
+        """Stop counting a watcher."""
+        self.watcher_bytes -= size_bytes
+
     def hold(self, buffer: bytes) -> None:
         """Count a large buffer that was added to a queue."""
         queues = self._queues.get(id(buffer), 0)

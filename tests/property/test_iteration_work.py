@@ -147,7 +147,9 @@ def counting_lines() -> Iterator[list[int]]:
 
 def run(directory: Path, seed: int, test: Callable[[World], Awaitable[None]], *, filled: bool = True) -> None:
     async def main() -> None:
-        replica = await leading_replica(directory, Store(MemoryBackend()), read_budget=100, apply_budget=25)
+        replica = await leading_replica(
+            directory, Store(MemoryBackend(), slice_keys=100), read_budget=100, apply_budget=25
+        )
         world = World(replica, seed)
         if filled:
             world.fill()

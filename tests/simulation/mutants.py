@@ -541,9 +541,9 @@ def watches_skip_snapshot(original: Any) -> Any:
     """Watchers do not receive the changes that a snapshot contains (etcd #15271)."""
 
     def replace_store(self: Any, store: Any) -> None:
-        self._store.on_commit = None
+        self._store.unsubscribe(self.committed)
         self._store = store
-        store.on_commit = self.committed
+        store.subscribe(self.committed)
         self._committed.clear()
         self.revision = store.revision
 

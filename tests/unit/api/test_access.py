@@ -2,8 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Mapping
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -13,7 +12,6 @@ from raftkv.api.access import RULES, Rule
 from raftkv.api.call_checks import with_call_checks
 from raftkv.auth import Caller
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.replica.authentication import Authenticator
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context, Kind, Method
 from tests.unit.replica.idle import idle_replica
@@ -264,12 +262,10 @@ def test_a_login_fails_if_users_change_before_it_is_applied() -> None:
     world.auth.enable()
 
     async def main() -> None:
-        from raftkv.auth.tokens import SimpleTokens
         from raftkv.pb import log_pb2
 
-        tokens = SimpleTokens(300.0, lambda: 0.0)
-        replica = cast(Replica, SimpleNamespace(options=SimpleNamespace(bcrypt_cost=4)))
-        authority = Authenticator(replica, world.auth, tokens)
+        authority = world.replica.authenticator
+        tokens = authority._tokens
         request = log_pb2.LogIn(name="ann", token_prefix="x", revision=world.auth.revision)
         assert authority.logged_in(request, 7) == "x.7"
         assert tokens.user("x.7") == "ann"

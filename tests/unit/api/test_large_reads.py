@@ -27,7 +27,7 @@ CONTEXT = Context([], None, None)
 
 
 def filled(value: bytes = b"v") -> Store:
-    store = Store(MemoryBackend())
+    store = Store(MemoryBackend(), slice_keys=100)
     for number in range(KEYS):
         store.put(pb.PutRequest(key=b"k%06d" % number, value=value))
     return store

@@ -18,8 +18,9 @@ from raftkv.pb import rpc_pb2 as pb
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 
 
-def new_store(backend: MemoryBackend | None = None) -> AuthStore:
-    store = AuthStore(Store(backend or MemoryBackend()))
+def new_store(backend: MemoryBackend | None = None, revoked: list[str | None] | None = None) -> AuthStore:
+    """Return a loaded store. `revoked` receives the users whose tokens it revokes."""
+    store = AuthStore(Store(backend or MemoryBackend()), ([] if revoked is None else revoked).append)
     store.load()
     return store
 
@@ -37,8 +38,8 @@ def grant(store: AuthStore, role: str, kind: "auth_pb2.Permission.Type", key: by
     store.role_grant_permission(pb.AuthRoleGrantPermissionRequest(name=role, perm=permission))
 
 
-def populated() -> AuthStore:
-    store = new_store()
+def populated(revoked: list[str | None] | None = None) -> AuthStore:
+    store = new_store(revoked=revoked)
     add(store, "root", "root")
     store.role_add("root")
     store.role_add("r")
@@ -158,9 +159,9 @@ def test_a_second_permission_for_a_range_replaces_the_first() -> None:
 
 
 def test_deleting_a_role_revokes_it_from_its_users() -> None:
-    store = populated()
     revoked: list[str | None] = []
-    store.on_tokens_revoked = revoked.append
+    store = populated(revoked)
+    revoked.clear()
     store.role_delete("r")
     assert list(store.user_roles("u")) == []
     assert revoked == ["u"]
@@ -169,9 +170,9 @@ def test_deleting_a_role_revokes_it_from_its_users() -> None:
 
 
 def test_tokens_are_revoked_when_a_user_or_its_password_changes() -> None:
-    store = populated()
     revoked: list[str | None] = []
-    store.on_tokens_revoked = revoked.append
+    store = populated(revoked)
+    revoked.clear()
     store.user_change_password("u", b"other")
     store.user_delete("u")
     store.enable()
@@ -254,7 +255,8 @@ def test_users_and_roles_survive_a_restart(tmp_path: Path) -> None:
 
 def test_loading_clears_the_cached_permissions() -> None:
     backend = MemoryBackend()
-    store = new_store(backend)
+    revoked: list[str | None] = []
+    store = new_store(backend, revoked)
     store.role_add("r")
     grant(store, "r", READ, b"a")
     add(store, "u", "r")
@@ -262,8 +264,8 @@ def test_loading_clears_the_cached_permissions() -> None:
     other = new_store(backend)
     other.role_revoke_permission("r", b"a", b"")
     changed: list[bool] = []
-    revoked: list[str | None] = []
-    store.on_change, store.on_tokens_revoked = lambda: changed.append(True), revoked.append
+    store.subscribe(lambda: changed.append(True))
+    revoked.clear()
     store.load()
     assert not store.user_permissions("u").may_read(interval(b"a", b""))
     assert changed == [True]

@@ -331,16 +331,16 @@ def listed(steps: Steps[Ranking[tuple[float, int]]]) -> list[int]:
 def test_leases_are_listed_soonest_first_at_the_leader(world: World) -> None:
     for lease_id, ttl in ((1, 30), (2, 10), (3, 20)):
         world.grant(lease_id, ttl)
-    started = world.leader.lessor.soonest_first()
+    started = world.leader.lessor.soonest_first(world.leader.leases.leases)
     next(started)
     world.revoke(3)
     world.grant(4, 15)
     assert listed(started) == [2, 3, 1]
-    assert listed(world.leader.lessor.soonest_first()) == [2, 4, 1]
+    assert listed(world.leader.lessor.soonest_first(world.leader.leases.leases)) == [2, 4, 1]
     world.renew(2)
     follower = world.members[1]
     world.catch_up(follower)
-    assert listed(follower.lessor.soonest_first()) == [1, 2, 4]
+    assert listed(follower.lessor.soonest_first(follower.leases.leases)) == [1, 2, 4]
 
 
 @pytest.mark.parametrize(("known", "seconds"), [(2, 0), (9, 0), (10, 5), (60, 30), (120, 60), (9_000_000_000, 60)])

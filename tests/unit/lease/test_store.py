@@ -53,7 +53,7 @@ def test_revoking_deletes_all_keys_at_one_revision() -> None:
         put(store, key, 1)
     put(store, b"other")
     commits: list[list[Event]] = []
-    store.on_commit = lambda events: commits.append(list(events))
+    store.subscribe(lambda events: commits.append(list(events)))
     before = store.revision
     leases.revoke(1)
     assert store.revision == before + 1

@@ -24,13 +24,14 @@ def test_the_garbage_collector_tracks_no_keys_or_versions() -> None:
 
 
 def test_the_garbage_collector_tracks_one_object_per_lease() -> None:
-    leases = LeaseStore(Store(MemoryBackend()))
+    store = Store(MemoryBackend())
+    leases = LeaseStore(store)
     gc.collect()
     before = len(gc.get_objects())
     for lease_id in range(1, 1001):
         leases.grant(lease_id, 60)
         for number in range(10):
-            leases.attach(lease_id, b"%d/%d" % (lease_id, number))
+            store.leases.attach(lease_id, b"%d/%d" % (lease_id, number))
     gc.collect()
     assert len(gc.get_objects()) - before < 1100
     assert len(leases.keys_of(7)) == 10

@@ -34,9 +34,9 @@ class Pair:
     """A store that reads a few keys per step, and a model that reads at once."""
 
     def __init__(self, seed: int) -> None:
-        self.store, self.model, self.requests = Store(MemoryBackend()), Model(), Requests(seed)
+        self.store = Store(MemoryBackend(), slice_keys=(1, 2, 5)[seed % 3])
+        self.model, self.requests = Model(), Requests(seed)
         self.rng = random.Random(seed)
-        self.store.slice_keys = (1, 2, 5)[seed % 3]
 
     def change(self) -> None:
         """Write, or compact and remove as much history as the store allows."""

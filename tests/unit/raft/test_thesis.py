@@ -140,7 +140,7 @@ def test_election_timeouts_are_randomized() -> None:
 def test_the_last_tick_of_the_election_timeout_is_announced_however_slow_the_disk(disk_ticks: int) -> None:
     """The caller delays that tick by a random fraction, which makes split votes rare."""
     core = node([1])
-    core.disk = DiskStatus(disk_ticks)
+    core.report_disk(DiskStatus(disk_ticks))
     announced = []
     while core.role is Role.FOLLOWER:
         announced.append(core.times_out_next)
@@ -661,7 +661,7 @@ def test_a_broken_invariant_poisons_the_node() -> None:
 def test_the_last_tick_of_an_election_timeout_is_known_in_advance(disk_ticks: int) -> None:
     """The caller delays that tick by a random fraction, which makes split votes rare."""
     follower = node([])
-    follower.disk = DiskStatus(ticks=disk_ticks)
+    follower.report_disk(DiskStatus(ticks=disk_ticks))
     while not follower.times_out_next:
         follower.tick()
     roles = [follower.role]

@@ -26,12 +26,12 @@ class Member:
     def __init__(self, member_id: int) -> None:
         self.time = 0.0
         self.store = Store(MemoryBackend())
-        self.leases = LeaseStore(self.store)
+        self.lessor = Lessor(clock=lambda: self.time, slack_seconds=SLACK)
+        self.leases = LeaseStore(self.store, self.lessor)
         self.proposals = proposals = idle_proposals(member_id)
         self.applier = Applier(
             self.store, AuthStore(self.store), self.leases, Membership(self.store), proposals, HeaderEncoder(1, 1)
         )
-        self.lessor = Lessor(self.leases, clock=lambda: self.time, slack_seconds=SLACK)
 
 
 class World:
@@ -60,7 +60,7 @@ class World:
         self.term += 1
         self.leader = self.members[position]
         self.commit(None)
-        self.leader.lessor.promote(self.term)
+        self.leader.lessor.promote(self.term, self.leader.leases.leases)
         while start_timers and self.leader.lessor.start_timers(2):
             pass
 

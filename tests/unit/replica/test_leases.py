@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError
 from raftkv import errors
 from raftkv.auth import AuthStore
 from raftkv.backup.memory import MemoryBackend
-from raftkv.lease import LeaseStore
+from raftkv.lease import LeaseStore, Lessor
 from raftkv.lease.lessor import LOOK_LEASES
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
@@ -48,7 +48,11 @@ class Member:
         self.group = group
         self.node = Node(member_id)
         self.store = Store(MemoryBackend())
-        leases = LeaseStore(self.store)
+        lessor = Lessor(
+            clock=lambda: asyncio.get_running_loop().time() + group.iteration_seconds,
+            slack_seconds=OPTIONS.election_seconds,
+        )
+        leases = LeaseStore(self.store, lessor)
         proposals = Proposals(asyncio.get_running_loop(), member_id, random.Random(1), timeout_seconds=5.0)
         self.proposals = proposals
         self.applier = Applier(
@@ -62,7 +66,7 @@ class Member:
             call_peer=group.call_peer,
             clock=lambda: asyncio.get_running_loop().time() + group.iteration_seconds,
         )
-        self.leases = LeaseManager(cast(Replica, self), leases)
+        self.leases = LeaseManager(cast(Replica, self), leases, lessor)
 
     def propose(self, operation: str, request: bytes) -> "asyncio.Future[list[bytes]]":
         if self.group.refuses:
@@ -498,7 +502,9 @@ def test_the_minimum_ttl_is_one_and_a_half_election_timeouts(election: float, se
     async def main() -> int:
         options = ReplicaOptions(tick_seconds=election / 10, election_ticks=10)
         replica = SimpleNamespace(node=Node(1), options=options, ports=make_ports(random.Random(1)))
-        leases = LeaseManager(cast(Replica, replica), LeaseStore(Store(MemoryBackend())))
+        leases = LeaseManager(
+            cast(Replica, replica), LeaseStore(Store(MemoryBackend())), Lessor(clock=float, slack_seconds=election)
+        )
         return leases.min_ttl_seconds
 
     assert virtual.run(main()) == seconds
