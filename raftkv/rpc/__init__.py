@@ -1,6 +1,7 @@
 """gRPC as an ASGI application: framing, status, deadlines, metadata and streams. It does not depend on etcd's API.
 
-`App` runs on any ASGI server that supports trailers.
+`App` takes shortcuts on raftkv's own server (`raftkv.http`). The JSON gateway and the simulation call it through ASGI
+alone.
 """
 
 from raftkv.rpc.app import App

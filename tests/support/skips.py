@@ -8,7 +8,6 @@ import pytest
 ACCEPTED = (
     # The test does not apply to one of its variants.
     "needs plain Python: ",
-    "hypercorn 0.18 ",
     "etcd supports RangeStream since 3.7",
     # The machine does not allow it, although all programs are installed.
     "a private one fails: ",

@@ -1,4 +1,4 @@
-"""gRPC over ASGI, with real grpcio clients, on every server."""
+"""gRPC with real grpcio clients, both with the shortcuts of raftkv's server and through ASGI alone."""
 
 import asyncio
 import contextlib
@@ -9,15 +9,21 @@ import grpc
 import grpc.aio
 import pytest
 
-from tests.unit.rpc.hosts import HOSTS
+from tests.unit.rpc.hosting import hosted, through_asgi
 from tests.unit.rpc.service import LIMIT, Service
 
 
+@pytest.fixture(params=[False, True], ids=["direct", "asgi"])
+def asgi(request: pytest.FixtureRequest) -> bool:
+    return bool(request.param)
+
+
 @contextlib.asynccontextmanager
-async def serving(host: str) -> AsyncIterator[tuple[Service, grpc.aio.Channel]]:
+async def serving(asgi: bool) -> AsyncIterator[tuple[Service, grpc.aio.Channel]]:
     service = Service()
     unlimited = [("grpc.max_receive_message_length", -1), ("grpc.use_local_subchannel_pool", 1)]
-    async with HOSTS[host](service.app()) as address, grpc.aio.insecure_channel(address, unlimited) as channel:
+    app = through_asgi(service.app()) if asgi else service.app()
+    async with hosted(app) as address, grpc.aio.insecure_channel(address, unlimited) as channel:
         await asyncio.wait_for(channel.channel_ready(), 90)
         yield service, channel
 
@@ -28,9 +34,9 @@ async def refusal(call: object) -> tuple[grpc.StatusCode, str]:
     return caught.value.code(), caught.value.details() or ""
 
 
-def test_unary_calls(host: str) -> None:
+def test_unary_calls(asgi: bool) -> None:
     async def scenario() -> None:
-        async with serving(host) as (_, channel):
+        async with serving(asgi) as (_, channel):
             echo = channel.unary_unary("/test.Service/Echo")
             assert await echo(b"hello") == b"hello"
             assert await echo(b"") == b""
@@ -41,11 +47,11 @@ def test_unary_calls(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_handler_may_return_a_future(host: str) -> None:
-    """Such a call needs no task if the server supports inline requests."""
+def test_a_handler_may_return_a_future(asgi: bool) -> None:
+    """Such a call needs no task, unless it arrives through ASGI."""
 
     async def scenario() -> None:
-        async with serving(host) as (service, channel):
+        async with serving(asgi) as (service, channel):
             promise = channel.unary_unary("/test.Service/Promise")
             for request in (b"now", b"soon", b"made"):
                 assert await promise(request) == request
@@ -54,14 +60,14 @@ def test_a_handler_may_return_a_future(host: str) -> None:
             assert await refusal(promise(b"refuse")) == (grpc.StatusCode.OUT_OF_RANGE, "later")
             for bug in (b"bug", b"oops"):
                 assert (await refusal(promise(bug)))[0] == grpc.StatusCode.INTERNAL
-            assert set(service.tasks) == {host != "raftkv"}
+            assert set(service.tasks) == {asgi}
 
     asyncio.run(scenario())
 
 
-def test_a_handler_knows_its_caller(host: str) -> None:
+def test_a_handler_knows_its_caller(asgi: bool) -> None:
     async def scenario() -> None:
-        async with serving(host) as (service, channel):
+        async with serving(asgi) as (service, channel):
             metadata = (("plain", "text"), ("twice", "1"), ("twice", "2"), ("some-bin", b"\x00\xff"), ("none-bin", b""))
             await channel.unary_unary("/test.Service/Echo")(b"", metadata=metadata, timeout=1000)
             assert service.context is not None
@@ -81,9 +87,9 @@ def test_a_handler_knows_its_caller(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_errors_reach_the_client_byte_for_byte(host: str) -> None:
+def test_errors_reach_the_client_byte_for_byte(asgi: bool) -> None:
     async def scenario() -> None:
-        async with serving(host) as (_, channel):
+        async with serving(asgi) as (_, channel):
             echo = channel.unary_unary("/test.Service/Echo")
             assert await refusal(echo(b"refuse")) == (grpc.StatusCode.NOT_FOUND, "nothing: 100 % nö\n")
             assert await refusal(echo(b"large")) == (
@@ -97,10 +103,10 @@ def test_errors_reach_the_client_byte_for_byte(host: str) -> None:
 @pytest.mark.parametrize("request_", [b"bug", b"late"])
 @pytest.mark.parametrize("timeout", [None, 1000])
 def test_a_bug_is_status_internal_and_logged(
-    host: str, request_: bytes, timeout: float | None, caplog: pytest.LogCaptureFixture
+    asgi: bool, request_: bytes, timeout: float | None, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
-        async with serving(host) as (_, channel):
+        async with serving(asgi) as (_, channel):
             code, text = await refusal(channel.unary_unary("/test.Service/Echo")(request_, timeout=timeout))
             assert (code, text.partition(":")[0]) == (grpc.StatusCode.INTERNAL, "internal error")
 
@@ -111,9 +117,9 @@ def test_a_bug_is_status_internal_and_logged(
     assert "Service.echo" in record.getMessage()
 
 
-def test_unknown_methods(host: str) -> None:
+def test_unknown_methods(asgi: bool) -> None:
     async def scenario() -> None:
-        async with serving(host) as (_, channel):
+        async with serving(asgi) as (_, channel):
             unknown = channel.unary_unary("/test.Service/Nope")
             text = "unknown method Nope for service test.Service"
             assert await refusal(unknown(b"")) == (grpc.StatusCode.UNIMPLEMENTED, text)
@@ -123,12 +129,9 @@ def test_unknown_methods(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_request_may_be_refused_before_it_is_read(host: str) -> None:
-    if host == "hypercorn":
-        pytest.skip("hypercorn 0.18 breaks the connection when request data arrives after the response")
-
+def test_a_request_may_be_refused_before_it_is_read(asgi: bool) -> None:
     async def scenario() -> None:
-        async with serving(host) as (_, channel):
+        async with serving(asgi) as (_, channel):
             for path in ("Echo", "Talk"):
                 call = channel.stream_unary(f"/test.Service/{path}")(iter([b"x" * (LIMIT + 1)]))
                 assert await refusal(call) == (
@@ -139,9 +142,9 @@ def test_a_request_may_be_refused_before_it_is_read(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_deadline_ends_a_call_of_every_kind(host: str) -> None:
+def test_a_deadline_ends_a_call_of_every_kind(asgi: bool) -> None:
     async def scenario() -> None:
-        async with serving(host) as (service, channel):
+        async with serving(asgi) as (service, channel):
             for path in ("Echo", "Promise"):
                 code, _ = await refusal(channel.unary_unary(f"/test.Service/{path}")(b"wait", timeout=1.0))
                 assert code == grpc.StatusCode.DEADLINE_EXCEEDED
@@ -157,9 +160,9 @@ def test_a_deadline_ends_a_call_of_every_kind(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_streams(host: str) -> None:
+def test_streams(asgi: bool) -> None:
     async def scenario() -> None:
-        async with serving(host) as (_, channel):
+        async with serving(asgi) as (_, channel):
             count = channel.unary_stream("/test.Service/Count")
             assert [message async for message in count(b"2")] == [b"0", b"1"]
             assert [message async for message in count(b"0")] == []
@@ -180,9 +183,9 @@ def test_streams(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_failing_stream_keeps_its_earlier_messages(host: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failing_stream_keeps_its_earlier_messages(asgi: bool, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
-        async with serving(host) as (_, channel):
+        async with serving(asgi) as (_, channel):
             for number, code in ((b"3", grpc.StatusCode.OUT_OF_RANGE), (b"4", grpc.StatusCode.INTERNAL)):
                 call = channel.unary_stream("/test.Service/Count")(number)
                 assert [await call.read() for _ in range(int(number))] == [b"%d" % n for n in range(int(number))]
@@ -196,10 +199,10 @@ def test_a_failing_stream_keeps_its_earlier_messages(host: str, caplog: pytest.L
     assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [ZeroDivisionError]
 
 
-def test_a_client_that_disconnects_cancels_the_handler(host: str) -> None:
+def test_a_client_that_disconnects_cancels_the_handler(asgi: bool) -> None:
     async def scenario() -> None:
         for path in ("Talk", "Forever"):
-            async with serving(host) as (service, channel):
+            async with serving(asgi) as (service, channel):
                 call = channel.stream_stream(f"/test.Service/{path}")()
                 await call.write(b"1")
                 await call.read()
@@ -209,12 +212,11 @@ def test_a_client_that_disconnects_cancels_the_handler(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_thousands_of_streams_at_once(host: str) -> None:
-    # hypercorn accepts at most 1,000, slowly.
-    streams = 200 if host == "hypercorn" else 3000
+def test_thousands_of_streams_at_once(asgi: bool) -> None:
+    streams = 3000
 
     async def scenario() -> None:
-        async with serving(host) as (_, channel):
+        async with serving(asgi) as (_, channel):
             calls = [channel.stream_stream("/test.Service/Talk")() for _ in range(streams)]
             for call in calls:
                 await call.write(b"x")
@@ -227,15 +229,13 @@ def test_thousands_of_streams_at_once(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_handler_may_receive_messages_through_a_callback(host: str) -> None:
+def test_a_handler_may_receive_messages_through_a_callback(asgi: bool) -> None:
     async def scenario() -> None:
-        async with serving(host) as (service, channel):
+        async with serving(asgi) as (service, channel):
             lengths = channel.stream_unary("/test.Service/Lengths")
             assert await lengths(iter([b"x" * size for size in (3, 0, 70_000, 1)])) == b"3 0 70000 1"
             assert await lengths(iter([])) == b""
-            # hypercorn 0.18 breaks the connection if request data arrives after the response.
-            if host != "hypercorn":
-                assert (await refusal(lengths(iter([b"fine", b"refuse", b"more"]))))[0] is grpc.StatusCode.NOT_FOUND
+            assert (await refusal(lengths(iter([b"fine", b"refuse", b"more"]))))[0] is grpc.StatusCode.NOT_FOUND
             late = channel.stream_unary("/test.Service/Lengths")()
             for _ in range(100):
                 await late.write(b"before it begins" if not service.calls else b"after")

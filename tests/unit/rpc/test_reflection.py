@@ -16,7 +16,7 @@ from raftkv.api.services import client_methods
 from raftkv.config import Config
 from raftkv.rpc import App
 from tests.unit.replica.idle import idle_replica
-from tests.unit.rpc.hosts import raftkv_host
+from tests.unit.rpc.hosting import hosted
 
 VERSIONS = ["v1", "v1alpha"]
 
@@ -28,7 +28,7 @@ async def member_app() -> App:
 
 @asynccontextmanager
 async def asking(version: str) -> AsyncIterator[Any]:
-    async with raftkv_host(await member_app()) as address, grpc.aio.insecure_channel(address) as channel:
+    async with hosted(await member_app()) as address, grpc.aio.insecure_channel(address) as channel:
         call = channel.stream_stream(
             f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo",
             request_serializer=ServerReflectionRequest.SerializeToString,
@@ -126,7 +126,7 @@ def test_v1_and_v1alpha_have_the_same_format() -> None:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_an_invalid_message_ends_the_stream(version: str) -> None:
     async def scenario() -> None:
-        async with raftkv_host(await member_app()) as address, grpc.aio.insecure_channel(address) as channel:
+        async with hosted(await member_app()) as address, grpc.aio.insecure_channel(address) as channel:
             call = channel.stream_stream(f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo")()
             await call.write(b"\xff\xff")
             assert await call.code() == grpc.StatusCode.INTERNAL

@@ -13,7 +13,7 @@ from h2.settings import SettingCodes
 
 from raftkv.http import MAX_STREAMS, HttpServer, listen
 from raftkv.status import Code
-from tests.unit.rpc.hosts import wired
+from tests.unit.rpc.hosting import wired
 from tests.unit.rpc.service import Service
 from tests.unit.rpc.wire import WAIT_SECONDS, Wire, connect, message
 from tests.unit.rpc.wire_calls import TALK, cancelled, is_alive, talking, waiting
@@ -26,7 +26,7 @@ def test_the_server_speaks_first_and_allows_any_number_of_streams() -> None:
     """Only on raftkv's server: others have their own limits on streams."""
 
     async def scenario() -> None:
-        async with wired("raftkv") as (_, wire):
+        async with wired() as (_, wire):
             await wire.ping()
             assert wire.frame_types[0] == SETTINGS
             assert wire.h2.remote_settings[SettingCodes.MAX_CONCURRENT_STREAMS] == MAX_STREAMS
@@ -39,9 +39,9 @@ def descriptors() -> int:
 
 
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="counts descriptors in /proc")
-def test_connections_that_send_nothing_leave_nothing(host: str) -> None:
+def test_connections_that_send_nothing_leave_nothing() -> None:
     async def scenario() -> None:
-        async with wired(host) as (service, wire):
+        async with wired() as (service, wire):
             await is_alive(wire)
             before = descriptors()
             address, port = service.address.rsplit(":", 1)
@@ -63,9 +63,9 @@ def test_connections_that_send_nothing_leave_nothing(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_hundred_connections_with_a_stream_each(host: str) -> None:
+def test_a_hundred_connections_with_a_stream_each() -> None:
     async def scenario() -> None:
-        async with wired(host) as (service, _), contextlib.AsyncExitStack() as stack:
+        async with wired() as (service, _), contextlib.AsyncExitStack() as stack:
             wires = [await stack.enter_async_context(connect(service.address)) for _ in range(100)]
             streams = await asyncio.gather(*[talking(wire) for wire in wires])
             for wire, stream in zip(wires, streams, strict=True):
@@ -82,9 +82,9 @@ async def storm(wire: Wire, resets: int) -> None:
         await wire.reset(stream)
 
 
-def test_cancelled_calls_do_not_affect_others(host: str) -> None:
+def test_cancelled_calls_do_not_affect_others() -> None:
     async def scenario() -> None:
-        async with wired(host) as (_, wire):
+        async with wired() as (_, wire):
             live = await talking(wire)
             await storm(wire, 190)
             await wire.ping()
@@ -95,17 +95,14 @@ def test_cancelled_calls_do_not_affect_others(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_thousands_of_resets_affect_only_their_connection(host: str) -> None:
-    """h2corn 2.0 closes a connection after 200 resets in a few seconds; raftkv's server does not."""
-
+def test_thousands_of_resets_affect_only_their_connection() -> None:
     async def scenario() -> None:
-        async with wired(host) as (service, wire):
+        async with wired() as (service, wire):
             live = await talking(wire)
             async with connect(service.address) as wild:
-                with contextlib.suppress(ConnectionError):
-                    await storm(wild, 3000)
-                    await wild.ping()
-                assert all(goaway.error_code == ErrorCodes.ENHANCE_YOUR_CALM for goaway in wild.goaways)
+                await storm(wild, 3000)
+                await wild.ping()
+                assert not wild.goaways
             async with connect(service.address) as fresh:
                 await is_alive(fresh)
             await wire.data(live, message(b"2"), end=True)

@@ -6,7 +6,7 @@ import pytest
 from h2.settings import SettingCodes
 
 from raftkv.http import STREAM_WINDOW_BYTES
-from tests.unit.rpc.hosts import wired
+from tests.unit.rpc.hosting import wired
 from tests.unit.rpc.wire import Wire, message
 from tests.unit.rpc.wire_calls import is_alive, talking
 
@@ -43,9 +43,9 @@ async def received(wire: Wire, stream: int, size: int) -> None:
     assert len(wire.answers[stream].body) == size
 
 
-def test_the_window_of_an_open_stream_follows_the_settings(host: str) -> None:
+def test_the_window_of_an_open_stream_follows_the_settings() -> None:
     async def scenario() -> None:
-        async with wired(host, window(10)) as (_, wire):
+        async with wired(window(10)) as (_, wire):
             wire.acknowledge = False
             stream = await ask_for(wire, 5000)
             await received(wire, stream, 10)
@@ -64,9 +64,9 @@ def test_the_window_of_an_open_stream_follows_the_settings(host: str) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 7])
-def test_tiny_windows(host: str, size: int) -> None:
+def test_tiny_windows(size: int) -> None:
     async def scenario() -> None:
-        async with wired(host, window(size)) as (_, wire):
+        async with wired(window(size)) as (_, wire):
             wire.acknowledge = False
             stream = await ask_for(wire, 300)
             await wire.until(lambda: bool(wire.answers[stream].headers))
@@ -80,9 +80,9 @@ def test_tiny_windows(host: str, size: int) -> None:
     asyncio.run(scenario())
 
 
-def test_the_connections_window_blocks_streams_but_not_pings(host: str) -> None:
+def test_the_connections_window_blocks_streams_but_not_pings() -> None:
     async def scenario() -> None:
-        async with wired(host, window(LARGE_WINDOW)) as (_, wire):
+        async with wired(window(LARGE_WINDOW)) as (_, wire):
             wire.acknowledge = False
             streams = [await ask_for(wire, 50_000) for _ in range(3)]
             await wire.until(lambda: sum(len(wire.answers[stream].body) for stream in streams) == 65_535)
@@ -94,13 +94,13 @@ def test_the_connections_window_blocks_streams_but_not_pings(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_reset_returns_window_to_the_connection(host: str) -> None:
+def test_a_reset_returns_window_to_the_connection() -> None:
     """Neither the unsent response nor the unread request of a cancelled call may keep using the connection's window."""
 
     async def scenario() -> None:
-        async with wired(host) as (_, wire):
+        async with wired() as (_, wire):
             # Together, these are larger than the window of a connection.
-            for _ in range(150 if host != "hypercorn" else 10):
+            for _ in range(150):
                 stream = await wire.open("/test.Service/Total")
                 await wire.data(stream, message(b"x" * 900_000)[:500_000])
                 await wire.reset(stream)
@@ -113,10 +113,8 @@ def test_a_reset_returns_window_to_the_connection(host: str) -> None:
 
 
 def test_a_handler_that_does_not_read_blocks_only_its_own_call() -> None:
-    """Only on raftkv's server: hypercorn reads everything into memory."""
-
     async def scenario() -> None:
-        async with wired("raftkv") as (service, wire):
+        async with wired() as (service, wire):
             held = await wire.open(HOLD)
             await asyncio.wait_for(service.entered.wait(), 90)
             piece, sent = message(b"x" * 16_000), 0
@@ -139,9 +137,9 @@ def test_a_handler_that_does_not_read_blocks_only_its_own_call() -> None:
 
 
 @pytest.mark.parametrize("idle", [True, False])
-def test_many_pings_are_answered(host: str, idle: bool) -> None:
+def test_many_pings_are_answered(idle: bool) -> None:
     async def scenario() -> None:
-        async with wired(host) as (_, wire):
+        async with wired() as (_, wire):
             stream = None if idle else await talking(wire)
             for _ in range(50):
                 wanted = wire.pings + 100
@@ -158,27 +156,24 @@ def test_many_pings_are_answered(host: str, idle: bool) -> None:
     asyncio.run(scenario())
 
 
-def test_a_ping_after_each_message_is_allowed(host: str) -> None:
+def test_a_ping_after_each_message_is_allowed() -> None:
     """grpc-go sends such pings to estimate the bandwidth."""
 
     async def scenario() -> None:
-        async with wired(host) as (_, wire):
+        async with wired() as (_, wire):
             await converse(wire, await talking(wire), 300)
             await is_alive(wire)
 
     asyncio.run(scenario())
 
 
-def test_an_unread_response_does_not_delay_other_streams(host: str) -> None:
-    # h2corn 2.0 buffers 2 MiB of responses per connection. When one stream uses all of it, the others wait.
-    size = 5 << 19 if host == "h2corn" else HUGE
-
+def test_an_unread_response_does_not_delay_other_streams() -> None:
     async def scenario() -> None:
-        async with wired(host, window(1 << 20), max_send_bytes=HUGE) as (_, wire):
+        async with wired(window(1 << 20), max_send_bytes=HUGE) as (_, wire):
             await grant(wire, LARGE_WINDOW - 65_535)
             live = await talking(wire)
             wire.acknowledge = False
-            stuck = await ask_for(wire, size)
+            stuck = await ask_for(wire, HUGE)
             await wire.until(lambda: len(wire.answers[stuck].body) == 1 << 20)
             await converse(wire, live, 50)
             assert len(wire.answers[stuck].body) == 1 << 20
@@ -199,10 +194,8 @@ async def converse(wire: Wire, stream: int, count: int) -> None:
 
 @pytest.mark.parametrize("size", [65_535, LARGE_WINDOW], ids=["small windows", "large windows"])
 def test_a_huge_response_does_not_delay_other_streams(size: int) -> None:
-    """Not on hypercorn, whose frame handling in Python needs half a minute for such a response."""
-
     async def scenario() -> None:
-        async with wired("raftkv", window(size), max_send_bytes=HUGE) as (_, wire):
+        async with wired(window(size), max_send_bytes=HUGE) as (_, wire):
             live = await talking(wire)
             await grant(wire, LARGE_WINDOW - 65_535)
             huge = await ask_for(wire, HUGE)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from raftkv.status import Code
-from tests.unit.rpc.hosts import wired
+from tests.unit.rpc.hosting import wired
 from tests.unit.rpc.wire import Wire, connect, message
 from tests.unit.rpc.wire_calls import ECHO, TALK, cancelled, is_alive, talking, waiting
 
@@ -15,9 +15,9 @@ HOLD = "/test.Service/Hold"
 PROMISE = "/test.Service/Promise"
 
 
-def test_a_reset_cancels_only_its_handler(host: str) -> None:
+def test_a_reset_cancels_only_its_handler() -> None:
     async def scenario() -> None:
-        async with wired(host) as (service, wire):
+        async with wired() as (service, wire):
             other = await talking(wire)
             for _ in range(3):
                 await wire.reset(await talking(wire))
@@ -32,12 +32,9 @@ def test_a_reset_cancels_only_its_handler(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_reset_cancels_a_unary_handler(host: str) -> None:
-    if host == "hypercorn":
-        pytest.skip("hypercorn 0.18 does not cancel the request's task, and a unary call has no task that listens")
-
+def test_a_reset_cancels_a_unary_handler() -> None:
     async def scenario() -> None:
-        async with wired(host) as (service, wire):
+        async with wired() as (service, wire):
             for path in (ECHO, PROMISE):
                 await wire.reset(await waiting(wire, service, path))
                 await cancelled(service)
@@ -46,9 +43,9 @@ def test_a_reset_cancels_a_unary_handler(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_unary_handler_does_not_start_after_a_reset(host: str) -> None:
+def test_a_unary_handler_does_not_start_after_a_reset() -> None:
     async def scenario() -> None:
-        async with wired(host) as (service, wire):
+        async with wired() as (service, wire):
             for part in (b"", message(b"half")[:3], message(b"half")[:-1], message(b"whole")):
                 stream = await wire.open(ECHO)
                 if part:
@@ -61,9 +58,9 @@ def test_a_unary_handler_does_not_start_after_a_reset(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_half_closed_stream_is_answered(host: str) -> None:
+def test_a_half_closed_stream_is_answered() -> None:
     async def scenario() -> None:
-        async with wired(host) as (service, wire):
+        async with wired() as (service, wire):
             hold = await wire.open(HOLD)
             await wire.data(hold, message(b"12345"), end=True)
             unary = await waiting(wire, service, ECHO)
@@ -77,12 +74,9 @@ def test_a_half_closed_stream_is_answered(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_finished_response_does_not_wait_for_the_request(host: str) -> None:
-    if host == "hypercorn":
-        pytest.skip("hypercorn 0.18 breaks the connection when request data arrives after the response")
-
+def test_a_finished_response_does_not_wait_for_the_request() -> None:
     async def scenario() -> None:
-        async with wired(host) as (_, wire):
+        async with wired() as (_, wire):
             for path in (TALK, "/test.Service/Nope"):
                 stream = await wire.open(path)
                 await wire.data(stream, message(b"x", 9))
@@ -105,9 +99,9 @@ def half_close(wire: Wire) -> None:
 
 
 @pytest.mark.parametrize("leave", [cut, half_close])
-def test_a_lost_connection_cancels_only_its_handlers(host: str, leave: Callable[[Wire], None]) -> None:
+def test_a_lost_connection_cancels_only_its_handlers(leave: Callable[[Wire], None]) -> None:
     async def scenario() -> None:
-        async with wired(host) as (service, wire):
+        async with wired() as (service, wire):
             kept = await talking(wire)
             for path in (TALK, FOREVER):
                 async with connect(service.address) as leaving:
@@ -124,11 +118,9 @@ def test_a_lost_connection_cancels_only_its_handlers(host: str, leave: Callable[
 
 
 def test_a_lost_connection_cancels_a_unary_handler() -> None:
-    """Not on hypercorn: see `test_a_reset_cancels_a_unary_handler`."""
-
     async def scenario() -> None:
         for path in (ECHO, PROMISE):
-            async with wired("raftkv") as (service, wire):
+            async with wired() as (service, wire):
                 await waiting(wire, service, path)
                 cut(wire)
                 await cancelled(service)
@@ -136,9 +128,9 @@ def test_a_lost_connection_cancels_a_unary_handler() -> None:
     asyncio.run(scenario())
 
 
-def test_a_connection_lost_during_a_large_request(host: str) -> None:
+def test_a_connection_lost_during_a_large_request() -> None:
     async def scenario() -> None:
-        async with wired(host) as (service, wire):
+        async with wired() as (service, wire):
             for path in (ECHO, "/test.Service/Total", TALK):
                 async with connect(service.address) as leaving:
                     stream = await leaving.open(path)
@@ -151,9 +143,9 @@ def test_a_connection_lost_during_a_large_request(host: str) -> None:
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-def test_requests_before_an_incomplete_one_are_answered(host: str, at_once: bool) -> None:
+def test_requests_before_an_incomplete_one_are_answered(at_once: bool) -> None:
     async def scenario() -> None:
-        async with wired(host) as (_, wire):
+        async with wired() as (_, wire):
             body = message(b"1") + message(b"2")[:-1]
             if at_once:
                 stream = await wire.open(TALK, body=body, end=True)
