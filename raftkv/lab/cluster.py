@@ -11,7 +11,7 @@ from raftkv.console.site import Json
 from raftkv.lab import probe
 from raftkv.lab.journal import Journal
 from raftkv.raft import messages
-from raftkv.testing import ActiveFault, Cluster, Envelope, MemberProcess
+from raftkv.testing import ActiveFault, Cluster, Envelope, MemberProcess, Program
 
 LINK_SECONDS = 0.12
 """Latency between members. On plain loopback, no message would ever be seen in flight."""
@@ -28,19 +28,13 @@ class LabCluster(Cluster):
     """Run `record` as a task, and then call `start`."""
 
     def __init__(self, members: int, journal: Journal) -> None:
-        super().__init__(members, flags=_FLAGS, start=False)
+        super().__init__(members, flags=_FLAGS, program=Program.python(probe.__name__), start=False)
         self.journal = journal
         self._links_of: dict[ActiveFault, list[tuple[str, str]]] = {}
         self._reports: dict[MemberProcess, Json] = {}
         # The latency is not a fault, so `heal` must leave it.
         self._faults.remove(self.delay(LINK_SECONDS))
         self.observe(self._record_message)
-
-    def _new_member(self) -> MemberProcess:
-        member = super()._new_member()
-        member.module = probe.__name__
-        member.environment[probe.SOCKET_VARIABLE] = str(self.directory / "reports")
-        return member
 
     def state(self, member: str) -> Json:
         """Return what a member reported last. Its role may also be down, starting or paused."""
@@ -81,7 +75,7 @@ class LabCluster(Cluster):
     async def record(self) -> None:
         """Record the states of the members and the faults until cancelled."""
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as reports:
-            reports.bind(str(self.directory / "reports"))
+            reports.bind(str(self.directory / probe.SOCKET_NAME))
             reports.setblocking(False)
             while True:
                 await asyncio.sleep(probe.SAMPLE_SECONDS)

@@ -9,6 +9,7 @@ import json
 import os
 import socket
 import sys
+from pathlib import Path
 
 from raftkv.config import StartError
 from raftkv.config.flags import parse
@@ -16,7 +17,8 @@ from raftkv.member import Member
 from raftkv.observe.logs import set_up
 from raftkv.raft import EntryKind, RaftNode
 
-SOCKET_VARIABLE = "LAB_REPORT_SOCKET"
+SOCKET_NAME = "reports"
+"""Name of the socket, which is next to the data directory."""
 SAMPLE_SECONDS = 0.02
 """Time between two looks at the node. A role lasts longer, because it ends with a timeout or after a round trip."""
 REPORTED_ENTRIES = 32
@@ -53,13 +55,13 @@ async def _run() -> None:
     member = Member(config)
     await member.start()
     failed = asyncio.ensure_future(member.wait_failed())
-    reported = None
+    reported, target = None, str(Path(config.data_dir).with_name(SOCKET_NAME))
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as lab:
         lab.setblocking(False)
         while not failed.done():
             if (state := _state(member.replica.node)) != reported:
                 with contextlib.suppress(BlockingIOError):
-                    lab.sendto(json.dumps(state).encode(), os.environ[SOCKET_VARIABLE])
+                    lab.sendto(json.dumps(state).encode(), target)
                     reported = state
             await asyncio.wait([failed], timeout=SAMPLE_SECONDS)
     print(f"raftkv: stopped: {failed.result()}", file=sys.stderr, flush=True)

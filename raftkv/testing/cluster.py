@@ -3,23 +3,32 @@
 import contextlib
 import itertools
 import math
+import platform
+import random
 import shutil
 import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Literal
 
 from raftkv.client import requests as req
 from raftkv.observe import failpoints
 from raftkv.pb import rpc_pb2
 from raftkv.testing.faults import ActiveFault
-from raftkv.testing.group import MemberGroup, MemberRef, failpoints_file
-from raftkv.testing.links import CLIENTS, MEMBERS, Link, Undo
+from raftkv.testing.group import MemberGroup, MemberRef
+from raftkv.testing.links import CLIENTS, MEMBERS, Link, Links, Undo
 from raftkv.testing.messages import Envelope, MessageRule, Selector, any_message
+from raftkv.testing.namespaces import Namespaces
 from raftkv.testing.process import MemberProcess
+from raftkv.testing.program import RAFTKV, Program
 from raftkv.testing.proxies import Proxies
 from raftkv.testing.waiting import PATIENCE_SECONDS, until
+
+HEARTBEAT_MS, ELECTION_MS = 50, 500
+"""Default timeouts: half of those in production, so that tests wait less."""
 
 Parties = MemberRef | Iterable[MemberRef]
 """A member, its name, `CLIENTS`, or several of these."""
@@ -36,6 +45,62 @@ class Cluster(MemberGroup):
     raise KeyError for an unknown member, and ValueError for other invalid arguments.
     """
 
+    def __init__(
+        self,
+        members: int = 3,
+        *,
+        flags: Sequence[str] = (),
+        network: Literal["proxies", "namespaces"] = "proxies",
+        directory: Path | str | None = None,
+        seed: int | None = None,
+        program: Program = RAFTKV,
+        start: bool = True,
+    ) -> None:
+        """Start a cluster, and wait until all its members are ready.
+
+        The `network` of proxies needs no privileges, and `seed` determines its random decisions. Namespaces drop real
+        packets, and need root, `ip` and `iptables`. `MemberGroup` explains the other arguments.
+
+        Raises:
+            ValueError: an argument is not valid.
+            OSError: the system is not Linux, or namespaces are not available.
+            MemberExited: a member refused to start, for example because of a flag.
+        """
+        if (system := platform.system()) != "Linux":
+            raise OSError(f"a test cluster needs Linux, not {system}: run it in a container or a virtual machine")
+        if network not in ("proxies", "namespaces"):
+            raise ValueError(f"network={network!r}: choose 'proxies' or 'namespaces'")
+        self.seed = random.getrandbits(32) if seed is None else seed
+        self.network = network
+        self.history: list[tuple[int, str]] = []
+        """Time (`time.monotonic_ns`) and description of each fault and of its end."""
+        self._faults: list[ActiveFault] = []
+        self._links: Links = Proxies(self.seed) if network == "proxies" else Namespaces()
+        super().__init__(members, flags=flags, program=program, directory=directory, network=self._links, start=start)
+
+    def _environment_of(self, name: str) -> dict[str, str]:
+        return {
+            "RAFTKV_HEARTBEAT_INTERVAL": str(HEARTBEAT_MS),
+            "RAFTKV_ELECTION_TIMEOUT": str(ELECTION_MS),
+            failpoints.VARIABLE: f"@{self._failpoints_file(name)}",
+        }
+
+    def _failpoints_file(self, name: str) -> Path:
+        return self.directory.absolute() / f"{name}.failpoints"
+
+    def _still_leads(self, leader: MemberProcess, options: dict[str, Any]) -> bool:
+        # Followers report a leader that was cut off until their election timeout. A read needs a quorum now.
+        with leader.client(direct=True, **options) as client:
+            client.range("ready")
+            status = client.status()
+        return status.leader == status.header.member_id
+
+    def start(self) -> None:
+        for fault in self.faults:
+            if fault.kind == "kill":
+                fault.dismiss()
+        super().start()
+
     @property
     def faults(self) -> list[ActiveFault]:
         """The faults that are in effect, oldest first."""
@@ -50,7 +115,7 @@ class Cluster(MemberGroup):
         # Members start with working disks and links. Only then is there a quorum to replace members and disarm alarms.
         order = {"kill": 1, "failpoint": 1, "wipe": 2, "full_disk": 3}
         for member in self.members:
-            failpoints_file(member).unlink(missing_ok=True)
+            self._failpoints_file(member.name).unlink(missing_ok=True)
         for fault in sorted(self.faults, key=lambda fault: order.get(fault.kind, 0)):
             fault.undo()
         self.wait_ready()
@@ -63,7 +128,7 @@ class Cluster(MemberGroup):
         Raises the first exception of an observer or a `where` function, if there was one.
         """
         for fault in self._faults:
-            fault.active = False
+            fault.dismiss()
         super().close()
 
     def _begin(self, kind: str, details: object, undo: Undo, member: MemberProcess | None = None) -> ActiveFault:
@@ -121,7 +186,7 @@ class Cluster(MemberGroup):
     def _kill(self, member: MemberProcess) -> None:
         member.kill()
         for fault in self._faults_of(member, "kill", "pause"):
-            fault.active = False
+            fault.dismiss()
 
     def _revive(self, member: MemberProcess, ending: str = "") -> None:
         """Start a member that is down, unless a fault keeps it down that is not of the kind `ending`."""
@@ -244,7 +309,7 @@ class Cluster(MemberGroup):
                     self._disarm(victim, seconds)
 
         def alarmed() -> bool:
-            return not victim.serving() or any("NOSPACE" in one for one in victim.status(**self.credentials).errors)
+            return not victim.serving() or any("NOSPACE" in one for one in victim.status(**self._client_options).errors)
 
         fault = self._begin("full_disk", victim, undo, victim)
         with self._if_quorum() as seconds:
@@ -282,7 +347,7 @@ class Cluster(MemberGroup):
 
     def _arm(self, member: MemberProcess, items: str) -> Undo:
         failpoints.parse(items)
-        path, line = failpoints_file(member), f"{items}\n"
+        path, line = self._failpoints_file(member.name), f"{items}\n"
 
         def edit(change: Callable[[str], str]) -> None:
             with _FAILPOINTS_LOCK:

@@ -8,15 +8,15 @@ from collections.abc import Sequence
 from raftkv.client.threads import LoopThread
 from raftkv.config.flags import parse
 from raftkv.member import Member
+from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
-from raftkv.testing.process import reserve_port
 from raftkv.testing.waiting import PATIENCE_SECONDS
 
 
 class EmbeddedMember(Endpoints):
     """An empty cluster of one member. It has its own thread, so it serves synchronous and asynchronous tests alike."""
 
-    host = "127.0.0.1"
+    host = LOOPBACK
 
     def __init__(self, *, flags: Sequence[str] = ()) -> None:
         """Start the member with these additional arguments of `raftkv`, and wait until it is ready.
@@ -27,13 +27,9 @@ class EmbeddedMember(Endpoints):
         super().__init__()
         try:
             data = self._exit.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))
-            ports = [self._exit.enter_context(reserve_port()).getsockname()[1] for _ in range(2)]
-            self.port: int = ports[0]
-            client, peer = (f"http://{self.host}:{port}" for port in ports)
-            arguments = [
-                *("--data-dir", data, "--listen-client-urls", client, "--advertise-client-urls", client),
-                *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, *flags),
-            ]
+            ports = self._exit.enter_context(reserved_ports())
+            self.port: int = ports.client
+            arguments = ["--data-dir", data, *Address(ports).flags(), *flags]
             member, thread = Member(parse(arguments, {"RAFTKV_CONFIG_FILE": os.devnull})), LoopThread()
             self._exit.callback(thread.stop, member.stop)
             thread.run(_start(member))

@@ -5,15 +5,20 @@ from abc import ABC, abstractmethod
 from typing import Any, Self
 
 from raftkv.client import AsyncClient, Client
+from raftkv.client.tls import ClientTls
 
 
 class Endpoints(ABC):
     """Members that serve clients until `close()` or the end of a `with` block."""
 
-    def __init__(self) -> None:
-        self.credentials: dict[str, Any] = {}
-        """`user` and `password` for all clients made here. Set them to those of root after enabling authentication."""
+    def __init__(self, tls: ClientTls | None = None) -> None:
+        self._tls = tls
+        self._client_options: dict[str, Any] = {"tls": tls} if tls else {}
         self._exit = contextlib.ExitStack()
+
+    def log_in(self, user: str, password: str) -> None:
+        """Use these credentials for all clients made here from now on. Pass root's after enabling authentication."""
+        self._client_options |= {"user": user, "password": password}
 
     @property
     @abstractmethod
@@ -23,16 +28,17 @@ class Endpoints(ABC):
     @property
     def environment(self) -> dict[str, str]:
         """Environment variables with the URLs of all members, for etcdctl, raftctl and other programs."""
-        urls = ",".join(f"http://{endpoint}" for endpoint in self.endpoints.split(","))
+        scheme = "https" if self._tls else "http"
+        urls = ",".join(f"{scheme}://{endpoint}" for endpoint in self.endpoints.split(","))
         return dict.fromkeys(("ETCD_ENDPOINTS", "ETCDCTL_ENDPOINTS", "RAFTCTL_ENDPOINTS"), urls)
 
     def client(self, **options: Any) -> Client:
         """Return a client of all members, with the options of `Client`. It is closed with them at the latest."""
-        return self._exit.enter_context(Client(self.endpoints, **self.credentials | options))
+        return self._exit.enter_context(Client(self.endpoints, **self._client_options | options))
 
     def async_client(self, **options: Any) -> AsyncClient:
         """Return an asynchronous client of all members, to be used with `async with`."""
-        return AsyncClient(self.endpoints, **self.credentials | options)
+        return AsyncClient(self.endpoints, **self._client_options | options)
 
     def close(self) -> None:
         """End all members, and remove everything that was created for them. Safe to call twice."""

@@ -41,6 +41,10 @@ class ActiveFault:
                 self._undo()
                 self.active = False
 
+    def dismiss(self) -> None:
+        """Mark this fault as ended without undoing it, because something else has ended it."""
+        self.active = False
+
     def __enter__(self) -> Self:
         return self
 

@@ -1,84 +1,77 @@
-"""The members of a test cluster: starting them, finding the leader, and changing the membership."""
+"""Member processes that form a cluster: starting them, finding the leader, and changing the membership."""
 
 import contextlib
 import itertools
-import platform
-import random
 import signal
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, ClassVar
 
 from raftkv import errors
 from raftkv.client import Client
-from raftkv.observe import failpoints
+from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
+from raftkv.testing.addresses import Address
 from raftkv.testing.endpoints import Endpoints
-from raftkv.testing.faults import ActiveFault
-from raftkv.testing.links import Links
-from raftkv.testing.namespaces import Namespaces
+from raftkv.testing.links import Loopback, Network
 from raftkv.testing.process import MemberProcess, reported_leader
-from raftkv.testing.proxies import Proxies
+from raftkv.testing.program import RAFTKV, Program
 from raftkv.testing.waiting import PATIENCE_SECONDS, until
-
-HEARTBEAT_MS, ELECTION_MS = 50, 500
-"""Default timeouts: half of those in production, so that tests wait less."""
 
 MemberRef = MemberProcess | str
 """A member or its name."""
 
 
 class MemberGroup(Endpoints):
-    """The part of `Cluster` that causes no faults."""
+    """A cluster of processes on this machine, with the default settings of their program and without faults."""
+
+    member_class: ClassVar[type[MemberProcess]] = MemberProcess
+    """The class of the members, for subclasses that extend it."""
 
     def __init__(
         self,
         members: int = 3,
         *,
         flags: Sequence[str] = (),
-        network: Literal["proxies", "namespaces"] = "proxies",
+        program: Program = RAFTKV,
         directory: Path | str | None = None,
-        seed: int | None = None,
+        network: Network | None = None,
+        tls: ClientTls | None = None,
+        peer_tls: bool = False,
         start: bool = True,
     ) -> None:
-        """Start a cluster, and wait until all its members are ready.
+        """Start members named m0, m1 and so on, and wait until all are ready.
 
-        members: the number of members, which are named m0, m1 and so on.
-        flags: additional arguments of every member, such as `["--snapshot-count", "100"]`.
-        network: proxies need no privileges. Namespaces drop real packets, and need root, `ip` and `iptables`.
-        directory: an empty directory for data and logs. By default, a temporary one is used and removed at the end.
-        seed: the seed for the random decisions of proxies.
-        start: False leaves it to `start()`, so that single members can be given other flags first.
+        Every member runs `program` with the additional `flags`, such as `["--snapshot-count", "100"]`. Data and logs
+        are kept in `directory`; by default, a temporary one is used and removed at the end. `network` chooses the
+        addresses, by default free ports on loopback, and is closed with the group.
+
+        With `tls`, the client URLs use https, and all clients made here use these settings. With `peer_tls`, the peer
+        URLs use https. In both cases, `flags` must name the certificates of the members.
+
+        `start=False` leaves the start to `start()`, so that single members can be given other flags first.
 
         Raises:
             ValueError: an argument is not valid.
-            OSError: the system is not Linux, or namespaces are not available.
             MemberExited: a member refused to start, for example because of a flag.
         """
-        if (system := platform.system()) != "Linux":
-            raise OSError(f"a test cluster needs Linux, not {system}: run it in a container or a virtual machine")
-        if members < 1:
-            raise ValueError(f"members={members}: a cluster needs at least one member")
-        if network not in ("proxies", "namespaces"):
-            raise ValueError(f"network={network!r}: choose 'proxies' or 'namespaces'")
-        if isinstance(flags, str):
-            raise ValueError(f"flags={flags!r}: pass a list, such as {flags.split()}")
-        super().__init__()
-        self.seed = random.getrandbits(32) if seed is None else seed
-        self.network = network
-        self.history: list[tuple[int, str]] = []
-        """Time (`time.monotonic_ns`) and description of each fault and of its end."""
-        self._faults: list[ActiveFault] = []
+        super().__init__(tls)
+        self._network = network or Loopback()
         self._flags = flags
+        self._program = program
+        self._peer_tls = peer_tls
         self._names = (f"m{number}" for number in itertools.count())
         self._learners: set[MemberProcess] = set()
         try:
+            self._exit.callback(self._network.close)
+            if members < 1:
+                raise ValueError(f"members={members}: a cluster needs at least one member")
+            if isinstance(flags, str):
+                raise ValueError(f"flags={flags!r}: pass a list, such as {flags.split()}")
             self.directory = Path(directory or self._exit.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-")))
             self.directory.mkdir(parents=True, exist_ok=True)
-            self._links: Links = Proxies(self.seed) if network == "proxies" else Namespaces()
-            self._exit.callback(self._links.close)
-            self.members = [self._new_member() for _ in range(members)]
+            self.members: Sequence[MemberProcess] = [self._new_member(next(self._names)) for _ in range(members)]
             """The current members, including those that are down."""
             for member in self.members:
                 self._introduce(member)
@@ -88,16 +81,26 @@ class MemberGroup(Endpoints):
             self._exit.close()
             raise
 
-    def _new_member(self) -> MemberProcess:
-        member = self._links.attach(next(self._names), self.directory.absolute())
+    def _new_member(self, name: str) -> MemberProcess:
+        def create(address: Address) -> MemberProcess:
+            return self.member_class(
+                name,
+                self.directory.absolute(),
+                address,
+                flags=self._flags,
+                program=self._program,
+                environment=self._environment_of(name),
+                tls=self._tls,
+                peer_tls=self._peer_tls,
+            )
+
+        member = self._network.attach(name, create)
         self._exit.callback(member.kill)
-        member.arguments += self._flags
-        member.environment = {
-            "RAFTKV_HEARTBEAT_INTERVAL": str(HEARTBEAT_MS),
-            "RAFTKV_ELECTION_TIMEOUT": str(ELECTION_MS),
-            failpoints.VARIABLE: f"@{failpoints_file(member)}",
-        }
         return member
+
+    def _environment_of(self, name: str) -> dict[str, str]:
+        """Return additional environment variables for the member with this name."""
+        return {}
 
     def _introduce(self, member: MemberProcess) -> None:
         member.set_flag("--initial-cluster", ",".join(f"{one.name}={one.peer_url}" for one in self.members))
@@ -107,21 +110,15 @@ class MemberGroup(Endpoints):
         for member in self.members:
             if not member.running():
                 member.start()
-        for fault in self._faults:
-            fault.active &= fault.kind != "kill"
         self.wait_ready()
-        if not all(member.id for member in self.members):
-            with self.members[0].client(direct=True, **self.credentials) as client:
-                ids = {one.peerURLs[0]: one.ID for one in until(client.member_list, "the members are listed").members}
-            for member in self.members:
-                member.id = ids[member.peer_url]
 
     def stop(self) -> None:
         """Stop all members with SIGTERM, and keep their data for `start()`."""
-        for member in self.members:
+        running = [member for member in self.members if member.running()]
+        for member in running:
             member.signal(signal.SIGTERM)
             member.signal(signal.SIGCONT)
-        for member in self.members:
+        for member in running:
             member.wait()
 
     def __getitem__(self, member: MemberRef) -> MemberProcess:
@@ -141,23 +138,25 @@ class MemberGroup(Endpoints):
         return [member for member in self.members if member not in excluded]
 
     def leader(self, *, other_than: MemberRef | None = None, timeout: float = PATIENCE_SECONDS) -> MemberProcess:
-        """Wait for a leader that can reach a quorum, and return it. Raises TimeoutError after `timeout` seconds."""
+        """Wait for a leader that a majority follows, and return it. Raises TimeoutError after `timeout` seconds."""
         voters = [member for member in self.members if member not in self._learners]
         asked = [member for member in voters if other_than is None or member is not self[other_than]]
-        options: dict[str, Any] = {"timeout": 1.0, **self.credentials}
+        seconds = 1.0
 
-        def confirmed() -> MemberProcess | None:
-            found = reported_leader(asked, len(voters), **options)
-            if found is None:
+        def found() -> MemberProcess | None:
+            nonlocal seconds
+            options = {"timeout": seconds, **self._client_options}
+            leader = reported_leader(asked, len(voters), **options)
+            if leader is None:
                 return None
-            # Followers report a leader that was cut off until their election timeout. A read needs a quorum now.
-            with found[0].client(direct=True, **options) as client:
-                options["timeout"] *= 1.25  # Links may be slow.
-                client.range("ready")
-                status = client.status()
-            return found[0] if status.leader == status.header.member_id else None
+            seconds *= 1.25  # Links may be slow.
+            return leader if self._still_leads(leader, options) else None
 
-        return until(confirmed, f"one of {asked} leads a quorum", timeout)
+        return until(found, f"one of {asked} leads a quorum", timeout)
+
+    def _still_leads(self, leader: MemberProcess, options: dict[str, Any]) -> bool:
+        """Return whether the member that a majority follows can reach it. Without faults of links, it can."""
+        return True
 
     def followers(self) -> list[MemberProcess]:
         """Wait for a leader, and return the other members. Raises TimeoutError."""
@@ -166,15 +165,16 @@ class MemberGroup(Endpoints):
     def wait_ready(self, *members: MemberRef) -> None:
         """Wait until these members, or all, serve linearizable reads. Raises MemberExited or TimeoutError."""
         for member in [self[one] for one in members] or self.members:
-            member.wait_started()
-            if member not in self._learners:
-                member.wait_ready(**self.credentials)
+            if member in self._learners:
+                member.wait_started()
+            else:
+                member.wait_ready(**self._client_options)
 
     # Membership. A change whose response is lost may have taken effect, so each attempt allows for that.
 
     def add_member(self, *, learner: bool = False) -> MemberProcess:
         """Add a learner, start it, and promote it unless `learner` is set. Raises TimeoutError without a quorum."""
-        member = self._new_member()
+        member = self._new_member(next(self._names))
         self._join(member, learner=learner)
         return member
 
@@ -203,13 +203,12 @@ class MemberGroup(Endpoints):
                 listed = [one for one in client.member_list().members if member.peer_url in one.peerURLs]
                 return listed[0] if listed else client.member_add([member.peer_url], learner=True).member
 
-        member.id = until(added, f"{member} is added").ID
+        member_id = until(added, f"{member} is added").ID
         self._learners.add(member)
         if member not in self.members:
             self.members = [*self.members, member]
         self._introduce(member)
-        member.set_flag("--initial-cluster-state", "existing")
-        member.start()
+        member.join(member_id)
         member.wait_started()
         if not learner:
             self.promote(member)
@@ -224,9 +223,4 @@ class MemberGroup(Endpoints):
         member.kill()
 
     def _leader_client(self, timeout: float = PATIENCE_SECONDS) -> Client:
-        return self.leader(timeout=timeout).client(direct=True, **self.credentials)
-
-
-def failpoints_file(member: MemberProcess) -> Path:
-    """Return the file from which a member reads its failpoints."""
-    return member.directory / f"{member.name}.failpoints"
+        return self.leader(timeout=timeout).client(direct=True, **self._client_options)

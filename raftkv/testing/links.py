@@ -1,9 +1,10 @@
-"""The interface of the network between members and clients."""
+"""The network between members and clients."""
 
-from collections.abc import Callable, Collection
-from pathlib import Path
+import contextlib
+from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
+from raftkv.testing.addresses import Address, Ports, reserved_ports
 from raftkv.testing.process import MemberProcess
 
 CLIENTS = "clients"
@@ -16,11 +17,21 @@ Link = tuple[str, str]
 Undo = Callable[[], None]
 
 
-class Links(Protocol):
-    """Connects members and clients. Faults may overlap, and each returns a function that ends only that fault."""
+MemberFactory = Callable[[Address], MemberProcess]
 
-    def attach(self, name: str, directory: Path) -> MemberProcess:
-        """Return a process on this network that has not started yet."""
+
+class Network(Protocol):
+    """Gives members their addresses."""
+
+    def attach(self, name: str, create: MemberFactory) -> MemberProcess:
+        """Call `create` with the address of a new member, and return its result."""
+
+    def close(self) -> None:
+        """Remove the network, in any state. The members must have exited."""
+
+
+class Links(Network, Protocol):
+    """A network with faults. Faults may overlap, and each returns a function that ends only that fault."""
 
     def cut(self, links: Collection[Link]) -> Undo:
         """Let nothing pass these links."""
@@ -28,5 +39,16 @@ class Links(Protocol):
     def lose_packets(self, probability: float) -> Undo:
         """Lose packets on all links."""
 
+
+class Loopback:
+    """A `Network` in which members connect directly. The first members get the given `ports`, the others free ones."""
+
+    def __init__(self, ports: Iterable[Ports] = ()) -> None:
+        self._given = iter(ports)
+        self._reservations = contextlib.ExitStack()
+
+    def attach(self, name: str, create: MemberFactory) -> MemberProcess:
+        return create(Address(next(self._given, None) or self._reservations.enter_context(reserved_ports())))
+
     def close(self) -> None:
-        """Remove the network, in any state. The members must have exited."""
+        self._reservations.close()

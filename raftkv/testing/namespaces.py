@@ -13,10 +13,11 @@ import threading
 from collections.abc import Collection
 from pathlib import Path
 
-from raftkv.testing.links import CLIENTS, MEMBERS, Link, Undo
+from raftkv.testing.addresses import Address, Ports
+from raftkv.testing.links import CLIENTS, MEMBERS, Link, MemberFactory, Undo
 from raftkv.testing.process import MemberProcess
 
-CLIENT_PORT, PEER_PORT = 2379, 2380
+_PORTS = Ports(2379, 2380)
 _TAG = "rkv"
 _NET = "198.18"
 """Start of a block of addresses that is reserved for network benchmarks (RFC 2544)."""
@@ -61,7 +62,7 @@ class Namespaces:
             self.close()
             raise OSError(f"{error}: namespaces need root, ip and iptables; otherwise use network='proxies'") from error
 
-    def attach(self, name: str, directory: Path) -> MemberProcess:
+    def attach(self, name: str, create: MemberFactory) -> MemberProcess:
         with self._lock:
             space = self._namespaces[name] = _new_name()
             host = self._addresses[name] = f"{self._net}.{len(self._namespaces)}"
@@ -72,7 +73,7 @@ class Namespaces:
             _run("ip", "-n", space, "link", "set", "lo", "up")
             _run("ip", "-n", space, "link", "set", "eth0", "up")
             self._install({name})
-        return MemberProcess(name, directory, CLIENT_PORT, PEER_PORT, host=host, prefix=["ip", "netns", "exec", space])
+        return create(Address(_PORTS, host, prefix=("ip", "netns", "exec", space)))
 
     def cut(self, links: Collection[Link]) -> Undo:
         to_clients = [(source, f"OUTPUT -d {self._addresses[target]}") for source, target in links if target == CLIENTS]

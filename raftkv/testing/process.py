@@ -2,72 +2,64 @@
 
 import contextlib
 import http.client
-import os
 import socket
 import subprocess
-import sys
-import threading
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from concurrent.futures import Future
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from signal import SIGCONT, SIGSTOP, Signals
-from typing import IO, Any
+from typing import Any
 
 from raftkv.client import Client, ClientError
+from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
+from raftkv.testing.addresses import Address
+from raftkv.testing.program import RAFTKV, Program, spawn
 from raftkv.testing.waiting import PATIENCE_SECONDS, until
 
-_MAIN = "import ctypes, runpy; ctypes.CDLL(None).prctl(1, 9); runpy.run_module({!r}, run_name='__main__')"
-"""`python -m MODULE` after prctl(PR_SET_PDEATHSIG, SIGKILL), so that no member outlives a test run that is killed."""
+_POLL_SECONDS = 0.01
+"""Time between two attempts to reach a member that is starting."""
 
 
 class MemberExited(RuntimeError):
     """A member that should be running has exited. The message contains the end of its log."""
 
 
-def reserve_port() -> socket.socket:
-    """Return a socket that reserves a free port on loopback until it is closed.
-
-    A socket that is bound with SO_REUSEADDR but does not listen prevents the kernel from choosing its port for a
-    listener or an outgoing connection. Servers also set the option, and can therefore still bind the port. Members thus
-    find their ports free when they restart, whatever else runs on the machine.
-    """
-    holder = socket.socket()
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind(("127.0.0.1", 0))
-    return holder
-
-
 class MemberProcess:
     """A member process that can be killed and restarted with the same data and ports."""
 
     def __init__(
-        self, name: str, directory: Path, client: int, peer: int, *, host: str = "127.0.0.1", prefix: Sequence[str] = ()
+        self,
+        name: str,
+        directory: Path,
+        address: Address,
+        *,
+        flags: Sequence[str] = (),
+        program: Program = RAFTKV,
+        environment: Mapping[str, str] | None = None,
+        tls: ClientTls | None = None,
+        peer_tls: bool = False,
     ) -> None:
-        """`client` and `peer` are ports. `prefix` is a command that executes the member in another environment, such as
-        a network namespace."""
+        """Describe a member whose data and log are in `directory`. `MemberGroup` explains the other arguments."""
         self.name = name
         self.directory = directory
-        self.endpoint = f"{host}:{client}"
+        self.endpoint = f"{address.host}:{address.advertised.client}"
         """`host:port` for clients."""
-        self.peer_url = f"http://{host}:{peer}"
-        self.data = directory / name
-        """The data directory."""
+        self.direct_endpoint = f"{address.host}:{address.ports.client}"
+        """`host:port` on which the member itself listens. Faults of proxies do not affect it."""
+        self.log_file = directory / f"{name}.log"
+        """The file with the output of all starts."""
         self.id = 0
-        """The member ID, which `Cluster` sets when the member has joined."""
+        """The member ID, or 0 until the member has been ready or has been added to a running cluster."""
         self.arguments = [
-            *("--name", name, "--data-dir", str(self.data)),
-            *("--listen-client-urls", f"http://{self.endpoint}", "--advertise-client-urls", f"http://{self.endpoint}"),
-            *("--listen-peer-urls", self.peer_url, "--initial-advertise-peer-urls", self.peer_url),
+            *("--name", name, "--data-dir", str(directory / name)),
+            *address.flags(client_tls=tls is not None, peer_tls=peer_tls),
+            *flags,
         ]
-        self.environment: dict[str, str] = {}
-        """Additional environment variables for all later starts."""
-        self.module = "raftkv"
-        """The Python module that runs the member."""
-        self._behind_proxy = ""
-        self._log = directory / f"{name}.log"
-        self._prefix = prefix
+        self._address = address
+        self._program = program
+        self._environment = dict(environment or {})
+        self._tls = tls
         self._paused = False
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -85,20 +77,28 @@ class MemberProcess:
         """Return the value of a flag. Raises ValueError if it is not set."""
         return self.arguments[self.arguments.index(flag) + 1]
 
-    def advertise(self, client: int, peer: int) -> None:
-        """Direct clients and other members to proxies on these ports."""
-        self._behind_proxy = self.endpoint
-        self.endpoint, self.peer_url = f"127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
-        self.set_flag("--advertise-client-urls", f"http://{self.endpoint}")
-        self.set_flag("--initial-advertise-peer-urls", self.peer_url)
+    def set_variable(self, name: str, value: str) -> None:
+        """Set an environment variable for all later starts."""
+        self._environment[name] = value
 
     @property
-    def direct_endpoint(self) -> str:
-        """`host:port` on which the member itself listens. Faults of proxies do not affect it."""
-        return self._behind_proxy or self.endpoint
+    def data(self) -> Path:
+        """The data directory."""
+        return Path(self.flag("--data-dir"))
+
+    @property
+    def client_url(self) -> str:
+        """The URL for clients."""
+        return self.flag("--advertise-client-urls")
+
+    @property
+    def peer_url(self) -> str:
+        """The URL for other members."""
+        return self.flag("--initial-advertise-peer-urls")
 
     def client(self, *, direct: bool = False, **options: Any) -> Client:
         """Return a client of this member only, with the options of `Client`. `direct` bypasses the proxy."""
+        options.setdefault("tls", self._tls)
         return Client(self.direct_endpoint if direct else self.endpoint, **options)
 
     def status(self, **options: Any) -> rpc_pb2.StatusResponse:
@@ -108,12 +108,17 @@ class MemberProcess:
 
     def log(self) -> str:
         """Return the output of all starts so far."""
-        return self._log.read_text(errors="replace") if self._log.exists() else ""
+        return self.log_file.read_text(errors="replace") if self.log_file.exists() else ""
 
     @property
     def pid(self) -> int:
         """The process ID, or 0 before the first start."""
         return self._process.pid if self._process is not None else 0
+
+    @property
+    def exit_status(self) -> int | None:
+        """The exit status, or minus the number of the signal that ended the process. None: it has not ended."""
+        return self._process.poll() if self._process is not None else None
 
     def running(self) -> bool:
         """Return whether the process runs."""
@@ -123,55 +128,58 @@ class MemberProcess:
         """Return whether the process runs and is not paused."""
         return self.running() and not self._paused
 
-    def start(self) -> None:
-        """Start the process without waiting for it."""
+    def start(self, program: Program | None = None) -> None:
+        """Start the process without waiting for it. Another `program` applies to this start only."""
+        program = program or self._program
         self._paused = False
-        with self._log.open("ab") as log:
-            self._process = self._spawn(log)
+        command = [*self._address.prefix, *program.command, *self.arguments]
+        with self.log_file.open("ab") as log:
+            self._process = spawn(command, {**program.environment, **self._environment}, log)
 
-    def _spawn(self, log: IO[bytes]) -> "subprocess.Popen[bytes]":
-        command = [*self._prefix, sys.executable, "-P", "-c", _MAIN.format(self.module), *self.arguments]
-        # The settings of a member that is installed on this machine must not affect a test.
-        env = {name: value for name, value in os.environ.items() if not name.startswith(("RAFTKV_", "ETCD_"))}
-        env |= {"RAFTKV_CONFIG_FILE": os.devnull, "RAFTKV_PURE": os.environ.get("RAFTKV_PURE", ""), **self.environment}
-        started: Future[subprocess.Popen[bytes]] = Future()
+    def join(self, member_id: int) -> None:
+        """Start the process as the member with this ID, which has been added to a running cluster."""
+        self.id = member_id
+        self.set_flag("--initial-cluster-state", "existing")
+        self.start()
 
-        def parent() -> None:
-            try:
-                process = subprocess.Popen(command, stdout=log, stderr=log, env=env, process_group=0)
-            except Exception as error:
-                started.set_exception(error)
-                return
-            started.set_result(process)
-            with contextlib.suppress(ChildProcessError):
-                os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+    def wait_listening(self) -> None:
+        """Wait until the member accepts connections. Raises MemberExited or TimeoutError."""
+        target = self._address.host, self._address.ports.client
 
-        # PR_SET_PDEATHSIG takes effect when the parent thread ends, and the caller's thread may end at any time.
-        threading.Thread(target=parent, name=f"raftkv-{self.name}", daemon=True).start()
-        return started.result()
+        def accepts() -> bool:
+            self._check_running()
+            with contextlib.suppress(OSError), socket.create_connection(target, timeout=5.0):
+                return True
+            return False
+
+        until(accepts, f"{self} listens (see {self.log_file})", pause=_POLL_SECONDS)
 
     def wait_started(self) -> None:
         """Wait until the member responds, which needs no quorum. Raises MemberExited or TimeoutError."""
 
         def responds() -> bool:
             self._check_running()
+            if self._tls is not None:
+                return bool(self.status())
             connection = http.client.HTTPConnection(self.direct_endpoint, timeout=5.0)
             with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(connection):
                 connection.request("GET", "/version")
                 return bool(connection.getresponse().read())
             return False
 
-        until(responds, f"{self} has started", pause=0.02)
+        until(responds, f"{self} has started", pause=_POLL_SECONDS)
 
     def wait_ready(self, **options: Any) -> None:
         """Wait until the member serves linearizable reads. Raises MemberExited or TimeoutError."""
+        # A client would wait longer between its attempts to connect.
+        self.wait_listening()
         with self.client(direct=True, timeout=5.0, dial_timeout=5.0, **options) as client:
 
             def read() -> rpc_pb2.RangeResponse:
                 self._check_running()
                 return client.range("ready")
 
-            until(read, f"{self} is ready (see {self._log})")
+            self.id = until(read, f"{self} is ready (see {self.log_file})", pause=_POLL_SECONDS).header.member_id
 
     def _check_running(self) -> None:
         if not self.running():
@@ -210,8 +218,8 @@ def _stopped(pid: int) -> bool:
     return all("State:\tT" in state or "State:\tt" in state for state in states)
 
 
-def reported_leader(members: Iterable[MemberProcess], voters: int, **options: Any) -> tuple[MemberProcess, int] | None:
-    """Return the one of `members` that a majority of `voters` follows, and the highest term that any of them reports.
+def reported_leader(members: Iterable[MemberProcess], voters: int, **options: Any) -> MemberProcess | None:
+    """Return the one of `members` that a majority of `voters` follows.
 
     Only `members` are asked, with the options of `Client`. None: there is no such leader at the moment.
     """
@@ -222,5 +230,5 @@ def reported_leader(members: Iterable[MemberProcess], voters: int, **options: An
     followers = Counter(status.leader for status in statuses.values())
     for member, status in statuses.items():
         if followers[status.header.member_id] * 2 > voters:
-            return member, max(one.raftTerm for one in statuses.values())
+            return member
     return None

@@ -12,14 +12,14 @@ import struct
 import sys
 from collections import Counter
 from collections.abc import Callable, Collection
-from pathlib import Path
 from typing import TypeVar
 
 from raftkv.client.threads import LoopThread
-from raftkv.testing.links import CLIENTS, Link, Undo
+from raftkv.testing.addresses import Address, Ports, reserved_ports
+from raftkv.testing.links import CLIENTS, Link, MemberFactory, Undo
 from raftkv.testing.messages import MessageRouter, MessageRule, Selector
 from raftkv.testing.pipe import LinkFaults, Pipe
-from raftkv.testing.process import MemberProcess, reserve_port
+from raftkv.testing.process import MemberProcess
 from raftkv.testing.tap import MessageTap
 
 _SOCK_DIAG, _BY_FAMILY = 4, 20
@@ -34,7 +34,7 @@ class Proxies:
         rng = random.Random(seed)
         self._faults = LinkFaults(rng)
         self._router = MessageRouter(rng, self._faults.is_cut)
-        self._members: list[MemberProcess] = []
+        self._members: dict[str, MemberProcess] = {}
         self._pipes: set[Pipe] = set()
         self._changed = asyncio.Event()
         self._sockets = contextlib.ExitStack()
@@ -42,17 +42,18 @@ class Proxies:
         self._thread = LoopThread()
         self._closed = False
 
-    def attach(self, name: str, directory: Path) -> MemberProcess:
-        return self._thread.run(self._attach(name, directory))
+    def attach(self, name: str, create: MemberFactory) -> MemberProcess:
+        return self._thread.run(self._attach(name, create))
 
-    async def _attach(self, name: str, directory: Path) -> MemberProcess:
-        client, peer = (self._sockets.enter_context(reserve_port()).getsockname()[1] for _ in range(2))
-        member = MemberProcess(name, directory, client, peer)
-        member.advertise(await self._listen(member, client, peers=False), await self._listen(member, peer, peers=True))
-        self._members.append(member)
+    async def _attach(self, name: str, create: MemberFactory) -> MemberProcess:
+        own = self._sockets.enter_context(reserved_ports())
+        proxies = Ports(
+            await self._listen(name, own.client, peers=False), await self._listen(name, own.peer, peers=True)
+        )
+        member = self._members[name] = create(Address(own, proxies=proxies))
         return member
 
-    async def _listen(self, member: MemberProcess, inner: int, *, peers: bool) -> int:
+    async def _listen(self, name: str, inner: int, *, peers: bool) -> int:
         """Start a proxy for a port of a member, and return the port of the proxy."""
 
         async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -60,7 +61,7 @@ class Proxies:
                 caller = self._owner(*_ports(writer)) if peers else None
                 # A member that has already closed its connection is not found, and its data must not bypass a fault.
                 if caller or not peers:
-                    await self._serve(caller, member, inner, reader, writer)
+                    await self._serve(caller, self._members[name], inner, reader, writer)
 
         server = await asyncio.start_server(accepted, "127.0.0.1", 0)
         self._sockets.callback(server.close)
@@ -98,7 +99,7 @@ class Proxies:
     def _owner(self, port: int, target: int) -> MemberProcess | None:
         """Return the member that owns the connection between these two ports."""
         inode = _inode(port, target)
-        for member in self._members:
+        for member in self._members.values():
             with contextlib.suppress(OSError):
                 for name in os.listdir(f"/proc/{member.pid}/fd"):
                     with contextlib.suppress(OSError):

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.testing import until
+from raftkv.testing import Ports, until
+from raftkv.testing.addresses import Address
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
 
 ELECTION_SECONDS = 0.5
@@ -23,7 +24,7 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
 def move(member: Process, through: Process) -> None:
     """Update the peer URL of a member, and stop it. It has the new address at its next start."""
     (port,) = free_ports(1)
-    url = member.peer_url = f"http://127.0.0.1:{port}"
+    url = f"http://127.0.0.1:{port}"
     with through.client() as client:
         until(lambda: client.member_update(member.member_id, [url]), "the URL is updated", START_SECONDS)
     if member.running():
@@ -35,10 +36,9 @@ def move(member: Process, through: Process) -> None:
 
 def add(running: Cluster, through: Process, *, learner: bool) -> tuple[Process, int]:
     """Add a member and start it. Return it with its ID."""
-    member = running.new_member("added", through.directory, *FAST)
+    member = running.new_member("added")
     with through.client() as client:
         added = until(lambda: client.member_add([member.peer_url], learner=learner), "it is added", START_SECONDS)
-    member.set_flag("--initial-cluster", ",".join(f"{one.name}={one.peer_url}" for one in running.members))
     member.start()
     return member, added.member.ID
 
@@ -123,7 +123,8 @@ def test_a_running_copy_of_a_member_neither_votes_nor_campaigns(three: Cluster, 
     assert_serve(original)
     third.kill()
     original.stop()
-    copy = Process("copy", tmp_path, *free_ports(2), f"copy={original.peer_url}", *FAST)
+    flags = ("--initial-cluster", f"copy={original.peer_url}", *FAST)
+    copy = Process("copy", tmp_path, Address(Ports(*free_ports(2))), flags=flags)
     shutil.copytree(original.data, copy.data)
     try:
         copy.start()

@@ -167,7 +167,7 @@ def test_a_member_raises_the_alarm_if_writes_through_other_members_exceed_its_qu
             assert is_rejected(member)
             assert not is_rejected(member, put=False)
     finally:
-        three.kill()
+        three.close()
 
 
 def test_a_killed_member_restarts_after_alarms_were_listed(tmp_path: Path) -> None:

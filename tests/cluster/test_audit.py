@@ -149,33 +149,20 @@ def test_the_name_in_a_certificate_is_recorded(tmp_path: Path) -> None:
     certificate, key = authority.issue("server")
     alice = authority.issue("alice")
     log = tmp_path / "audit.log"
-    running = Cluster(
-        tmp_path,
-        1,
+    flags = (
         *("--cert-file", str(certificate), "--key-file", str(key), "--trusted-ca-file", str(authority.file)),
         *("--client-cert-auth", "--audit-log", str(log)),
     )
-    [member] = running.members
-    member.arguments = [
-        argument.replace("http://", "https://") if member.endpoint in argument else argument
-        for argument in member.arguments
-    ]
-    tls = ClientTls(ca=authority.file, certificate=alice[0], key=alice[1])
+    running = Cluster(tmp_path, 1, *flags, tls=ClientTls(ca=authority.file, certificate=alice[0], key=alice[1]))
     try:
-        member.start()
-        deadline = time.monotonic() + START_SECONDS
-        with Client(f"https://{member.endpoint}", tls=tls) as client:
-            while True:
-                try:
-                    client.put("k", VALUE)
-                    break
-                except ClientError:
-                    assert time.monotonic() < deadline, member.log()
+        running.start()
+        with running.client() as client:
+            client.put("k", VALUE)
         line = await_line(log, of("Put", code="OK"))
         assert line["certificate"] == "alice"
         assert "user" not in line, "authentication is disabled"
     finally:
-        running.kill()
+        running.close()
 
 
 def test_the_file_is_rotated_at_its_maximum_size_and_loses_only_the_oldest_lines(tmp_path: Path) -> None:
@@ -274,4 +261,4 @@ def test_a_member_does_not_start_if_it_cannot_write_the_audit_log(tmp_path: Path
         assert "--audit-log: cannot write" in member.log()
         assert not (member.data / "member/wal").exists(), "the failed start must not create a log"
     finally:
-        running.kill()
+        running.close()

@@ -25,7 +25,7 @@ from raftkv.pb import v3lock_pb2 as lock
 from raftkv.status import GO_NAMES, Code
 from tests.cluster.audit_log import await_line, lines
 from tests.support.certificates import Authority
-from tests.support.processes import Cluster
+from tests.support.processes import Cluster, cluster
 from tests.support.users import CHEAP, PASSWORD, set_up
 
 VALUE = b"s3cret-value"
@@ -261,17 +261,11 @@ def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
     authority = Authority(directory / "ca")
     certificate, key = authority.issue("server")
     files = ("--cert-file", str(certificate), "--key-file", str(key), "--trusted-ca-file", str(authority.file))
-    running = Cluster(directory, 1, *CHEAP, *files, "--client-cert-auth", "--audit-log", str(directory / "audit.log"))
-    made = Member(directory, running, authority)
-    for flag in ("--listen-client-urls", "--advertise-client-urls"):
-        made.process.set_flag(flag, f"https://{made.process.endpoint}")
-    try:
-        made.process.start()
-        with made.process.client(tls=made.tls) as client:
+    flags = (*CHEAP, *files, "--client-cert-auth", "--audit-log", str(directory / "audit.log"))
+    with cluster(directory, 1, *flags, tls=authority.client_tls("alice")) as running:
+        with running.client() as client:
             set_up(client)
-        yield made
-    finally:
-        running.kill()
+        yield Member(directory, running, authority)
 
 
 def test_every_call_that_needs_authentication_is_recorded() -> None:

@@ -531,7 +531,7 @@ def test_members_agree_after_auth_is_disabled_and_enabled_under_load(tmp_path: P
     with cluster(tmp_path, 3, *CHEAP) as running:
         with client_of(running) as client:
             set_up(client)
-        running.credentials = {"user": "root", "password": PASSWORD}
+        running.log_in("root", PASSWORD)
         killed = running.leader()
         asyncio.run(main())
         killed.start()
@@ -549,7 +549,7 @@ def test_a_member_learns_of_users_from_a_snapshot(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *CHEAP, "--snapshot-count", "20", "--snapshot-catchup-entries", "5") as running:
         with client_of(running) as client:
             set_up(client)
-        running.credentials = {"user": "root", "password": PASSWORD}
+        running.log_in("root", PASSWORD)
         leader = running.leader()
         follower = next(member for member in running.members if member is not leader)
         follower.kill()

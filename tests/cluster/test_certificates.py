@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
+from raftkv.client.tls import ClientTls
 from raftkv.http.tls import DialTls, Tls
 from tests.support.certificates import Authority
 from tests.support.processes import CALL_SECONDS, Cluster, wait_log
@@ -21,15 +22,12 @@ def secured(directory: Path, size: int, ca: Path, pair: tuple[Path, Path]) -> It
     """Start members that present one certificate and require certificates on both ports."""
     files = {"cert-file": pair[0], "key-file": pair[1], "trusted-ca-file": ca}
     flags = [f"--{port}{flag}={file}" for port in ("", "peer-") for flag, file in files.items()]
-    directory.mkdir(exist_ok=True)
-    members = Cluster(directory, size, *flags)
-    try:
+    with Cluster(
+        directory, size, *flags, tls=ClientTls(ca=ca, certificate=pair[0], key=pair[1]), peer_tls=True
+    ) as members:
         for member in members.members:
-            member.arguments[:] = [word.replace("http://", "https://") for word in member.arguments]
             member.start()
         yield members
-    finally:
-        members.kill()
 
 
 def client_flags(members: Cluster, ca: Path, pair: tuple[Path, Path]) -> list[str]:

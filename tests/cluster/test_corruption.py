@@ -90,7 +90,7 @@ def test_a_corrupt_learner_raises_an_alarm(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *FAST, *PERIODIC_CHECK) as one, one.client() as client:
         for number in range(12):
             client.put(f"key-{number}", "value")
-        learner, learner_id = add(one, client, "m1", *PERIODIC_CHECK, learner=True)
+        learner, learner_id = add(one, client, "m1", learner=True)
         with learner.client() as at_learner:
             wait_until(lambda: served(at_learner, 12), f"the learner is not ready\n{learner.log()}")
         learner.stop()

@@ -100,7 +100,7 @@ def leftovers(member: Process) -> list[str]:
 def start_with_failpoint(one: Cluster, step: str | None) -> None:
     """Start the only member with a failpoint at `step`."""
     (member,) = one.members
-    member.environment = {"RAFTKV_FAILPOINTS": f"{step}=exit"} if step else {}
+    member.set_variable("RAFTKV_FAILPOINTS", f"{step}=exit" if step else "")
     member.start()
     one.wait_ready(member)
 

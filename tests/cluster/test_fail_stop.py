@@ -13,15 +13,12 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import AppendEntries, InvariantViolation
 from raftkv.replica.proposals import Proposals
 from raftkv.replica.replica import Replica
+from raftkv.testing.addresses import Address, Ports
 from tests.support.processes import free_ports
 
 
 def settings(directory: Path) -> list[str]:
-    client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-    return [
-        *("--data-dir", str(directory / "data"), "--listen-client-urls", client, "--advertise-client-urls", client),
-        *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
-    ]
+    return ["--data-dir", str(directory / "data"), *Address(Ports(*free_ports(2))).flags()]
 
 
 def replica_of(member: Member) -> Replica:

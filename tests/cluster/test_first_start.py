@@ -33,26 +33,17 @@ from tests.support.restoring import raftctl
 
 
 @pytest.fixture
-def unstarted(tmp_path: Path) -> Iterator[Cluster]:
-    members = Cluster(tmp_path, 3)
-    try:
-        yield members
-    finally:
-        members.kill()
-
-
-@pytest.fixture
 def three(tmp_path: Path) -> Iterator[Cluster]:
     with cluster(tmp_path, 3) as running:
         yield running
 
 
-def test_a_member_can_start_for_the_first_time_after_the_others_served_writes(unstarted: Cluster) -> None:
-    *early, late = unstarted.members
+def test_a_member_can_start_for_the_first_time_after_the_others_served_writes(new_three: Cluster) -> None:
+    *early, late = new_three.members
     for member in early:
         member.start()
-    unstarted.wait_ready(early[0])
-    with unstarted.client() as client:
+    new_three.wait_ready(early[0])
+    with new_three.client() as client:
         for number in range(100):
             client.put(f"key-{number}", "v")
     early[0].kill()
@@ -61,7 +52,7 @@ def test_a_member_can_start_for_the_first_time_after_the_others_served_writes(un
     wait_log(late, "waiting for other members")
     assert not (late.data / "member/wal").exists()
     early[0].start()
-    unstarted.wait_ready(late)
+    new_three.wait_ready(late)
     with late.client() as client:
         assert client.range("key-", prefix=True).count == 100
 
@@ -261,11 +252,11 @@ def test_a_member_joins_over_slow_connections_and_may_list_addresses_instead_of_
     members = Cluster(tmp_path, 1)
     first = members.members[0]
     with slow_connections(first.peer_url.removeprefix("http://"), 2.2) as port, contextlib.ExitStack() as stack:
-        stack.callback(members.kill)
+        stack.callback(members.close)
         first.set_flag("--initial-cluster", f"{first.name}=http://localhost:{port}")
         first.set_flag("--initial-advertise-peer-urls", f"http://127.0.0.1:{port}")
         members.start()
-        second = members.new_member("second", tmp_path)
+        second = members.new_member("second")
         added = raftctl("--endpoints", first.endpoint, "member", "add", "second", "--peer-urls", second.peer_url)
         assert added.returncode == 0, added.stderr
         second.set_flag("--initial-cluster", f"{first.name}=http://127.0.0.1:{port},second={second.peer_url},")
@@ -273,10 +264,10 @@ def test_a_member_joins_over_slow_connections_and_may_list_addresses_instead_of_
         members.wait_ready(second)
 
 
-def test_a_member_that_waits_for_the_others_answers_probes_and_logs_why(unstarted: Cluster) -> None:
-    member, other, _ = unstarted.members
+def test_a_member_that_waits_for_the_others_answers_probes_and_logs_why(new_three: Cluster) -> None:
+    member, other, _ = new_three.members
     [port] = free_ports(1)
-    member.arguments += ["--listen-metrics-urls", f"http://127.0.0.1:{port}"]
+    member.set_flag("--listen-metrics-urls", f"http://127.0.0.1:{port}")
 
     def get(path: str) -> tuple[int, bytes]:
         with contextlib.closing(HTTPConnection("127.0.0.1", port, timeout=CALL_SECONDS)) as connection:
@@ -295,6 +286,6 @@ def test_a_member_that_waits_for_the_others_answers_probes_and_logs_why(unstarte
     assert b"\netcd_server_has_leader 0\n" in get("/metrics")[1]
     assert f"at {other.peer_url}: [Errno {errno.ECONNREFUSED}]" in member.log()
     other.start()
-    unstarted.wait_ready(member)
+    new_three.wait_ready(member)
     assert get("/readyz")[0] == 200
     assert b"\netcd_server_has_leader 1\n" in get("/metrics")[1]

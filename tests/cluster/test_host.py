@@ -4,25 +4,15 @@ import json
 import os
 import resource
 import socket
-import sys
 import tempfile
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from raftkv.testing.program import RAFTKV, Program
 from tests.support.processes import CALL_SECONDS, Cluster, free_ports, wait_log
 from tests.support.restoring import raftctl
-
-
-@pytest.fixture
-def one(tmp_path: Path) -> Iterator[Cluster]:
-    members = Cluster(tmp_path, 1)
-    try:
-        yield members
-    finally:
-        members.kill()
 
 
 def page(address: str, path: str) -> bytes:
@@ -41,14 +31,15 @@ def loopback_hosts() -> list[str]:
 
 
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]", ""])
-def test_a_wildcard_address_serves_ipv4_and_ipv6_on_every_port(one: Cluster, tmp_path: Path, wildcard: str) -> None:
-    member, audit = one.members[0], tmp_path / "audit"
+def test_a_wildcard_address_serves_ipv4_and_ipv6_on_every_port(new_one: Cluster, tmp_path: Path, wildcard: str) -> None:
+    member, audit = new_one.members[0], tmp_path / "audit"
     client, peer = (member.flag(f"--listen-{kind}-urls").rpartition(":")[2] for kind in ("client", "peer"))
     [metrics] = free_ports(1)
     member.set_flag("--listen-client-urls", f"http://{wildcard}:{client}")
     member.set_flag("--listen-peer-urls", f"http://{wildcard}:{peer}")
-    member.arguments += ["--listen-metrics-urls", f"http://{wildcard}:{metrics}", "--audit-log", str(audit)]
-    one.start()
+    member.set_flag("--listen-metrics-urls", f"http://{wildcard}:{metrics}")
+    member.set_flag("--audit-log", str(audit))
+    new_one.start()
     for host in loopback_hosts():
         assert page(f"{host}:{client}", "/livez") == page(f"{host}:{metrics}", "/livez") == b"ok\n"
         socket.create_connection((host.strip("[]"), int(peer)), CALL_SECONDS).close()
@@ -57,29 +48,29 @@ def test_a_wildcard_address_serves_ipv4_and_ipv6_on_every_port(one: Cluster, tmp
     assert json.loads(audit.read_text().splitlines()[0])["remote"].startswith("127.0.0.1:")
 
 
-def test_the_soft_limit_on_open_files_is_raised_to_the_hard_one(one: Cluster) -> None:
-    member = one.members[0]
-    member.program = ["sh", "-c", 'ulimit -Sn 200 && exec "$@"', "sh", sys.executable, "-m", "raftkv"]
-    one.start()
+def test_the_soft_limit_on_open_files_is_raised_to_the_hard_one(new_one: Cluster) -> None:
+    member = new_one.members[0]
+    member.start(Program(["sh", "-c", 'ulimit -Sn 200 && exec "$@"', "sh", *RAFTKV.command]))
+    member.wait_ready()
     limit = json.loads(page(member.endpoint, "/debug/vars"))["file_descriptor_limit"]
     assert limit == resource.getrlimit(resource.RLIMIT_NOFILE)[1]
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_systemd_is_notified_once_the_member_serves(one: Cluster, abstract: bool) -> None:
-    member, name = one.members[0], f"raftkv-test-{os.getpid()}"
+def test_systemd_is_notified_once_the_member_serves(new_one: Cluster, abstract: bool) -> None:
+    member, name = new_one.members[0], f"raftkv-test-{os.getpid()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, tempfile.TemporaryDirectory() as short:
         manager.bind(f"\0{name}" if abstract else f"{short}/notify")
         manager.settimeout(CALL_SECONDS)
-        member.environment["NOTIFY_SOCKET"] = f"@{name}" if abstract else f"{short}/notify"
+        member.set_variable("NOTIFY_SOCKET", f"@{name}" if abstract else f"{short}/notify")
         member.start()
         assert manager.recv(100) == b"READY=1"
     assert b"\netcd_server_has_leader 1\n" in page(member.endpoint, "/metrics")
 
 
-def test_a_missing_socket_of_systemd_only_causes_a_warning(one: Cluster) -> None:
-    member = one.members[0]
-    member.environment["NOTIFY_SOCKET"] = "/nonexistent"
-    one.start()
+def test_a_missing_socket_of_systemd_only_causes_a_warning(new_one: Cluster) -> None:
+    member = new_one.members[0]
+    member.set_variable("NOTIFY_SOCKET", "/nonexistent")
+    new_one.start()
     wait_log(member, "cannot notify systemd at NOTIFY_SOCKET=/nonexistent")
     member.stop()

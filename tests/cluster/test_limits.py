@@ -122,7 +122,7 @@ def test_a_member_does_not_start_with_an_invalid_rate_limit(tmp_path: Path, rate
     [member] = running.members
     member.start()
     with contextlib.ExitStack() as stack:
-        stack.callback(running.kill)
+        stack.callback(running.close)
         assert member.wait() == 1
         assert error in member.log()
         assert len(member.log().splitlines()) == 1

@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, ClientError
+from raftkv.testing import until
+from raftkv.testing.process import reported_leader
 from raftkv.wal.dump import dump
 from tests.cluster.http_pages import get
 from tests.support.membership import FAST, add, served, wait_until
@@ -207,7 +209,7 @@ def test_force_new_cluster_keeps_all_acknowledged_writes(three: Cluster, tmp_pat
     three.wait_ready(survivor)
     assert "--force-new-cluster has no effect" in survivor.log()
     survivor.arguments.remove("--force-new-cluster")
-    three.members = [survivor]
+    three.members[:] = [survivor]
     with survivor.client() as client:
         assert client.range("key-", prefix=True).count == 101
         added, _ = add(three, client, "n1")
@@ -269,7 +271,7 @@ def test_a_new_member_gets_a_snapshot_if_the_log_is_compacted(tmp_path: Path) ->
         for number in range(100):
             client.put(f"key-{number}", "v")
         wait_log(running.leader(), "compacted the log up to")
-        added, _ = add(running, client, "m3", *flags[len(FAST) :])
+        added, _ = add(running, client, "m3")
         running.wait_ready(added)
         assert "continues from a snapshot" in added.log()
         # The snapshot contains members that are no longer in the log, so the member can lead and answer other new
@@ -283,7 +285,7 @@ def test_a_new_member_gets_a_snapshot_if_the_log_is_compacted(tmp_path: Path) ->
 
 
 def test_a_new_member_does_not_start_if_it_was_not_added_or_lost_its_data(three: Cluster, tmp_path: Path) -> None:
-    not_added = three.new_member("m3", tmp_path, *FAST)
+    not_added = three.new_member("m3")
     founders = ",".join(f"{member.name}={member.peer_url}" for member in three.members[:3])
     not_added.set_flag("--initial-cluster", f"{founders},m3={not_added.peer_url}")
     not_added.start()
@@ -331,8 +333,8 @@ def test_a_leader_that_stops_transfers_leadership_to_a_voter_and_not_to_a_learne
     with three.client() as client:
         learner, _ = add(three, client, "m3", learner=True)
         wait_until(lambda: learner.log().count("follows leader") > 0, "the learner has no leader")
-        leader = three.leader_of(three.members[:3])
+        leader = three.leader()
         leader.signal(signal.SIGTERM)
         assert leader.wait() == 0
         rest = [member for member in three.members[:3] if member is not leader]
-        assert three.leader_of(rest) in rest
+        assert until(lambda: reported_leader(rest, 3), "a voter leads") in rest

@@ -113,7 +113,7 @@ def test_members_restored_with_different_bumps_are_told_to_restore_again(tmp_pat
         bumped.start()
         assert "different values of --bump-revision" in last_words(bumped)
     finally:
-        running.kill()
+        running.close()
 
 
 @pytest.mark.parametrize("kind", [EntryKind.NORMAL, EntryKind.CONF_CHANGE])

@@ -132,7 +132,7 @@ def test_a_member_that_was_not_restored_does_not_start(saved: Saved, tmp_path: P
         assert "it has forgotten its votes" in running.members[2].log()
         running.wait_ready(running.members[0])
     finally:
-        running.kill()
+        running.close()
 
 
 def test_a_restored_member_that_lags_gets_a_snapshot(saved: Saved, tmp_path: Path) -> None:
@@ -152,7 +152,7 @@ def test_a_restored_member_that_lags_gets_a_snapshot(saved: Saved, tmp_path: Pat
         with running.members[2].client() as client:
             assert all_keys(client) == expected
     finally:
-        running.kill()
+        running.close()
 
 
 def test_a_member_added_to_a_restored_cluster_gets_its_data(saved: Saved, tmp_path: Path) -> None:
@@ -291,7 +291,7 @@ def test_member_ids_equal_to_the_saved_ones_cause_a_warning(saved: Saved, tmp_pa
     try:
         raftctl("--endpoints", running.endpoints, "snapshot", "save", str(file))
     finally:
-        running.kill()
+        running.close()
     flags[3] = str(tmp_path / "other")
     done = raftctl("snapshot", "restore", str(file), *flags)
     assert done.returncode == 0
@@ -342,4 +342,4 @@ def test_snapshot_save_snapshot_status_and_check_show_their_progress(saved: Save
         assert status in (0, 1)
         assert "putting [========================] 100 % 30 of 30" in shown
     finally:
-        running.kill()
+        running.close()

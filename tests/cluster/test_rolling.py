@@ -136,7 +136,7 @@ def grow(running: Cluster, name: str) -> None:
                 add(running, client, name, learner=True)
             break
         except ClientError as error:
-            running.members = established
+            running.members[:] = established
             assert "unknown" not in type(error).__name__.lower(), "the outcome of adding the member is unknown"
             assert time.monotonic() < deadline, error
             time.sleep(0.2)

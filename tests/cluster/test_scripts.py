@@ -90,4 +90,4 @@ def test_the_log_is_appended_to_files_and_survives_their_rotation(tmp_path: Path
         assert member.wait() == 1
         assert "fatal raftkv: cannot use" in rotated.read_text()
     finally:
-        running.kill()
+        running.close()

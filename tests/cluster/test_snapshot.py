@@ -87,7 +87,7 @@ def first_index(member: Process) -> int:
 
 
 def arm(member: Process, *names: str) -> None:
-    member.environment = {"RAFTKV_FAILPOINTS": ",".join(f"{name}=exit" for name in names)} if names else {}
+    member.set_variable("RAFTKV_FAILPOINTS", ",".join(f"{name}=exit" for name in names))
 
 
 def leave_behind(running: Cluster, follower: Process, writers: Writers) -> None:

@@ -1,6 +1,5 @@
 """TLS between clients and members and between members, tested with raftctl, etcdctl 3.4 and raw handshakes."""
 
-import contextlib
 import os
 import re
 import shutil
@@ -42,11 +41,16 @@ class Secured:
         self.revoked = self.ca.issue("revoked")
         if not auto:
             flags = (*self._flags("", "client-"), *self._flags("peer-", "peer-"), *flags)
-        self.cluster = Cluster(directory, 3, *flags)
+        self.cluster = Cluster(
+            directory,
+            3,
+            *flags,
+            tls=ClientTls(ca=self.ca.file, certificate=self.alice[0], key=self.alice[1]),
+            peer_tls=True,
+        )
         self.metrics = free_ports(3)
         for member, port in zip(self.cluster.members, self.metrics, strict=True):
-            member.arguments = [argument.replace("http://", "https://") for argument in member.arguments]
-            member.arguments += ["--listen-metrics-urls", f"https://127.0.0.1:{port}"]
+            member.set_flag("--listen-metrics-urls", f"https://127.0.0.1:{port}")
 
     def _flags(self, prefix: str, crl: str) -> tuple[str, ...]:
         certificate, key = self.ca.issue(f"{prefix}server")
@@ -101,18 +105,9 @@ class Secured:
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
     made = Secured(tmp_path_factory.mktemp("tls"))
-    with stopping(made):
+    with made.cluster:
         made.start()
         yield made
-
-
-@contextlib.contextmanager
-def stopping(made: Secured) -> Iterator[None]:
-    try:
-        yield
-    finally:
-        for member in made.cluster.members:
-            member.kill()
 
 
 @with_each_client
@@ -310,7 +305,7 @@ def post(secured: Secured, port: int, pair: Pair) -> bytes:
 def test_members_generate_certificates_with_auto_tls(tmp_path: Path, program: str) -> None:
     made = Secured(tmp_path, "--auto-tls", "--peer-auto-tls", auto=True)
     made.flags = ("--insecure-skip-tls-verify",)
-    with stopping(made):
+    with made.cluster:
         made.start()
         assert made.ctl("put", "a", "b", *made.flags, program=program) == (0, "OK\n")
         for number in range(3):
@@ -323,19 +318,18 @@ class Rotating:
 
     def __init__(self, directory: Path) -> None:
         self.old, self.new = Authority(directory / "old", "old"), Authority(directory / "new", "new")
-        self.cluster = Cluster(directory, 3, "--log-level", "debug")
+        self.cluster = Cluster(directory, 3, "--log-level", "debug", tls=ClientTls(ca=self.old.file), peer_tls=True)
         for member in self.cluster.members:
             files = self._files(member)
             files.mkdir()
             self.replace_files(member, self.old)
-            member.arguments = [argument.replace("http://", "https://") for argument in member.arguments]
             for prefix in ("", "peer-"):
                 for flag, name in (
                     ("cert-file", "own.pem"),
                     ("key-file", "own.key"),
                     ("trusted-ca-file", "ca.pem"),
                 ):
-                    member.arguments += [f"--{prefix}{flag}", str(files / name)]
+                    member.set_flag(f"--{prefix}{flag}", str(files / name))
                 member.arguments.append("--peer-client-cert-auth" if prefix else "--client-cert-auth")
 
     @staticmethod
@@ -355,15 +349,7 @@ class Rotating:
         return member.client(tls=ClientTls(ca=authority.file, certificate=certificate, key=key), **more)
 
     def wait_ready(self, member: Process, authority: Authority) -> None:
-        deadline = time.monotonic() + START_SECONDS
-        while True:
-            try:
-                with self.client(member, authority, timeout=5.0, dial_timeout=5.0) as client:
-                    client.get("ready")
-                    return
-            except ClientError as error:
-                assert time.monotonic() < deadline, f"{member.name}: {error}\n{member.log()}"
-                time.sleep(0.05)
+        member.wait_ready(tls=authority.client_tls("alice"))
 
     def accepting_ports(self, member: Process, issuer: Authority, trusted: Authority) -> set[str]:
         """Return the ports that accept a client with a certificate from `issuer` that trusts `trusted`."""
@@ -405,7 +391,7 @@ def test_a_running_cluster_can_switch_to_another_certificate_authority(tmp_path:
         for member, other, start in ((third, first, before[0]), (first, third, before[1])):
             deadline = time.monotonic() + START_SECONDS
             refusal = re.compile(
-                rf"no stream to member \w+ at {re.escape(other.peer_url[7:])}.*CERTIFICATE_VERIFY_FAILED"
+                rf"no stream to member \w+ at {re.escape(other.peer_url.removeprefix('https://'))}.*CERTIFICATE_VERIFY_FAILED"
             )
             while not refusal.search(member.log(), start):
                 assert time.monotonic() < deadline, member.log()[start:]
@@ -423,4 +409,4 @@ def test_a_running_cluster_can_switch_to_another_certificate_authority(tmp_path:
             found = [client.get(key) for key in "abc"]
         assert [one and one.value for one in found] == [b"1", b"2", b"3"]
     finally:
-        made.cluster.kill()
+        made.cluster.close()

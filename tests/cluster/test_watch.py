@@ -4,7 +4,6 @@ import itertools
 import random
 import signal
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,7 +13,7 @@ import pytest
 from raftkv.client import Client, ClientError, Watch
 from raftkv.pb import kv_pb2, v3election_pb2
 from raftkv.pb import rpc_pb2 as pb
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_listening
+from tests.support.processes import Cluster, Process, cluster
 from tests.support.watching import SECONDS, Stream
 
 WATCHERS = 24
@@ -212,7 +211,7 @@ def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one
     first, *others = three.members
     three.kill()
     first.start()
-    wait_listening(first.endpoint, time.monotonic() + START_SECONDS)
+    first.wait_listening()
     timed_out = (grpc.StatusCode.UNAVAILABLE, "etcdserver: request timed out")
     with watching(first) as alone:
         assert error_of(alone) == timed_out

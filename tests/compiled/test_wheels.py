@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.testing import Program
 from scripts import compile as script
 from tests.compiled.compiler import needs_compiler
-from tests.support.processes import ATTEMPTS, Cluster, retry
+from tests.support.processes import ATTEMPTS, cluster, retry
 from tests.support.raftctl import LONG_TIMEOUTS
 
 ROOT = Path(__file__).parents[2]
@@ -53,17 +54,11 @@ def install(package: Path) -> Path:
 def check_cluster(programs: Path, form: str) -> None:
     """Start three members of an installation, write to one and read from another."""
     assert f" ({form})\n" in run(programs / "raftkv", "--version").stdout
-    cluster = Cluster(Path.cwd(), 3)
-    for member in cluster.members:
-        member.program = [str(programs / "raftkv")]
-    try:
-        cluster.start()
-        first, _, last = ((programs / "raftctl", *LONG_TIMEOUTS, "--endpoints", m.endpoint) for m in cluster.members)
+    with cluster(Path.cwd(), 3, program=Program([str(programs / "raftkv")])) as running:
+        first, _, last = ((programs / "raftctl", *LONG_TIMEOUTS, "--endpoints", m.endpoint) for m in running.members)
         assert retry(ATTEMPTS, lambda: run(*first, "put", "hello", "world")).stdout == "OK\n"
         assert retry(ATTEMPTS, lambda: run(*last, "get", "hello")).stdout == "hello\nworld\n"
-        assert all(f"({form})" in member.log() for member in cluster.members)
-    finally:
-        cluster.kill()
+        assert all(f"({form})" in member.log() for member in running.members)
 
 
 @needs_compiler

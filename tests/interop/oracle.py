@@ -1,45 +1,24 @@
 """Starts etcd, and sends the same requests to it and to raftkv's store."""
 
 import contextlib
-import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import grpc
 from google.protobuf.message import Message
 
-from raftkv.client import Client, ClientError, Refused
+from raftkv.client import Client, Refused
 from raftkv.client import requests as rpc
 from raftkv.mvcc import Store, validate
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import StatusError
 from raftkv.steps import finish
-from tests.support.etcd_programs import find
-from tests.support.processes import START_SECONDS, free_ports
+from tests.support.etcd_programs import etcd_cluster
 
 
 @contextlib.contextmanager
 def started_etcd_endpoint(tmp_path: Path, *flags: str) -> Iterator[str]:
-    client_port, peer_port = free_ports(2)
-    client_url, peer_url = f"http://127.0.0.1:{client_port}", f"http://127.0.0.1:{peer_port}"
-    command = [find("etcd"), "--data-dir", str(tmp_path / "etcd"), "--listen-client-urls", client_url]
-    command += ["--advertise-client-urls", client_url, "--listen-peer-urls", peer_url]
-    command += ["--initial-advertise-peer-urls", peer_url, "--initial-cluster", f"default={peer_url}", *flags]
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        with Client(client_url, timeout=5.0) as client:
-            deadline = time.monotonic() + START_SECONDS
-            while True:
-                assert time.monotonic() < deadline, "etcd does not start"
-                with contextlib.suppress(ClientError, grpc.RpcError):
-                    client.range("ready")
-                    break
-                time.sleep(0.05)
-        yield client_url.removeprefix("http://")
-    finally:
-        process.kill()
-        process.wait()
+    with etcd_cluster(tmp_path, 1, *flags) as running:
+        yield running.endpoints
 
 
 def ask_etcd(etcd: Client, request: Message) -> Message | str:

@@ -6,9 +6,8 @@ raftkv runs in the compiled form if `make compiled` was run before.
 import statistics
 import threading
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -16,8 +15,9 @@ import pytest
 from benchmarks.servers.engines import process_cpu_seconds
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
+from raftkv.testing.program import RAFTKV, Program
 from tests.support import etcd_programs
-from tests.support.processes import Process, free_ports
+from tests.support.processes import cluster
 
 pytestmark = [pytest.mark.soak, etcd_programs.required, pytest.mark.timeout(1800)]
 
@@ -25,23 +25,10 @@ KEYS, PUTS_PER_TXN, VALUE = 1_000_000, 100, b"v" * 256
 COMPILED = Path(__file__).parents[2] / "build" / "compiled"
 
 
-@contextmanager
-def running(engine: str, member: Process) -> Iterator[int]:
-    """Run a program, and return its process ID."""
+def program_of(engine: str) -> Program:
     if engine == "etcd":
-        with etcd_programs.serving(member) as process:
-            yield process
-        return
-    if COMPILED.exists():
-        # The sources in the current directory would otherwise take precedence.
-        member.environment |= {"PYTHONPATH": str(COMPILED), "PYTHONSAFEPATH": "1"}
-    member.start()
-    try:
-        with member.client() as client:
-            client.range("ready")
-        yield member.pid
-    finally:
-        member.stop()
+        return etcd_programs.ETCD
+    return Program.python("raftkv", PYTHONPATH=str(COMPILED)) if COMPILED.exists() else RAFTKV
 
 
 def fill(client: Client, first: int) -> None:
@@ -72,10 +59,10 @@ def peak_memory(process: int) -> float:
 def test_a_backup_of_a_million_keys(tmp_path: Path) -> None:
     backup = tmp_path / "backup.db"
     for engine in ("etcd", "raftkv"):
-        client_port, peer_port = free_ports(2)
-        initial = f"{engine}=http://127.0.0.1:{peer_port}"
-        member = Process(engine, tmp_path, client_port, peer_port, initial, "--quota-backend-bytes", str(8 << 30))
-        with running(engine, member) as process, member.client() as client:
+        flags = ("--quota-backend-bytes", str(8 << 30))
+        with cluster(tmp_path / engine, 1, *flags, program=program_of(engine)) as running, running.client() as client:
+            [member] = running.members
+            process = member.pid
             with ThreadPoolExecutor(8) as writers:
                 list(writers.map(lambda first, client=client: fill(client, first), range(0, KEYS, PUTS_PER_TXN)))
             idle, done = threading.Event(), threading.Event()

@@ -1,10 +1,11 @@
 """A backup is moved from etcd to raftkv and back with the official tools. Clients see the same data each time."""
 
+import contextlib
 import json
 import random
 import shlex
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -62,12 +63,14 @@ def add_users(endpoint: str) -> None:
         run("etcdctl", "--endpoints", endpoint, *arguments)
 
 
-def unstarted(directory: Path) -> Process:
-    directory.mkdir()
-    return Cluster(directory, 1).members[0]
+@pytest.fixture
+def unstarted() -> Iterator[Callable[[Path], Process]]:
+    """A function that returns the only member of a new cluster in a directory."""
+    with contextlib.ExitStack() as stack:
+        yield lambda directory: stack.enter_context(Cluster(directory, 1)).members[0]
 
 
-def test_a_backup_is_moved_from_etcd_to_raftkv_and_back(tmp_path: Path) -> None:
+def test_a_backup_is_moved_from_etcd_to_raftkv_and_back(tmp_path: Path, unstarted: Callable[[Path], Process]) -> None:
     rng = random.Random(7)
     first, last = unstarted(tmp_path / "first"), unstarted(tmp_path / "last")
     with serving(first), first.client() as client:
@@ -109,7 +112,9 @@ def test_a_backup_is_moved_from_etcd_to_raftkv_and_back(tmp_path: Path) -> None:
                 reader.put("/large/0", "mine")
 
 
-def test_a_member_started_on_etcds_data_shows_the_command_that_imports_it(tmp_path: Path) -> None:
+def test_a_member_started_on_etcds_data_shows_the_command_that_imports_it(
+    tmp_path: Path, unstarted: Callable[[Path], Process]
+) -> None:
     member = unstarted(tmp_path / "data")
     with serving(member), member.client() as client:
         client.put("/registry/hello", "world")

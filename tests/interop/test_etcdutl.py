@@ -93,7 +93,7 @@ def test_bumped_revisions_give_the_same_hashes_and_backups_as_in_etcd(backup: Pa
         # etcd has not compacted this file yet.
         unstarted = shutil.copy(etcd.members[0].data / "member/snap/db", directory / "unstarted.db")
         assert ours("hashkv", unstarted) == run("etcdutl", "hashkv", unstarted)
-        with serving(etcd.members[0]), etcd.members[0].client() as client:
+        with etcd, serving(etcd.members[0]), etcd.members[0].client() as client:
             revision = client.status().header.revision
             expected = hashes_while_changing(client, directory)
             last = client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash

@@ -10,7 +10,7 @@ import pytest
 from raftkv.client.tls import ClientTls
 from tests.support.certificates import Authority
 from tests.support.go_programs import program
-from tests.support.processes import Cluster
+from tests.support.processes import cluster
 
 VERSION = "v2.2.1+incompatible"
 """Version of the module of h2spec 2.6.0."""
@@ -50,22 +50,15 @@ def failures(report: Path, *flags: str) -> tuple[set[str], str]:
 @pytest.fixture
 def target(tmp_path: Path, tls: bool) -> Iterator[list[str]]:
     """The flags of h2spec for a running member. h2spec can only test the limit on streams if that is low."""
-    cluster = Cluster(tmp_path, 1, "--max-concurrent-streams", "100")
-    (member,) = cluster.members
-    flags = ["--host", "127.0.0.1", "--port", member.endpoint.rpartition(":")[2]]
+    flags, trust = ["--max-concurrent-streams", "100"], None
     if tls:
         authority = Authority(tmp_path / "pki")
         certificate, key = authority.issue("member")
-        member.arguments += ["--cert-file", str(certificate), "--key-file", str(key)]
-        for flag in ("--listen-client-urls", "--advertise-client-urls"):
-            member.set_flag(flag, f"https://{member.endpoint}")
-        cluster.credentials = {"tls": ClientTls(ca=authority.file)}
-        flags += ["--tls", "--insecure"]
-    try:
-        cluster.start()
-        yield flags
-    finally:
-        cluster.kill()
+        flags += ["--cert-file", str(certificate), "--key-file", str(key)]
+        trust = ClientTls(ca=authority.file)
+    with cluster(tmp_path, 1, *flags, tls=trust) as running:
+        host, _, port = running.endpoints.rpartition(":")
+        yield ["--host", host, "--port", port, *(["--tls", "--insecure"] if tls else [])]
 
 
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])

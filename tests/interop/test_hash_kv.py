@@ -10,8 +10,8 @@ from raftkv.client.requests import HASH_KV
 from raftkv.mvcc import LmdbBackend, Store, hash_as_etcd
 from raftkv.pb import rpc_pb2 as pb
 from tests.interop.oracle import ask_etcd, ask_store
-from tests.support.etcd_programs import required, serving
-from tests.support.processes import Cluster
+from tests.support.etcd_programs import etcd_cluster, required
+from tests.support.processes import CALL_SECONDS
 from tests.support.store_steps import compact, flush
 from tests.unit.mvcc.requests import ENDS, Requests
 
@@ -22,9 +22,7 @@ ROUNDS, STEPS = 12, 25
 
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[Client]:
-    (tmp_path / "etcd").mkdir()
-    member = Cluster(tmp_path / "etcd", 1).members[0]
-    with serving(member), member.client() as client:
+    with etcd_cluster(tmp_path, 1) as running, running.client(timeout=CALL_SECONDS) as client:
         yield client
 
 

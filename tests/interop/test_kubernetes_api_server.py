@@ -54,11 +54,9 @@ class Kubernetes:
         certificates = Authority(directory / "pki")
         certificate, key = certificates.issue("member")
         tls = ("--cert-file", str(certificate), "--key-file", str(key), "--trusted-ca-file", str(certificates.file))
-        self.cluster = Cluster(directory, 3, *tls, *TIMING)
-        self.cluster.credentials = {"tls": ClientTls(ca=certificates.file, certificate=certificate, key=key)}
-        for member in self.cluster.members:
-            for flag in ("--listen-client-urls", "--advertise-client-urls"):
-                member.set_flag(flag, f"https://{member.endpoint}")
+        self.cluster = Cluster(
+            directory, 3, *tls, *TIMING, tls=ClientTls(ca=certificates.file, certificate=certificate, key=key)
+        )
         endpoints = ",".join(f"https://{member.endpoint}" for member in self.cluster.members)
         self.cached = ApiServer(directory / "cached", certificates, endpoints)
         self.direct = ApiServer(directory / "direct", certificates, endpoints, "--watch-cache=false")
@@ -72,7 +70,7 @@ class Kubernetes:
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
-            stack.callback(self.cluster.kill)
+            stack.callback(self.cluster.close)
             self.cluster.start()
             for server in self.servers:
                 stack.enter_context(server.running())

@@ -15,8 +15,8 @@ from raftkv.client import AsyncClient
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
 from tests.support.etcd_programs import required
-from tests.support.processes import Process, free_ports
-from tests.support.servers import KINDS, serve, wait_ready
+from tests.support.processes import cluster
+from tests.support.servers import KINDS, serve
 
 LOCK, ELECTION = "/v3lockpb.Lock/", "/v3electionpb.Election/"
 TIMEOUT_SECONDS = 120.0
@@ -244,10 +244,6 @@ def test_an_expired_lease_never_gets_the_lock(kind: str, tmp_path_factory: pytes
 
 
 def test_waiting_calls_end_when_the_server_stops(tmp_path_factory: pytest.TempPathFactory) -> None:
-    client_port, peer_port = free_ports(2)
-    directory = tmp_path_factory.mktemp("lock")
-    member = Process("m0", directory, client_port, peer_port, f"m0=http://127.0.0.1:{peer_port}")
-
     async def main() -> None:
         async with asyncio.timeout(TIMEOUT_SECONDS), connect(member.endpoint) as caller:
             await caller.lock(A)
@@ -258,13 +254,10 @@ def test_waiting_calls_end_when_the_server_stops(tmp_path_factory: pytest.TempPa
                 await second
             assert ended.value.code() is grpc.StatusCode.UNAVAILABLE
 
-    member.start()
-    try:
-        wait_ready(member.endpoint)
+    with cluster(tmp_path_factory.mktemp("lock"), 1) as running:
+        [member] = running.members
         asyncio.run(main())
         assert member.wait() == 0
-    finally:
-        member.kill()
 
 
 def test_a_cancelled_call_leaves_the_queue(endpoint: str) -> None:

@@ -46,7 +46,7 @@ def settings(printed: str) -> dict[str, str]:
 
 def test_etcdctl_adds_promotes_updates_and_removes_a_member(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *FAST) as running:
-        joining: Process = running.new_member("m1", tmp_path, *FAST)
+        joining: Process = running.new_member("m1")
         status, output, error = etcdctl(running, "member", "add", "m1", f"--peer-urls={joining.peer_url}", "--learner")
         assert status == 0, error
         with running.members[0].client() as client:

@@ -17,7 +17,7 @@ from raftkv import errors
 from raftkv.client import Client, ClientError
 from raftkv.pb import rpc_pb2
 from tests.support.etcd_programs import required
-from tests.support.processes import CALL_SECONDS, START_SECONDS, Cluster, Process, cluster, free_ports
+from tests.support.processes import CALL_SECONDS, Cluster, Process, cluster, free_ports
 from tests.support.servers import serve
 
 SECRET = "hunter2"
@@ -114,27 +114,10 @@ def metrics_port() -> int:
 
 @pytest.fixture(scope="module")
 def member(tmp_path_factory: pytest.TempPathFactory, metrics_port: int) -> Iterator[Process]:
-    client, peer = free_ports(2)
     flags = ["--listen-metrics-urls", f"http://127.0.0.1:{metrics_port}", "--warning-apply-duration", "1ns"]
     flags += ["--metrics", "extensive", "--log-format", "json", "--log-level", "debug", "--enable-pprof"]
-    one = Process("m0", tmp_path_factory.mktemp("m0"), client, peer, f"m0=http://127.0.0.1:{peer}", *flags)
-    one.start()
-    try:
-        wait_ready(one)
-        yield one
-    finally:
-        one.kill()
-
-
-def wait_ready(member: Process) -> None:
-    deadline = time.monotonic() + START_SECONDS
-    while True:
-        try:
-            post(member, "/v3/kv/range", b'{"key":"cmVhZHk="}')
-            return
-        except OSError as error:
-            assert time.monotonic() < deadline, f"{error}\n{member.log()}"
-            time.sleep(0.05)
+    with cluster(tmp_path_factory.mktemp("m0"), 1, *flags) as running:
+        yield running.members[0]
 
 
 @required

@@ -3,16 +3,15 @@
 import contextlib
 import json
 import socket
-import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from raftkv.client.tls import ClientTls
 from tests.support.certificates import Authority, trusting
-from tests.support.etcd_programs import find, required
-from tests.support.processes import CALL_SECONDS, START_SECONDS, Process, free_ports
+from tests.support.etcd_programs import etcd_cluster, required
+from tests.support.processes import CALL_SECONDS, cluster, free_ports
 
 pytestmark = required
 
@@ -27,18 +26,9 @@ PATHS = ("/health", "/metrics", "/version", "/nosuch")
 class Ports:
     """The ports of one server: for clients, and for monitoring with and without TLS."""
 
-    def __init__(self, authority: Authority, *flags: str) -> None:
-        client, self.peer, secured, plain = free_ports(4)
+    def __init__(self, authority: Authority, client: int, secured: int, plain: int) -> None:
         self._authority = authority
         self.all = {"client": client, "metrics": secured, "plain metrics": plain}
-        certificate, key = authority.issue("server")
-        url, peer = f"https://127.0.0.1:{client}", f"http://127.0.0.1:{self.peer}"
-        self.flags = [
-            *("--name", "m0", "--listen-client-urls", url, "--advertise-client-urls", url),
-            *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", f"m0={peer}"),
-            *("--listen-metrics-urls", f"https://127.0.0.1:{secured},http://127.0.0.1:{plain}"),
-            *("--cert-file", str(certificate), "--key-file", str(key), *flags),
-        ]
 
     def ask(self, name: str, path: str, pair: Pair | None, *, secured: bool) -> Answer | None:
         """Return the response of a port, or None if it does not accept the client."""
@@ -60,29 +50,22 @@ class Ports:
                 return int(lines[0].split()[1]), {k: v for k, v in headers.items() if k not in INCIDENTAL}, body
         return None
 
-    def wait_healthy(self, pair: Pair) -> None:
-        deadline = time.monotonic() + START_SECONDS
-        while (answer := self.ask("client", "/health", pair, secured=True)) is None or answer[0] != 200:
-            assert time.monotonic() < deadline, answer
-            time.sleep(0.05)
-
 
 @contextlib.contextmanager
-def both(directory: Path, authority: Authority, pair: Pair, *flags: str) -> Iterator[tuple[Ports, Ports]]:
-    ours, theirs = Ports(authority, *flags), Ports(authority, *flags)
-    member = Process("m0", directory, ours.all["client"], ours.peer, "")
-    member.arguments = [*ours.flags, "--data-dir", str(directory / "raftkv")]
-    command = [find("etcd"), *theirs.flags, "--data-dir", str(directory / "etcd")]
-    etcd = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    try:
-        member.start()
-        for ports in (ours, theirs):
-            ports.wait_healthy(pair)
-        yield ours, theirs
-    finally:
-        etcd.kill()
-        etcd.wait()
-        member.kill()
+def both(directory: Path, authority: Authority, pair: Pair, *flags: str) -> Iterator[list[Ports]]:
+    """Run raftkv and etcd, and yield their ports."""
+    certificate, key = authority.issue("server")
+    flags = ("--cert-file", str(certificate), "--key-file", str(key), *flags)
+    with contextlib.ExitStack() as stack:
+        ports = []
+        for start in (cluster, etcd_cluster):
+            secured, plain = free_ports(2)
+            metrics = f"--listen-metrics-urls=https://127.0.0.1:{secured},http://127.0.0.1:{plain}"
+            running = stack.enter_context(
+                start(directory, 1, metrics, *flags, tls=ClientTls(ca=authority.file, certificate=pair[0], key=pair[1]))
+            )
+            ports.append(Ports(authority, int(running.endpoints.rpartition(":")[2]), secured, plain))
+        yield ports
 
 
 @pytest.mark.parametrize("client_cert_auth", [True, False], ids=["client-cert-auth", "no client-cert-auth"])

@@ -71,8 +71,7 @@ class FaultyCluster(Cluster):
 
     def move_disk(self, member: MemberProcess, place: Path) -> None:
         """Change the data directory of a member that has not started yet."""
-        member.data = place / member.name
-        member.set_flag("--data-dir", str(member.data))
+        member.set_flag("--data-dir", str(place / member.name))
 
     def cut_power(self) -> None:
         """Cut the power of all members at once. Data that was not synced is lost."""

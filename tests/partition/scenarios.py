@@ -14,7 +14,7 @@ from raftkv.client import Client, ClientError
 from raftkv.client import requests as req
 from raftkv.pb import rpc_pb2
 from raftkv.testing import CLIENTS, MemberProcess, until
-from raftkv.testing.group import ELECTION_MS
+from raftkv.testing.cluster import ELECTION_MS
 from raftkv.testing.waiting import PATIENCE_SECONDS
 from raftkv.testing.workload.recorder import Recorder
 from tests.partition.cluster import FaultyCluster, in_background

@@ -85,7 +85,7 @@ def test_members_agree_after_auth_is_switched_during_partitions(tmp_path: Path, 
     with faulty_cluster(tmp_path, 3) as running:
         with Client(running.endpoints, timeout=20.0) as client:
             set_up(client)
-        running.credentials = {"user": "root", "password": PASSWORD}
+        running.log_in("root", PASSWORD)
         asyncio.run(main())
 
         def answers() -> bool:

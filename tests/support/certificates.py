@@ -11,6 +11,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from raftkv.client.tls import ClientTls
+
 NOW = datetime.datetime.now(datetime.UTC)
 DAY = datetime.timedelta(days=1)
 HOSTS = ("localhost", "127.0.0.1")
@@ -50,6 +52,11 @@ class Authority:
         )
         certificate.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
         return certificate, key_file
+
+    def client_tls(self, name: str) -> ClientTls:
+        """Return the settings of a client that trusts this authority and has a new certificate from it."""
+        certificate, key = self.issue(name)
+        return ClientTls(ca=self.file, certificate=certificate, key=key)
 
     def revoke(self, *certificates: Path, der: bool = False) -> Path:
         """Return a revocation list that contains these certificates."""

@@ -1,18 +1,20 @@
 """Runs the programs of etcd 3.7, for comparison. `benchmarks.servers.etcd_build` provides them."""
 
 import contextlib
+import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from benchmarks.servers.etcd_build import find, missing
-from raftkv.client import ClientError
-from tests.support.processes import START_SECONDS, Process
+from raftkv.testing import MemberGroup, MemberProcess, Program
 
-__all__ = ["find", "missing", "required", "run", "serving"]
+__all__ = ["ETCD", "etcd_cluster", "find", "missing", "required", "run", "serving"]
+
+ETCD = Program([find("etcd")])
 
 required = pytest.mark.etcd
 """Builds the programs before a test if necessary, and skips the test if that is not possible (tests/conftest.py)."""
@@ -25,25 +27,19 @@ def run(name: str, *arguments: str | Path) -> bytes:
     return done.stdout
 
 
+def etcd_cluster(directory: Path, size: int, *flags: str, **options: Any) -> MemberGroup:
+    """Start members of etcd, with the options of `MemberGroup`. Their files are in a subdirectory of `directory`."""
+    return MemberGroup(size, flags=flags, program=ETCD, directory=directory / "etcd", **options)
+
+
 @contextlib.contextmanager
-def serving(member: Process) -> Iterator[int]:
+def serving(member: MemberProcess) -> Iterator[int]:
     """Run etcd with the flags and the data directory of a member, and return its process ID."""
-    log = member.directory / f"{member.name}.etcd.log"
-    with log.open("wb") as output:
-        etcd = subprocess.Popen([find("etcd"), *member.arguments], stdout=output, stderr=output)
+    member.start(ETCD)
     try:
-        with member.client(timeout=5.0, dial_timeout=5.0) as client:
-            deadline = time.monotonic() + START_SECONDS
-            while True:
-                try:
-                    client.range("ready")
-                    break
-                except ClientError as error:
-                    if etcd.poll() is not None or time.monotonic() > deadline:
-                        raise AssertionError(f"etcd is not ready: {error}\n{log.read_text()}") from error
-                    time.sleep(0.05)
-        yield etcd.pid
+        member.wait_ready()
+        yield member.pid
     finally:
         # Before it exits, etcd writes committed entries to its database.
-        etcd.terminate()
-        etcd.wait(60)
+        member.signal(signal.SIGTERM)
+        member.wait()

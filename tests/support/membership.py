@@ -3,7 +3,6 @@
 import contextlib
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 from raftkv.client import Client, ClientError
 from raftkv.pb import rpc_pb2
@@ -24,10 +23,9 @@ def initial_cluster(members: list[rpc_pb2.Member], name: str) -> str:
     return ",".join(f"{member.name or name}={url}" for member in members for url in member.peerURLs)
 
 
-def add(running: Cluster, client: Client, name: str, *flags: str, learner: bool = False) -> tuple[Process, int]:
+def add(running: Cluster, client: Client, name: str, *, learner: bool = False) -> tuple[Process, int]:
     """Add a member, start it, and return its process and ID."""
-    directory = Path(running.members[0].directory)
-    member = running.new_member(name, directory, *FAST, *flags)
+    member = running.new_member(name)
     answer = client.member_add([member.peer_url], learner=learner)
     member.set_flag("--initial-cluster", initial_cluster(list(answer.members), name))
     member.start()

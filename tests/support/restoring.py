@@ -52,7 +52,6 @@ def history_of(file: Path) -> tuple[int, int]:
 @contextlib.contextmanager
 def restored(directory: Path, size: int, file: Path, *flags: str, auth: bool = False) -> Iterator[Cluster]:
     """Run a cluster whose members are restored from one file. `auth` says whether it has authentication enabled."""
-    directory.mkdir(exist_ok=True)
     running = Cluster(directory, size)
     for place in range(size):
         done = raftctl("snapshot", "restore", str(file), *restore_flags(running, place), *flags)
@@ -64,7 +63,7 @@ def restored(directory: Path, size: int, file: Path, *flags: str, auth: bool = F
             running.start()
         yield running
     finally:
-        running.kill()
+        running.close()
 
 
 def start_with_auth(running: Cluster) -> None:

@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from raftkv.testing import Ports, Program
+from raftkv.testing.addresses import Address
 from tests.support import secrets, zygote
 from tests.support.processes import Cluster, Process, free_ports
 from tests.support.raftctl import BOUND_SECONDS, ROOT, raftctl
@@ -33,8 +35,8 @@ class Fake(Process):
 
     def __init__(self, directory: Path, text: str) -> None:
         client, peer = free_ports(2)
-        prefix = (sys.executable, "-c", FAKE, str(client), text)
-        super().__init__("m0", directory, client, peer, "", prefix=prefix)
+        program = Program([sys.executable, "-c", FAKE, str(client), text])
+        super().__init__("m0", directory, Address(Ports(client, peer)), program=program)
 
     def await_output(self) -> None:
         while self.log().count("\n") < 2:
@@ -68,7 +70,7 @@ def test_the_metrics_of_a_member_are_searched_before_its_test_ends(tmp_path: Pat
     running.members[:] = [Fake(tmp_path, "harmless")]
     running.members[0].start()
     running.members[0].await_output()
-    running.kill()
+    running.close()
     assert "the metrics of m0: m{key=" in found_secrets()
 
 

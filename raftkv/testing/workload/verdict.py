@@ -35,7 +35,9 @@ class CheckedMember(Protocol):
 
     name: str
     endpoint: str
-    data: Path
+
+    @property
+    def data(self) -> Path: ...
 
     def log(self) -> str: ...
 
