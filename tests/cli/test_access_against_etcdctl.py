@@ -1,6 +1,10 @@
 """The auth, user and role commands of raftctl and etcdctl have the same output with etcd and with raftkv."""
 
+import os
+import pty
 import shlex
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -14,7 +18,7 @@ from tests.cli.output import normal
 from tests.support import secrets
 from tests.support.etcd_programs import required
 from tests.support.processes import free_ports
-from tests.support.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
+from tests.support.raftctl import LONG_TIMEOUTS, Result, environment, etcdctl, shared_errors
 from tests.support.servers import serve
 from tests.support.zygote import Zygote, raftctl
 
@@ -173,18 +177,19 @@ def test_a_token_replaces_the_login(tmp_path: Path) -> None:
         assert refused.stderr == "Error: etcdserver: invalid auth token\n"
 
 
+ON_TERMINAL = "import os, sys; os.login_tty(os.dup(0)); os.execv(sys.executable, [sys.executable, *sys.argv[1:]])"
+"""Runs Python with stdin as its controlling terminal."""
+
+
 def test_a_password_is_read_from_the_terminal_and_not_shown(tmp_path: Path) -> None:
     """raftctl prompts on a terminal for a password that is missing in --user, and twice for a new one."""
-    import os
-    import pty
-    import sys
-
-    from tests.support.raftctl import environment
 
     def at_terminal(*arguments: str, typed: str) -> str:
-        process, terminal = pty.fork()
-        if not process:
-            os.execvpe(sys.executable, [sys.executable, "-m", "raftctl", *arguments], environment())
+        terminal, theirs = pty.openpty()
+        # Not pty.fork(): Python code that runs after a fork can wait for a lock that another thread held.
+        command = [sys.executable, "-c", ON_TERMINAL, "-m", "raftctl", *arguments]
+        process = subprocess.Popen(command, stdin=theirs, env=environment())
+        os.close(theirs)
         shown = b""
         for line in typed.splitlines():
             while not shown.endswith(b": "):
@@ -196,7 +201,7 @@ def test_a_password_is_read_from_the_terminal_and_not_shown(tmp_path: Path) -> N
                 shown += os.read(terminal, 1000)
             except OSError:
                 break
-        os.waitpid(process, 0)
+        process.wait()
         os.close(terminal)
         return shown.decode()
 

@@ -63,7 +63,8 @@ def health(member: Process, query: str = "") -> tuple[int, bytes]:
         with urllib.request.urlopen(f"http://{member.endpoint}/health{query}", timeout=60.0) as answer:
             return answer.status, answer.read()
     except urllib.error.HTTPError as error:
-        return error.code, error.read()
+        with error:
+            return error.code, error.read()
 
 
 def run_command(tool: list[str], endpoint: str, *words: str) -> bytes:

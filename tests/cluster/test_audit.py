@@ -104,8 +104,9 @@ def test_json_is_recorded_like_grpc(member: Process, log: Path) -> None:
     line = await_line(log, lambda line: line.get("request") == {"key": "/ann/json"})
     assert (line["user"], line["revision"], line["code"]) == ("ann", revision, "OK")
     assert line["remote"].startswith("127.0.0.1:")
-    with pytest.raises(urllib.error.HTTPError):
+    with pytest.raises(urllib.error.HTTPError) as refused:
         urllib.request.urlopen(f"http://{member.endpoint}/v3/kv/range", b'{"key":"cm9vdA=="}', timeout=60)
+    refused.value.close()
     await_line(log, lambda line: line.get("request") == {"key": "root"} and line["code"] == "InvalidArgument")
 
 

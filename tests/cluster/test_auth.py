@@ -344,7 +344,8 @@ def test_the_json_gateway_checks_permissions(one: Process) -> None:
             with urllib.request.urlopen(request, timeout=60) as response:
                 return response.status, json.load(response)
         except urllib.error.HTTPError as error:
-            return error.code, json.load(error)
+            with error:
+                return error.code, json.load(error)
 
     key = {"key": base64.b64encode(b"secret").decode()}
     assert post("kv/range", key)[1]["message"] == errors.UserEmpty.TEXT

@@ -72,8 +72,9 @@ def test_json_is_limited_like_grpc(member: Process) -> None:
     )
     with pytest.raises(urllib.error.HTTPError) as error:
         urllib.request.urlopen(request, timeout=60)
-    assert error.value.code == 429
-    assert "rate limit exceeded" in json.load(error.value)["error"]
+    with error.value as response:
+        assert response.code == 429
+        assert "rate limit exceeded" in json.load(response)["error"]
 
 
 def test_each_request_of_a_stream_counts_towards_the_rate_limit(member: Process) -> None:

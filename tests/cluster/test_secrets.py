@@ -94,7 +94,10 @@ def test_json_requests_are_not_revealed(member: Process) -> None:
             for token in (root, f"Bearer {SECRET}"):
                 request = urllib.request.Request(f"http://{member.endpoint}{path}", body, {"Authorization": token})
                 with contextlib.suppress(urllib.error.URLError, TimeoutError):
-                    urllib.request.urlopen(request, timeout=0.5).close()
+                    try:
+                        urllib.request.urlopen(request, timeout=0.5).close()
+                    except urllib.error.HTTPError as error:
+                        error.close()
     value = base64.b64encode(SECRET.encode()).decode()
     body = json.dumps({"key": value[:4], "value": value}).encode()
     request = urllib.request.Request(f"http://{member.endpoint}/v3/kv/put", body, {"Authorization": root})
@@ -110,8 +113,9 @@ def test_malformed_requests_are_not_revealed(member: Process) -> None:
             metadata = ((f"{SECRET}-bin", SECRET.encode()), ("token", SECRET))
             with pytest.raises(grpc.RpcError):
                 channel.unary_unary(path)(b"\xff" + SECRET.encode(), metadata=metadata, timeout=60)
-    with pytest.raises(urllib.error.HTTPError):
+    with pytest.raises(urllib.error.HTTPError) as refused:
         urllib.request.urlopen(f"http://{member.endpoint}/{SECRET}?token={SECRET}", timeout=60)
+    refused.value.close()
     check(member)
 
 
@@ -249,7 +253,8 @@ def as_json(member: Process, password: str, token: str, value: Any) -> list[str]
             try:
                 urllib.request.urlopen(request, timeout=60).close()
             except urllib.error.HTTPError as error:
-                errors.append(error.read().decode())
+                with error:
+                    errors.append(error.read().decode())
     return errors
 
 

@@ -1,6 +1,5 @@
 """The etcd of a kubeadm control plane: its command line, certificates and probes."""
 
-import contextlib
 import subprocess
 import sys
 import time
@@ -49,7 +48,12 @@ def probe(url: str) -> int:
     """Return the status of a page once it is successful, like a kubelet that waits for a container."""
     deadline = time.monotonic() + START_SECONDS
     while True:
-        with contextlib.suppress(urllib.error.URLError), urllib.request.urlopen(url, timeout=15) as response:
-            return int(response.status)
+        try:
+            with urllib.request.urlopen(url, timeout=15) as response:
+                return int(response.status)
+        except urllib.error.HTTPError as error:
+            error.close()
+        except urllib.error.URLError:
+            pass
         assert time.monotonic() < deadline, url
         time.sleep(0.1)

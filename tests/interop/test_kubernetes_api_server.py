@@ -112,13 +112,13 @@ def test_resources_are_created_patched_listed_and_deleted(server: ApiServer, req
     assert len({version_of(page) for page in pages}) == 1
 
     del names[20]
-    events = server.watch(
+    with server.watch(
         widgets, sendInitialEvents="true", allowWatchBookmarks="true", resourceVersionMatch="NotOlderThan"
-    )
-    streamed = [next(events) for _ in names]
-    assert [(event["type"], name_of(event["object"])) for event in streamed] == [("ADDED", name) for name in names]
-    assert streamed[3]["object"]["spec"] == {"size": 3}
-    bookmark = next(events)
+    ) as events:
+        streamed = [next(events) for _ in names]
+        assert [(event["type"], name_of(event["object"])) for event in streamed] == [("ADDED", name) for name in names]
+        assert streamed[3]["object"]["spec"] == {"size": 3}
+        bookmark = next(events)
     assert bookmark["type"] == "BOOKMARK"
     assert bookmark["object"]["metadata"]["annotations"] == {"k8s.io/initial-events-end": "true"}
 
@@ -230,15 +230,16 @@ def changes(server: ApiServer, path: str, version: int) -> list[Change]:
     """Return all changes after a resource version up to the widget END, and resume as clients of Kubernetes do."""
     seen: list[Change] = []
     while True:
-        for event in server.watch(path, resourceVersion=version):
-            if event["type"] == "ERROR":
-                # After this error, a client would have to list everything again.
-                assert event["object"]["code"] != 410, event
-                break
-            if name_of(event["object"]) == END:
-                return seen
-            seen.append(change(event["object"]))
-            version = version_of(event["object"])
+        with server.watch(path, resourceVersion=version) as events:
+            for event in events:
+                if event["type"] == "ERROR":
+                    # After this error, a client would have to list everything again.
+                    assert event["object"]["code"] != 410, event
+                    break
+                if name_of(event["object"]) == END:
+                    return seen
+                seen.append(change(event["object"]))
+                version = version_of(event["object"])
 
 
 def test_api_servers_go_on_with_a_restored_store(kubernetes: Kubernetes, tmp_path: Path) -> None:
@@ -263,5 +264,6 @@ def test_api_servers_go_on_with_a_restored_store(kubernetes: Kubernetes, tmp_pat
             assert time.monotonic() < deadline
             time.sleep(0.1)
         # Clients are told to list everything again, too.
-        (event,) = server.watch(widgets, resourceVersion=version_of(lost))
+        with server.watch(widgets, resourceVersion=version_of(lost)) as events:
+            (event,) = events
         assert (event["type"], event["object"]["code"]) == ("ERROR", 410)

@@ -333,14 +333,17 @@ def test_logs_and_pages_contain_no_values_or_secrets(member: Process) -> None:
         client.put("secrets/1", SECRET)
         client.range("secrets/", prefix=True)
     post(member, "/v3/kv/txn", b'{"success":[{"request_put":{"key":"c2VjcmV0cy8y","value":"aHVudGVyMg=="}}]}')
-    with contextlib.suppress(urllib.error.HTTPError):
+    try:
         post(member, "/v3/auth/authenticate", b'{"name":"root","password":"hunter2"}', authorization=SECRET)
+    except urllib.error.HTTPError as error:
+        error.close()
     lines = [json.loads(line) for line in member.log().splitlines()]
     slow = [line for line in lines if line["msg"] == "a request took too long"]
     assert any(line.get("key") == "secrets/1" and line["operation"] == "put" for line in slow)
     assert any(line["operation"] == "txn" and line["success"] == 1 for line in slow)
     assert all({"took", "queue", "commit", "apply", "last-fsync", "expected-duration"} <= line.keys() for line in slow)
-    stacks = urllib.request.urlopen(f"http://{member.endpoint}/debug/stacks", timeout=60).read().decode()
+    with urllib.request.urlopen(f"http://{member.endpoint}/debug/stacks", timeout=60) as answer:
+        stacks = answer.read().decode()
     assert "Stack for <Task" in stacks
     for text in (member.log(), scrape(member.endpoint), stacks):
         assert SECRET not in text

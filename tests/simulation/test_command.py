@@ -1,20 +1,17 @@
 """`raftkv sim`: results, trace, worker processes and errors."""
 
-import asyncio
 import json
-import multiprocessing
 import re
 import signal
 from collections.abc import Iterator
-from typing import Any
+from pathlib import Path
 
 import pytest
 
 from raftkv.simulation import command
 from raftkv.simulation.faults import Fault
-from raftkv.simulation.run import Simulation
 from raftkv.simulation.shrink import fewest
-from tests.simulation.searching import sim
+from tests.simulation.searching import python, sim
 
 
 @pytest.fixture(autouse=True)
@@ -31,49 +28,68 @@ def test_a_seed_has_the_same_events_under_any_hash_seed(seed: str) -> None:
     assert runs[0]["events"] > 1000
 
 
-def test_the_number_of_processes_does_not_change_the_results(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_number_of_processes_does_not_change_the_results() -> None:
     found = []
     for jobs in ("1", "2"):
-        assert command.main(["--seeds", "10", "--first", "7000", "--seconds", "2", "--jobs", jobs]) == 0
-        found.append(json.loads(capsys.readouterr().out))
+        done = sim("--seeds", "10", "--first", "7000", "--seconds", "2", "--jobs", jobs)
+        assert done.returncode == 0, done.stderr
+        found.append(json.loads(done.stdout))
         for name in ("elapsed_seconds", "cpu_seconds"):
             assert found[-1].pop(name) > 0
     assert found[0] == found[1]
 
 
-def test_a_worker_can_be_terminated_while_it_starts(capsys: pytest.CaptureFixture[str]) -> None:
+FORK_AFTER_A_SEARCH = """
+import multiprocessing, signal
+from raftkv.simulation import command
+assert command.main(["--seeds", "2", "--seconds", "1", "--jobs", "2"]) == 0
+assert signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    assert pool.apply(signal.getsignal, (signal.SIGTERM,)) is signal.SIG_DFL
+"""
+
+
+def test_a_worker_can_be_terminated_while_it_starts() -> None:
     """With the handler inherited from its parent it would ignore the signal, and the pool would wait forever."""
-    assert command.main(["--seeds", "2", "--seconds", "1", "--jobs", "2"]) == 0
-    assert signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL
-    with multiprocessing.get_context("fork").Pool(1) as pool:
-        assert pool.apply(signal.getsignal, (signal.SIGTERM,)) is signal.SIG_DFL
-    assert json.loads(capsys.readouterr().out)["violations"] == []
+    done = python("-c", FORK_AFTER_A_SEARCH)
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout)["violations"] == []
+
+
+FAULTY = """
+import sys
+from asyncio import CancelledError
+from raftkv.simulation import command
+from raftkv.simulation.run import Simulation
+original = Simulation.{method}
+def faulty(self, *args):
+    if (args[0] if args else self.options).seed == 2:
+        raise {error}(17)
+    original(self, *args)
+Simulation.{method} = faulty
+sys.exit(command.main(sys.argv[1:]))
+"""
 
 
 @pytest.mark.plain_python("replaces a method")
 @pytest.mark.parametrize(
-    ("method", "error"), [("__init__", OSError), ("recover", KeyError), ("recover", asyncio.CancelledError)]
+    ("method", "error"), [("__init__", "OSError"), ("recover", "KeyError"), ("recover", "CancelledError")]
 )
-def test_an_exception_fails_only_its_seed(
-    method: str, error: type[BaseException], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    original = getattr(Simulation, method)
-
-    def faulty(self: Simulation, *args: Any) -> None:
-        if (args[0] if args else self.options).seed == 2:
-            raise error(17)
-        original(self, *args)
-
-    monkeypatch.setattr(Simulation, method, faulty)
-    assert command.main(["--seeds", "3", "--seconds", "1", "--jobs", "1"]) == 1
-    summary = json.loads(capsys.readouterr().out)
+def test_an_exception_fails_only_its_seed(method: str, error: str, tmp_path: Path) -> None:
+    script = tmp_path / "faulty.py"
+    script.write_text(FAULTY.format(method=method, error=error))
+    done = python(str(script), "--seeds", "3", "--seconds", "1", "--jobs", "1")
+    assert done.returncode == 1, done.stderr
+    summary = json.loads(done.stdout)
     assert summary["seeds"] == 3
     (found,) = summary["violations"]
     assert found["seed"] == 2
-    assert re.fullmatch(rf"{error.__name__} at test_command.py:\d+: 17", found["violation"])
+    assert re.fullmatch(rf"{error} at faulty.py:\d+: 17", found["violation"])
 
-    assert command.main(["--seed", "2", "--seconds", "1"]) == 1
-    assert "Traceback (most recent call last)" in capsys.readouterr().err
+    done = python(str(script), "--seed", "2", "--seconds", "1")
+    assert done.returncode == 1
+    assert "Traceback (most recent call last)" in done.stderr
+    assert json.loads(done.stdout)["violation"] == found["violation"]
 
 
 def test_a_trace_shows_roles_messages_faults_and_requests() -> None:

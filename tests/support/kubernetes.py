@@ -97,11 +97,12 @@ class ApiServer:
         with contextlib.closing(self._send(method, path, body, **parameters)) as response:
             return response.status, json.load(response)
 
-    def watch(self, path: str, **parameters: object) -> Iterator[Object]:
-        """Start a watch, and return an iterator over its events that ends with the response."""
-        response = self._send("GET", path, watch=1, **parameters)
-        assert response.status == 200, response.read()
-        return map(json.loads, response)
+    @contextlib.contextmanager
+    def watch(self, path: str, **parameters: object) -> Iterator[Iterator[Object]]:
+        """Start a watch, and yield an iterator over its events that ends with the response."""
+        with self._send("GET", path, None, watch=1, **parameters) as response:
+            assert response.status == 200, response.read()
+            yield map(json.loads, response)
 
     def _send(
         self, method: str, path: str, body: Object | None = None, **parameters: object
@@ -114,8 +115,12 @@ class ApiServer:
         deadline = time.monotonic() + START_SECONDS
         while True:
             connection = http.client.HTTPSConnection(*self.address, context=self.context, timeout=CALL_SECONDS)
-            connection.request(method, url, json.dumps(body) if body else None, headers)
-            response = connection.getresponse()
+            try:
+                connection.request(method, url, json.dumps(body) if body else None, headers)
+                response = connection.getresponse()
+            except BaseException:
+                connection.close()
+                raise
             if response.status != 429 or time.monotonic() > deadline:
                 return response
             response.close()
