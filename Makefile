@@ -24,6 +24,7 @@ help:
 	@echo
 	@echo "make check              run the checks for each commit, in under a minute"
 	@echo "make test               run the test suite (only a part: ARGS='-n 0 tests/unit')"
+	@echo "make coverage           run make test, and report its branch coverage here and in build/coverage/html"
 	@echo "make soak               run the tests that take minutes or hours (ARGS='tests/cluster/test_rolling.py')"
 	@echo "make sim                search for bugs in clusters under virtual time (ARGS='--seeds 1000'; docs/guarantees.md)"
 	@echo "make mutant             put a known bug back, and let the simulation find it (ARGS='proposes-twice --seeds 40')"
@@ -118,6 +119,14 @@ certs: $(RUNS)
 # Two workers. The tests of a file run in order on the same one.
 test: $(READY)
 	@$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
+
+# Every Python process that inherits COVERAGE_PROCESS_START measures itself. The report is also made if tests fail.
+.PHONY: coverage
+coverage: export COVERAGE_FILE := $(CURDIR)/build/coverage/data
+coverage: $(READY)
+	@rm -rf build/coverage && mkdir -p build/coverage
+	@COVERAGE_PROCESS_START="$(CURDIR)/pyproject.toml" $(MAKE) --no-print-directory test COMPILED=; status=$$?; \
+	$(BIN)/coverage combine --quiet && $(BIN)/coverage report && $(BIN)/coverage html && exit $$status
 
 soak: $(READY)
 	@$(BIN)/python -m pytest -q -s -m soak $(ARGS)

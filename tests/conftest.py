@@ -4,13 +4,13 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 
 from raftkv.observe.build_info import COMPILED
-from tests.support import secrets, skips
+from tests.support import measuring, secrets, skips
 from tests.support.run_lock import run_lock
 
 ENTRY, SHARED = Path(__file__), Path(__file__).with_name("__init__.py")
@@ -33,6 +33,14 @@ def pytest_configure(config: pytest.Config) -> None:
     if COMPILED:
         # pytest would read the sources, but import the compiled copy, and reject the difference.
         config.option.doctestmodules = False
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _measure_killed_members() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        if "COVERAGE_PROCESS_START" in os.environ:
+            measuring.save_before_kill(patch)
+        yield
 
 
 @pytest.hookimpl(wrapper=True)
