@@ -114,7 +114,7 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
     from setuptools import Extension, setup
     from setuptools.command.build_ext import build_ext
 
-    class ParallelBuild(build_ext):
+    class ParallelBuild(build_ext):  # type: ignore[misc]  # setuptools has no types
         """Almost all files belong to one extension, which setuptools would compile on one processor."""
 
         def build_extension(self, extension: Extension) -> None:
@@ -122,7 +122,7 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
                 # Calls between hidden functions are direct, and may be inlined.
                 flags = [*extension.extra_compile_args, "-fvisibility=hidden"]
                 options = {"include_dirs": extension.include_dirs, "extra_postargs": flags}
-                return self.compiler.compile([source], self.build_temp, **options)[0]
+                return str(self.compiler.compile([source], self.build_temp, **options)[0])
 
             with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
                 extension.extra_objects += pool.map(build, extension.sources[1:])
@@ -130,7 +130,7 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
             super().build_extension(extension)
 
     shutil.copytree(target / "raftkv", "raftkv")
-    shutil.copytree(importlib.metadata.distribution("types-protobuf").locate_file("google-stubs"), "stubs/google")
+    shutil.copytree(str(importlib.metadata.distribution("types-protobuf").locate_file("google-stubs")), "stubs/google")
     Path("mypy.ini").write_text(MYPY_SETTINGS)
     files = [f"raftkv/{module}.py" for line in modules for module in line.split()]
     for file in files:

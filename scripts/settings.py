@@ -19,7 +19,7 @@ def main() -> int:
     for group, flags in groups().items():
         rows = "".join(row(flag, text) for flag in flags)
         below = re.compile(rf"(?<=### {group}\n\| flag \| default \| meaning \|\n\|---\|---\|---\|\n)(\|.*\n)*")
-        text, found = below.subn(lambda _, rows=rows: rows, text)
+        text, found = below.subn(rows.replace("\\", r"\\"), text)
         if not found:
             print(f"{FILE.name} has no table below the heading {group}", file=sys.stderr)
             return 1

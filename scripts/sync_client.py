@@ -182,8 +182,9 @@ def arguments(node: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
 
 def documentation(statement: ast.stmt) -> str:
     """Return a docstring as it is written, or nothing if the statement is not one."""
-    if isinstance(statement, ast.Expr) and isinstance(statement.value, ast.Constant):
-        return convert(f'"""{statement.value.value}"""')
+    match statement:
+        case ast.Expr(ast.Constant(str(text))):
+            return convert(f'"""{text}"""')
     return ""
 
 

@@ -1,5 +1,6 @@
 """Reads the output of a command, such as `watch`, while it runs."""
 
+import io
 import re
 import subprocess
 import sys
@@ -37,9 +38,10 @@ class Running:
     def until(self, pattern: bytes) -> bytes:
         """Return the output up to a match of `pattern`."""
         printed = b""
-        stdout = self._pipe(self.process.stdout)
+        stdout = self.process.stdout
+        assert isinstance(stdout, io.BufferedReader)
         while not re.search(pattern, printed):
-            data = stdout.read1(4096)  # type: ignore[attr-defined]
+            data = stdout.read1(4096)
             assert data, f"ended after {printed!r}: {self._pipe(self.process.stderr).read()!r}"
             printed += data
         return printed

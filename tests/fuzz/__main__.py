@@ -57,7 +57,7 @@ def main() -> int:
 
 def guided(options: argparse.Namespace) -> int:
     """Run one target with atheris, which never returns."""
-    import atheris  # type: ignore[import-untyped]
+    import atheris
 
     with atheris.instrument_imports(include=["raftkv"]):
         from tests.fuzz.targets import TARGETS

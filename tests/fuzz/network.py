@@ -114,7 +114,6 @@ def http1(data: bytes) -> None:
         choices = Choices(data)
         app = memory.App(choices.choose((mixed, accept)))
         transport = memory.Transport()
-        transport.set_protocol = lambda protocol: setattr(transport, "protocol", protocol)  # type: ignore[method-assign]
         transport.protocol = Http1(app, transport, lambda socket: None, lambda connection: None)
         for piece in choices.pieces():
             if transport.ended or transport.closing:

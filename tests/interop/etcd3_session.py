@@ -67,7 +67,12 @@ def lease(ports: list[str], ttl: str) -> None:
     put = on_any_member(ports, lambda client: client.put("etcd3/leased", "1", lease=granted).header.revision)
     print_line("held")
     ended = threading.Event()
-    threading.Thread(target=lambda: (sys.stdin.read(), ended.set()), daemon=True).start()
+
+    def read_to_end() -> None:
+        sys.stdin.read()
+        ended.set()
+
+    threading.Thread(target=read_to_end, daemon=True).start()
     last = False
     while not last:
         last = ended.wait(REFRESH_SECONDS)

@@ -15,8 +15,8 @@ MODULE = "etcd3gw.tests.test_etcd3gw"
 
 def provide_base_class() -> None:
     package, base = types.ModuleType("oslotest"), types.ModuleType("oslotest.base")
-    base.BaseTestCase = unittest.TestCase  # type: ignore[attr-defined]
-    package.base = base  # type: ignore[attr-defined]
+    vars(base).update(BaseTestCase=unittest.TestCase)
+    vars(package).update(base=base)
     sys.modules |= {"oslotest": package, "oslotest.base": base}
 
 

@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -14,6 +15,13 @@ from raftkv.status import StatusError
 from raftkv.steps import finish
 from tests.support.etcd_programs import etcd_cluster
 
+Response = pb.RangeResponse | pb.TxnResponse | pb.CompactionResponse
+METHODS: dict[type[Message], rpc.Rpc[Any, Any]] = {
+    pb.RangeRequest: rpc.RANGE,
+    pb.TxnRequest: rpc.TXN,
+    pb.CompactionRequest: rpc.COMPACT,
+}
+
 
 @contextlib.contextmanager
 def started_etcd_endpoint(tmp_path: Path, *flags: str) -> Iterator[str]:
@@ -22,9 +30,8 @@ def started_etcd_endpoint(tmp_path: Path, *flags: str) -> Iterator[str]:
 
 
 def ask_etcd(etcd: Client, request: Message) -> Message | str:
-    method = {pb.RangeRequest: rpc.RANGE, pb.TxnRequest: rpc.TXN, pb.CompactionRequest: rpc.COMPACT}[type(request)]
     try:
-        response = etcd.call(method, request)  # type: ignore[arg-type]
+        response: Response = etcd.call(METHODS[type(request)], request)
     except Refused as error:
         return error.message
     header = response.header
@@ -33,7 +40,7 @@ def ask_etcd(etcd: Client, request: Message) -> Message | str:
 
 
 def ask_store(store: Store, request: Message) -> Message | str:
-    response: Message
+    response: Response
     try:
         if isinstance(request, pb.RangeRequest):
             validate.check_range(request)
@@ -47,5 +54,5 @@ def ask_store(store: Store, request: Message) -> Message | str:
             response = pb.CompactionResponse()
     except StatusError as error:
         return error.message
-    response.header.revision = store.revision  # type: ignore[attr-defined]
+    response.header.revision = store.revision
     return response

@@ -6,6 +6,7 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 from raftkv.testing import Cluster, MemberProcess
 from tests.partition.disks import Ext4, Small
@@ -43,7 +44,12 @@ class FaultyCluster(Cluster):
         self.methods_used: list[str] = []
         """The methods that were used for faults that can be caused in several ways."""
         seed = os.environ.get("RAFTKV_PARTITION_SEED")
-        options = {"flags": WHOLE_LOG, "directory": directory, "seed": int(seed) if seed else None, "start": False}
+        options: dict[str, Any] = {
+            "flags": WHOLE_LOG,
+            "directory": directory,
+            "seed": int(seed) if seed else None,
+            "start": False,
+        }
         if not proxies and os.environ.get("RAFTKV_PARTITION") != "proxies":
             with contextlib.suppress(OSError):
                 super().__init__(size, network="namespaces", **options)
@@ -95,8 +101,9 @@ class FaultyCluster(Cluster):
     def close(self) -> None:
         """Remove all processes, mounts, namespaces, firewall rules and proxies."""
         with contextlib.ExitStack() as stack:
-            for disk in filter(None, (self.ext4, self.small)):
-                stack.callback(disk.close)
+            for disk in (self.ext4, self.small):
+                if disk is not None:
+                    stack.callback(disk.close)
             super().close()
         for log in self.directory.glob("*.log"):
             secrets.search(log.name, log.read_text(errors="replace"))

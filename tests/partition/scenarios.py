@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from raftkv.client import Client, ClientError
 from raftkv.client import requests as req
@@ -137,7 +138,7 @@ def all_killed(cluster: FaultyCluster, recorder: Recorder) -> None:
 
 def slow_links(cluster: FaultyCluster) -> None:
     """Delay all data of members and clients by 20 ms on average."""
-    everyone = [CLIENTS, *cluster.members]
+    everyone: list[MemberProcess | str] = [CLIENTS, *cluster.members]
     cluster.delay(0, everyone, everyone, jitter=0.04)
 
 
@@ -215,11 +216,11 @@ def snapshot_installed(cluster: FaultyCluster, recorder: Recorder) -> None:
     cluster.kill(away)
     with Client(leader.endpoint, timeout=10.0) as client:
         for number in range(8):
-            until(lambda number=number: client.put(f"large/{number}", bytes(1 << 20)), "a large value is accepted")
+            until(partial(client.put, f"large/{number}", bytes(1 << 20)), "a large value is accepted")
         # The follower may have received more than the committed entries, but none of the entries written from now on.
         known = client.status().raftIndex
     for member in cluster.others(first, away):
-        until(lambda member=member: first_entry(member) > known, "the log begins after the follower's")
+        until(partial(log_begins_after, member, known), "the log begins after the follower's")
     wait_writes(recorder, "without one member")
     receiving = away.data / "member/snapshot.receiving"
     cluster.note(f"start {away}")
@@ -242,6 +243,10 @@ INSTALLED = "continues from a snapshot"
 def first_entry(member: MemberProcess) -> int:
     """Return the index after which the log of a member begins, according to its output."""
     return int(([0] + re.findall(r"compacted the log up to (\d+)", member.log()))[-1])
+
+
+def log_begins_after(member: MemberProcess, index: int) -> bool:
+    return first_entry(member) > index
 
 
 def lead_without(cluster: FaultyCluster, unwanted: MemberProcess) -> None:

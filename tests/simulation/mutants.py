@@ -265,7 +265,7 @@ def concurrent_member_changes(original: Any) -> Any:
         original(self, *args, **options)
         self._lock = nullcontext()
 
-    Leader.may_change_conf = property(lambda self: True)  # type: ignore[assignment,method-assign]
+    Leader.may_change_conf = property(lambda self: True)  # type: ignore[assignment]
     return init
 
 

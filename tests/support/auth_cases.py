@@ -88,7 +88,8 @@ class Cases:
         for _ in range(self.rng.randrange(5)):
             key, end = self.rng.choice(KEYS), self.rng.choice(ENDS)
             if not end or end == b"\0" or end > key:
-                found[key] = Permission(permType=self.rng.choice((0, 1, 2, 2)), key=key, range_end=end)
+                kind = self.rng.choice((Permission.READ, Permission.WRITE, Permission.READWRITE, Permission.READWRITE))
+                found[key] = Permission(permType=kind, key=key, range_end=end)
         return list(found.values())
 
     def request(self) -> Request:

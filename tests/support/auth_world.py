@@ -1,6 +1,7 @@
 """A store with authentication enabled, and a user with few permissions."""
 
 import random
+from typing import Any
 
 from raftkv import errors
 from raftkv.auth import AuthStore, Caller
@@ -48,9 +49,9 @@ class World:
     def caller(self, user: str = "u") -> Caller:
         return Caller(user, self.auth.revision)
 
-    def allows(self, **operation: object) -> bool:
+    def allows(self, **operation: Any) -> bool:
         """Return whether user `u` is allowed an operation, such as `put=…` or `txn=…`."""
-        proposal = log_pb2.Proposal(**operation)  # type: ignore[arg-type]
+        proposal = log_pb2.Proposal(**operation)
         proposal.caller.user, proposal.caller.revision = "u", self.auth.revision
         try:
             self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal)

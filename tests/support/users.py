@@ -49,14 +49,15 @@ def call(
 ) -> tuple[grpc.StatusCode, str]:
     """Return the status of a call after its first response."""
     with grpc.insecure_channel(endpoint) if tls is None else grpc.secure_channel(endpoint, tls) as channel:
-        method = channel.stream_stream(path)
-        answers = method(iter([request]), timeout=seconds, metadata=(("token", token),) if token else ())
+        method = channel.stream_stream(path, None, None)
+        # grpc-stubs omits the types of a stream's methods.
+        answers: Any = method(iter([request]), timeout=seconds, metadata=(("token", token),) if token else ())
         try:
             answer = next(answers)
         except StopIteration:
             return grpc.StatusCode.OK, ""
         except grpc.RpcError as error:
-            return error.code(), str(error.details())  # type: ignore[attr-defined]
+            return error.code(), str(error.details())
         answers.cancel()
         if path.endswith("Watch/Watch"):
             return grpc.StatusCode.OK, pb.WatchResponse.FromString(answer).cancel_reason

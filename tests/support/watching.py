@@ -3,7 +3,7 @@
 import queue
 import threading
 from collections.abc import Iterator
-from typing import Self
+from typing import Any, Self
 
 import grpc
 
@@ -27,7 +27,8 @@ class Stream:
             request_serializer=pb.WatchRequest.SerializeToString,
             response_deserializer=pb.WatchResponse.FromString,
         )
-        self._call = method(iter(self._requests.get, None), metadata=metadata)
+        # grpc-stubs omits the types of a stream's methods.
+        self._call: Any = method(iter(self._requests.get, None), metadata=metadata)
         self._answers: queue.SimpleQueue[Answer] = queue.SimpleQueue()
         self._reader = threading.Thread(target=self._read, daemon=True)
         if read:
@@ -44,8 +45,8 @@ class Stream:
         except grpc.RpcError as error:
             self._answers.put(error)
 
-    def create(self, **fields: object) -> None:
-        self.create_as(pb.WatchCreateRequest(**fields))  # type: ignore[arg-type]
+    def create(self, **fields: Any) -> None:
+        self.create_as(pb.WatchCreateRequest(**fields))
 
     def create_as(self, request: pb.WatchCreateRequest) -> None:
         self._requests.put(pb.WatchRequest(create_request=request))

@@ -16,7 +16,7 @@ Event = dict[str, Any]
 def journal(url: str) -> list[Event]:
     """Return all events so far."""
     with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url + "api/events", timeout=120) as stream:
-        return json.loads(stream.readline().removeprefix(b"data:"))["events"]
+        return list(json.loads(stream.readline().removeprefix(b"data:"))["events"])
 
 
 def having(events: list[Event], **fields: object) -> list[Event]:

@@ -1,6 +1,7 @@
 """Renders the pictures in docs/images from running clusters (`make screenshots`)."""
 
 import sys
+from typing import Literal
 
 from playwright.sync_api import Page, expect
 
@@ -13,8 +14,10 @@ from tests.support.raftctl import ROOT
 from tests.ui.browser import CHROMIUM, DEPLOYMENT, MISSING, OBJECTS, chromium, console, named, put_all, serving, tab
 from tests.ui.lab import play
 
+Scheme = Literal["light", "dark"]
 
-def save(page: Page, name: str, scheme: str = "light") -> None:
+
+def save(page: Page, name: str, scheme: Scheme = "light") -> None:
     page.emulate_media(color_scheme=scheme)
     page.mouse.move(0, 0)
     page.wait_for_timeout(500)
@@ -22,7 +25,7 @@ def save(page: Page, name: str, scheme: str = "light") -> None:
     print(f"docs/images/{name}.png", flush=True)
 
 
-def show_scene(page: Page, title: str, members: int, name: str, scheme: str) -> None:
+def show_scene(page: Page, title: str, members: int, name: str, scheme: Scheme) -> None:
     """Save the moment at which the second thing to look for happened."""
     with serving("raftkv", "lab", "--members", str(members)) as url:
         page.goto(url)

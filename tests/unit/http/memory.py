@@ -28,6 +28,9 @@ class Transport(asyncio.Transport):
         self.ended = False
         self.closing = False
 
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self.protocol = protocol
+
     def write(self, data: bytes | bytearray | memoryview) -> None:
         assert not self.closing, "write to a closed connection"
         assert not self.ended
@@ -148,7 +151,7 @@ class Client:
         """Return the status of the only response on a stream since the last call."""
         blocks = [f for f in self.received() if f.kind == frames.HEADERS and f.stream == stream]
         assert len(blocks) == 1, blocks
-        return str(dict(self.decoder.decode(blocks[0].payload))[":status"])
+        return dict(self.decoder.decode(blocks[0].payload, raw=True))[b":status"].decode()
 
 
 class App:

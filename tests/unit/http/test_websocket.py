@@ -10,7 +10,6 @@ from tests.unit.http.websocket_frames import UPGRADE, accept, frame
 
 async def opened(app: App) -> Transport:
     transport = Transport()
-    transport.set_protocol = lambda protocol: setattr(transport, "protocol", protocol)  # type: ignore[method-assign]
     transport.protocol = Http1(app, transport, lambda socket: None, lambda connection: None)
     transport.protocol.data_received(UPGRADE)
     await run_iterations()

@@ -1,12 +1,15 @@
 """Random requests of all types for a few keys."""
 
 import random
+from collections.abc import Sequence
+from typing import TypeVar, cast
 
 from raftkv.pb import rpc_pb2 as pb
 
 KEYS = [b"a", b"ab", b"b", b"c", b"d", b"\xff", b"k" * 600]
 ENDS = [b"", b"", b"", b"\0", b"b", b"c", b"d", b"\xff"]
 OPS = ("put", "put", "put", "delete", "range", "txn")
+T = TypeVar("T")
 
 
 class Requests:
@@ -20,8 +23,8 @@ class Requests:
     def chance(self, probability: float) -> bool:
         return self._random.random() < probability
 
-    def pick(self, items: "list[bytes] | tuple[str, ...] | range") -> "bytes | str | int":
-        return self._random.choice(items)  # type: ignore[return-value]
+    def pick(self, items: Sequence[T]) -> T:
+        return self._random.choice(items)
 
     def key(self) -> bytes:
         return self._random.choice(KEYS)
@@ -55,8 +58,12 @@ class Requests:
             count_only=self.chance(0.1),
         )
         if self.chance(0.4):
-            request.sort_target = self._random.choice(pb.RangeRequest.SortTarget.values())
-            request.sort_order = self._random.choice(pb.RangeRequest.SortOrder.values())
+            request.sort_target = cast(
+                "pb.RangeRequest.SortTarget", self._random.choice(pb.RangeRequest.SortTarget.values())
+            )
+            request.sort_order = cast(
+                "pb.RangeRequest.SortOrder", self._random.choice(pb.RangeRequest.SortOrder.values())
+            )
         if self.chance(0.3):
             name = self._random.choice(("min_mod", "max_mod", "min_create", "max_create"))
             setattr(request, f"{name}_revision", self.some_revision())
@@ -66,8 +73,8 @@ class Requests:
         compare = pb.Compare(
             key=self.key(),
             range_end=self._random.choice(ENDS) if self.chance(0.3) else b"",
-            result=self._random.choice(pb.Compare.CompareResult.values()),
-            target=self._random.choice(pb.Compare.CompareTarget.values()),
+            result=cast("pb.Compare.CompareResult", self._random.choice(pb.Compare.CompareResult.values())),
+            target=cast("pb.Compare.CompareTarget", self._random.choice(pb.Compare.CompareTarget.values())),
         )
         name = ("version", "create_revision", "mod_revision", "value", "lease")[compare.target]
         wanted = b"" if name == "value" else self._random.choice((0, 1, 2, self.some_revision()))

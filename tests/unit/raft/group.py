@@ -2,7 +2,8 @@
 
 import itertools
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from raftkv.raft import (
     AppendEntries,
@@ -21,6 +22,7 @@ from raftkv.raft import (
     RaftNode,
     ReadState,
     Ready,
+    RequestVoteResponse,
     Role,
 )
 
@@ -68,7 +70,7 @@ class Group:
     def __init__(self, size: int, seed: int = 0, *, spare: int = 0, **config: int | bool) -> None:
         self.conf_state = ConfState(voters=tuple(range(1, size + 1)))
         self.random = random.Random(seed)
-        self.settings = config
+        self.settings: dict[str, Any] = config
         self.committed: list[Entry] = []
         self.disks = {node: Disk() for node in range(1, size + spare + 1)}
         self.nodes = {node: self._start(node) for node in self.disks}
@@ -88,7 +90,7 @@ class Group:
 
     def _start(self, node: int) -> RaftNode:
         disk = self.disks[node]
-        config = Config(id=node, random=random.Random(self.random.random()), **self.settings)  # type: ignore[arg-type]
+        config = Config(id=node, random=random.Random(self.random.random()), **self.settings)
         index = disk.snapshot_index
         return RaftNode(
             config,
@@ -260,7 +262,7 @@ class Group:
 
     # Checks
 
-    def _send(self, messages: "list[Message] | tuple[Message, ...]") -> None:  # type: ignore[type-arg]
+    def _send(self, messages: Sequence[Message]) -> None:
         for message in messages:
             self.on_send(message)
             self._check_vote(message)
@@ -273,7 +275,7 @@ class Group:
             self.network.append(message)
 
     def _check_vote(self, message: Message) -> None:
-        if type(message).__name__ == "RequestVoteResponse" and message.granted and not message.pre_vote:  # type: ignore[union-attr]
+        if isinstance(message, RequestVoteResponse) and message.granted and not message.pre_vote:
             key = (message.sender, message.term)
             assert self.votes.setdefault(key, message.to) == message.to, f"{message.sender} voted twice: {key}"
             assert self.disks[message.sender].hard_state.term >= message.term, "a vote was sent before it was durable"

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
+from typing import Any
 
 from raftkv.rpc import App, Context, Deferred, Method, Requests
 from raftkv.status import Code, StatusError
@@ -54,7 +55,7 @@ class Service:
             raise StatusError(Code.NOT_FOUND, "at once")
         loop = asyncio.get_running_loop()
         self.promised = loop.create_future()
-        self.promised.add_done_callback(lambda promised: promised.cancelled() and self.cancelled.set())
+        self.promised.add_done_callback(lambda promised: self.cancelled.set() if promised.cancelled() else None)
         self.entered.set()
         match request:
             case b"oops":
@@ -118,7 +119,7 @@ class Service:
         yield b"begin"
         await self._wait()
 
-    def app(self, **options: object) -> App:
+    def app(self, **options: Any) -> App:
         methods = {
             "/test.Service/Echo": Method.unary(self.echo),
             "/test.Service/Promise": Method.unary(self.promise),
@@ -131,4 +132,4 @@ class Service:
             "/test.Service/Forever": Method.server_stream(self.forever),
         }
         limits = {"max_receive_bytes": LIMIT, "max_send_bytes": LIMIT, **options}
-        return App(methods, **limits)  # type: ignore[arg-type]
+        return App(methods, **limits)

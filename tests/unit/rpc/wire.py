@@ -5,6 +5,7 @@ import contextlib
 import socket
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
+from typing import cast
 from urllib.parse import unquote
 
 import h2.config
@@ -130,7 +131,7 @@ class Wire:
 
     async def call(self, path: str, body: bytes, extra: Headers | None = None, **replace: str | None) -> Answer:
         """Send a complete request and wait for the complete response."""
-        stream = await self.open(path, extra, **replace)
+        stream = await self.open(path, extra, body=b"", end=False, **replace)
         await self.data(stream, body, end=True)
         return await self.end_of(stream)
 
@@ -177,7 +178,7 @@ class Wire:
         match event:
             case h2.events.ResponseReceived():
                 answer = self.answers[event.stream_id]
-                answer.headers = dict(event.headers)
+                answer.headers = dict(cast(Headers, event.headers))
                 answer.header_blocks += 1
                 if "grpc-status" in answer.headers:
                     answer.trailers = answer.headers
@@ -187,7 +188,7 @@ class Wire:
                     self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
             case h2.events.TrailersReceived():
                 answer = self.answers[event.stream_id]
-                answer.trailers = dict(event.headers)
+                answer.trailers = dict(cast(Headers, event.headers))
                 answer.header_blocks += 1
             case h2.events.StreamEnded():
                 self.answers[event.stream_id].ended = True

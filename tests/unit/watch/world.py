@@ -5,7 +5,7 @@ import random
 from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from raftkv.mvcc import Flush, LmdbBackend, Store
 from raftkv.mvcc.interval import contains, interval
@@ -281,8 +281,8 @@ class World:
         self.backend.close()
 
 
-def watching(key: bytes, range_end: bytes = b"", start: int = 0, **fields: object) -> pb.WatchCreateRequest:
-    return pb.WatchCreateRequest(key=key, range_end=range_end, start_revision=start, **fields)  # type: ignore[arg-type]
+def watching(key: bytes, range_end: bytes = b"", start: int = 0, **fields: Any) -> pb.WatchCreateRequest:
+    return pb.WatchCreateRequest(key=key, range_end=range_end, start_revision=start, **fields)
 
 
 def revisions(client: Client) -> list[list[int]]:
