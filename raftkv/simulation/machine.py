@@ -362,7 +362,7 @@ class Process:
     def _start(self) -> None:
         config, disk, segment_bytes = self.machine.config, self.machine.disk, self.machine.options.segment_bytes
         data_dir = DataDir(config.data_dir)
-        slice_keys = min(SLICE_ITEMS, self._cluster.options.large_keys)
+        slice_keys = min(SLICE_ITEMS, self.machine.options.large_keys)
         contents: WalContents | None = None
         if any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
             wal, contents = Wal.open(disk, data_dir.wal, segment_bytes)
