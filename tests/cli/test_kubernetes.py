@@ -62,7 +62,8 @@ def test_other_values_are_shown_unchanged(live: str) -> None:
         "apiVersion: v1\n"
         "items:\n"
         "# x/1: encrypted by the API server (aesgcm v1 key2)\n"
-        "- !!binary azhzOmVuYzphZXNnY206djE6a2V5MjoA/w==\n"
+        "- !!binary |\n"
+        "  azhzOmVuYzphZXNnY206djE6a2V5MjoA/w==\n"
         "# x/2\\n: not a Kubernetes object\n"
         '- "123"\n'
         '- a: "no"\n'

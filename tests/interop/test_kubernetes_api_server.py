@@ -15,10 +15,11 @@ import pytest
 import yaml
 
 from raftctl.kubernetes.compression import decompress
+from raftctl.kubernetes.yaml import dump
 from raftkv.client.tls import ClientTls
 from tests.interop.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 from tests.support.certificates import Authority
-from tests.support.kubernetes import ApiServer, Object
+from tests.support.kubernetes import AMBIGUOUS_TEXTS, ApiServer, Object
 from tests.support.processes import START_SECONDS, Cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.restoring import raftctl, restore_flags
@@ -165,6 +166,15 @@ def test_raftctl_repairs_an_object_in_each_encoding(
         assert decompress(repaired).startswith(b"\xd9\xd9\xf7" if cbor else b"{")
         for server in (writer, *kubernetes.servers):
             assert server.call("GET", f"{widgets}/w")[1]["spec"] == spec | {"size": 2}
+
+
+def test_the_api_server_reads_every_string_that_raftctl_prints(kubernetes: Kubernetes) -> None:
+    """The strings are all that have up to four characters of numbers, and others that YAML treats specially."""
+    texts = ["".join(some) for count in range(5) for some in itertools.product("01_+-.ebxo:", repeat=count)]
+    sent = widget("yaml") | {"spec": {"texts": {text: text for text in (*texts, *AMBIGUOUS_TEXTS)}}}
+    status, created = kubernetes.direct.call("POST", WIDGETS.format("yaml"), dump(sent), dryRun="All")
+    assert status == 201, created
+    assert created["spec"] == sent["spec"]
 
 
 def test_no_event_is_lost_when_each_member_is_killed(kubernetes: Kubernetes) -> None:

@@ -29,6 +29,13 @@ contexts: [{name: none, context: {cluster: none}}]
 current-context: none
 """
 ADMINISTRATOR = {"X-Remote-User": "admin", "X-Remote-Group": "system:masters"}
+AMBIGUOUS_TEXTS = (
+    *("on", "y", "N", "Off", "~", "null", "", "=", "<<", "...", "---", "a\n...\n", "a: b", "a #b"),
+    *("1e3", "0o7", "0b-1", "0x_f", "1_000", "09", "+.5", ".inf", "1:20", "2024-1-2", "2026-12-18T16:59:31Z"),
+    *("\0", "\x1b", "\x7f", "\x9f", "a\r\nb", "a\x85b", "a\u2028b\n", "\ufeffa", "\uffff", "\U0001f600", "\ta"),
+    *("a\n\n", "\n", " a\nb", "a \nb", "\ta\nb", "word " * 40, "two  spaces" * 20, "tab\t " * 40, "k" * 1100),
+)
+"""Strings that YAML reads as something else, or changes, unless they are written with care."""
 
 Object = dict[str, Any]
 
@@ -92,8 +99,10 @@ class ApiServer:
             assert time.monotonic() < deadline, self._log.read_text()[-4000:]
             time.sleep(0.1)
 
-    def call(self, method: str, path: str, body: Object | None = None, **parameters: object) -> tuple[int, Object]:
-        """Return the status and the object of a response."""
+    def call(
+        self, method: str, path: str, body: Object | str | None = None, **parameters: object
+    ) -> tuple[int, Object]:
+        """Return the status and the object of a response. A body that is text is sent as YAML."""
         with contextlib.closing(self._send(method, path, body, **parameters)) as response:
             return response.status, json.load(response)
 
@@ -105,10 +114,11 @@ class ApiServer:
             yield map(json.loads, response)
 
     def _send(
-        self, method: str, path: str, body: Object | None = None, **parameters: object
+        self, method: str, path: str, body: Object | str | None = None, **parameters: object
     ) -> http.client.HTTPResponse:
         """Send a request. Like all clients of Kubernetes, repeat it while the server is filling its cache (429)."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        kind, text = ("application/yaml", body) if isinstance(body, str) else (kind, json.dumps(body) if body else "")
         # With `Connection: close`, the socket belongs to the response.
         headers = {**ADMINISTRATOR, "Connection": "close", "Content-Type": kind}
         url = f"{path}?{urlencode(parameters)}" if parameters else path
@@ -116,7 +126,7 @@ class ApiServer:
         while True:
             connection = http.client.HTTPSConnection(*self.address, context=self.context, timeout=CALL_SECONDS)
             try:
-                connection.request(method, url, json.dumps(body) if body else None, headers)
+                connection.request(method, url, text.encode() or None, headers)
                 response = connection.getresponse()
             except BaseException:
                 connection.close()
