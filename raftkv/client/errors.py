@@ -69,10 +69,17 @@ def _by_status() -> dict[tuple[Code, str], type[errors.EtcdError]]:
 
 @cache
 def _combined(bases: tuple[type[ClientError], type[errors.EtcdError]]) -> type[ClientError]:
+    """Return the class that is caught as either of two others. Programs catch those two, and never name it."""
     kind, etcd = bases
-    # Pickle would not find the class by its name.
-    members = {"__doc__": etcd.TEXT, "__reduce__": lambda self: (typed, (kind, self.code, self.message))}
-    return type(etcd.__name__, bases, members)
+
+    class Combined(kind, etcd):  # type: ignore[valid-type, misc]
+        def __reduce__(self) -> tuple[object, ...]:
+            # Pickle would not find the class by its name.
+            return typed, (kind, self.code, self.message)
+
+    # Tracebacks show the name of etcd's error, which is the more specific one.
+    Combined.__name__ = Combined.__qualname__ = etcd.__name__
+    return Combined
 
 
 def typed(kind: type[ClientError], code: Code, message: str) -> ClientError:
