@@ -139,7 +139,6 @@ def _print_summary(found: Summary) -> None:
 @click.option("--wal-dir", default="", metavar="DIR", help="No effect: the WAL is in the data directory.")
 @click.option("--initial-memory-map-size", type=UINT, hidden=True, expose_value=False)
 @lock_timeout
-@switch("--from-etcd", help="Fail if FILE is not in etcd's format.")
 @switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
 @click.option("--bump-revision", type=UINT, default=0, metavar="N", help="Increase the revision by N.")
 @switch("--mark-compacted", help="Compact to the increased revision, which cancels old watches.")
@@ -147,7 +146,6 @@ def restore(
     path: str,
     *,
     wal_dir: str,
-    from_etcd: bool,
     skip_hash_check: bool,
     bump_revision: int,
     mark_compacted: bool,
@@ -177,7 +175,6 @@ def restore(
     plan = Plan(
         path=path,
         flags=[f"--{name.replace('_', '-')}={value}" for name, value in flags.items() if value is not None],
-        from_etcd=from_etcd,
         skip_hash_check=skip_hash_check,
         bump_revision=bump_revision,
     )

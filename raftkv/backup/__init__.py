@@ -1,4 +1,4 @@
-"""Snapshot files: reading those of etcd and of older versions of raftkv, and writing etcd's format.
+"""Snapshot files: reading and writing etcd's format.
 
 `raftkv.member.restore` creates data directories from them.
 """

@@ -7,7 +7,7 @@ they belong to the cluster that was backed up.
 from raftkv.auth import import_auth
 from raftkv.backup.etcd_file import EtcdFile
 from raftkv.backup.memory import MemoryBackend
-from raftkv.backup.snapshot_file import OfflineError, Progress, Summary, examine_lmdb, has_etcd_format, no_progress
+from raftkv.backup.snapshot_file import OfflineError, Progress, Summary, no_progress
 from raftkv.lease import load_leases
 from raftkv.mvcc import Backend, Store, load_bump, load_revision, load_tombstone, load_version
 from raftkv.mvcc.interval import Interval, contains, interval
@@ -78,7 +78,5 @@ def range_of_file(file: EtcdFile, request: rpc_pb2.RangeRequest) -> rpc_pb2.Rang
 
 def examine(path: str, progress: Progress = no_progress, *, skip_hash_check: bool = False) -> Summary:
     """Verify a snapshot and return its summary, or raise OfflineError; `progress` reports the verification."""
-    if not has_etcd_format(path):
-        return examine_lmdb(path, progress, skip_hash_check=skip_hash_check)
     with EtcdFile(path, skip_hash_check=skip_hash_check, progress=progress) as file:
         return file.summary()

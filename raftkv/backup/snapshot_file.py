@@ -1,26 +1,17 @@
 """Snapshot files: a database, followed by its SHA-256.
 
-The database is etcd's, or LMDB's in snapshots of older versions of raftkv. docs/formats.md describes both.
+The database has etcd's format, which docs/formats.md describes.
 """
 
 import hashlib
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import NamedTuple
-
-import google_crc32c
-import lmdb
-
-from raftkv.backup.bbolt import pages
-from raftkv.mvcc.backend import RECORD
-from raftkv.mvcc.hashing import record_key
-from raftkv.mvcc.lmdb_file import check_length
-from raftkv.mvcc.records import DELETED
 
 DIGEST_BYTES = 32
 READ_BYTES = 1 << 20
 _PAGE_BYTES = 512
-"""Pages of both formats are a multiple of this. The remainder of the file is the digest."""
+"""The pages of a database are a multiple of this. The remainder of the file is the digest."""
 
 
 Progress = Callable[[int, int], None]
@@ -50,7 +41,7 @@ class Summary(NamedTuple):
     size_bytes: int
     """Size of its pages."""
     version: str = ""
-    """Version of etcd's storage format; empty before etcd 3.6, and for raftkv's older format."""
+    """Version of etcd's storage format; empty before etcd 3.6."""
 
 
 def check_digest(path: str, progress: Progress = no_progress) -> int:
@@ -88,52 +79,3 @@ def _size(path: str) -> int:
         return os.stat(path).st_size
     except OSError as error:
         raise unreadable(path, error) from error
-
-
-def has_etcd_format(path: str) -> bool:
-    """Whether a file starts like a bbolt file. Raises OfflineError if it cannot be read."""
-    try:
-        with open(path, "rb") as file:
-            return pages.decode_meta(file.read(pages.HEADER.size + pages.META_BYTES)) is not None
-    except OSError as error:
-        raise unreadable(path, error) from error
-
-
-def check_lmdb(path: str) -> None:
-    """Raise OfflineError if LMDB cannot open a file safely, because it has another format or is truncated."""
-    try:
-        if not check_length(path):
-            raise OfflineError(f"{path} is not a snapshot")
-    except lmdb.CorruptedError as error:
-        raise OfflineError(f"{error}: copy or save the snapshot again") from error
-
-
-def examine_lmdb(path: str, progress: Progress = no_progress, *, skip_hash_check: bool = False) -> Summary:
-    """Verify a snapshot in the older format and return its contents, or raise OfflineError; `progress` reports the
-    verification."""
-    size = content_bytes(path, skip_hash_check=skip_hash_check, progress=progress)
-    check_lmdb(path)
-    try:
-        with lmdb.open(path, subdir=False, readonly=True, lock=False, max_dbs=3) as environment:
-            tables = {name: environment.open_db(name, create=False) for name in (b"meta", b"revisions")}
-            with environment.begin() as txn:
-                revision = int.from_bytes(txn.get(b"revision", db=tables[b"meta"]) or b"\0\0\0\0\0\0\0\1", "big")
-                crc = 0
-                exists: dict[bytes, bool] = {}
-                with txn.cursor(db=tables[b"revisions"]) as cursor:
-                    for _, block in cursor:
-                        crc = google_crc32c.extend(crc, bytes(block))
-                        exists.update(_changes(bytes(block)))
-    except lmdb.Error as error:
-        raise OfflineError(f"{path} is not a snapshot: {error}") from error
-    return Summary(crc, revision, sum(exists.values()), size)
-
-
-def _changes(block: bytes) -> Iterator[tuple[bytes, bool]]:
-    """Yield the key of each record in a block, and whether it exists after that change."""
-    offset = 0
-    while offset < len(block):
-        _, length = RECORD.unpack_from(block, offset)
-        offset += RECORD.size + length
-        record = block[offset - length : offset]
-        yield record_key(record), not record.startswith(DELETED)

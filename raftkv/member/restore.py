@@ -20,16 +20,7 @@ import lmdb
 
 from raftkv.backup.conversion import ALL_KEYS, convert
 from raftkv.backup.etcd_file import EtcdFile
-from raftkv.backup.snapshot_file import (
-    READ_BYTES,
-    OfflineError,
-    Progress,
-    check_lmdb,
-    content_bytes,
-    has_etcd_format,
-    no_progress,
-    unreadable,
-)
+from raftkv.backup.snapshot_file import OfflineError, Progress, no_progress
 from raftkv.config import Config, StartError
 from raftkv.config.flags import parse
 from raftkv.lease import LeaseStore
@@ -42,7 +33,6 @@ from raftkv.mvcc import LmdbBackend, Store, load_bump
 from raftkv.mvcc import encoding as enc
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, NodeId
-from raftkv.replica.alarms import Alarms
 from raftkv.replica.apply import set_applied_position
 from raftkv.replica.membership import Membership, encode_conf_state
 from raftkv.wal import Wal, WalError
@@ -60,7 +50,6 @@ class Plan:
 
     path: str
     flags: Sequence[str] = ()
-    from_etcd: bool = False
     skip_hash_check: bool = False
     bump_revision: int = 0
     """Amount by which the revision is increased, which also compacts all history."""
@@ -84,13 +73,8 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
         try:
             config = asyncio.run(with_listed_urls(parse(plan.flags, {})))
             identity, members = first_members(config)
-            source: EtcdFile | int
-            if plan.from_etcd or has_etcd_format(plan.path):
-                source = EtcdFile(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking)
-                stack.callback(source.close)
-            else:
-                source = content_bytes(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking)
-                check_lmdb(plan.path)
+            source = EtcdFile(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking)
+            stack.callback(source.close)
             data_dir = DataDir(config.data_dir)
             data_dir.lock()
         except StartError as error:
@@ -123,22 +107,17 @@ def _write(
     identity: Identity,
     members: Sequence[rpc_pb2.Member],
     scratch: str,
-    source: EtcdFile | int,
+    source: EtcdFile,
     writing: Progress,
 ) -> Restored:
-    """Write store, known peers and log to `scratch`, and move them into place. `source` is the size of a copied store
-    in the older format."""
+    """Write store, known peers and log to `scratch`, and move them into place."""
     restored = Restored(config.data_dir, identity.cluster_id, identity.member_id)
     disk = OsDisk()
     directory = os.path.join(scratch, "store")
-    if isinstance(source, int):
-        _copy(plan.path, os.path.join(directory, "data.mdb"), source, writing)
     backend = LmdbBackend(directory)
     try:
-        if isinstance(source, EtcdFile):
-            convert(source, backend, progress=writing)
-        saved = source.members if isinstance(source, EtcdFile) else ()
-        conf_state = _take_over(Store(backend), saved, members, plan.bump_revision, restored)
+        convert(source, backend, progress=writing)
+        conf_state = _take_over(Store(backend), source.members, members, plan.bump_revision, restored)
     finally:
         backend.close()
     disk.sync_directory(directory)
@@ -157,37 +136,19 @@ def _write(
     return restored
 
 
-def _copy(path: str, target: str, size: int, writing: Progress) -> None:
-    left = size
-    try:
-        file = open(path, "rb")  # noqa: SIM115
-    except OSError as error:
-        raise unreadable(path, error) from error
-    with file, open(target, "xb") as copy:
-        while left and (data := file.read(min(left, READ_BYTES))):
-            copy.write(data)
-            left -= len(data)
-            writing(size - left, size)
-        if left:
-            raise OfflineError(f"{path} was truncated while it was being copied")
-        copy.flush()
-        os.fsync(copy.fileno())
-
-
 def _take_over(
     store: Store, saved: Sequence[NodeId], members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored
 ) -> ConfState:
-    """Replace the members in the store with those of the new cluster, durably, and return its configuration. `saved`
-    are members of the old cluster that the store does not name."""
+    """Write the members of the new cluster to the store, durably, and return its configuration. `saved` are the
+    members of the old cluster."""
     leases = LeaseStore(store)
     membership = Membership(store)
-    if {*saved, *(member.ID for member in membership.members)} & {member.ID for member in members}:
+    if {*saved} & {member.ID for member in members}:
         restored.notes.append(
             "some members of the new cluster have the same IDs as those of the old one: unless that is gone for good, "
             "use another --initial-cluster-token"
         )
     membership.bootstrap(members)
-    Alarms(store).forget()
     set_applied_position(store, INDEX, TERM)
     if bump_revision:
         store.skip_revisions(bump_revision)

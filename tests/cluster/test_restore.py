@@ -12,7 +12,7 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from tests.cluster.terminal import run_on_terminal
 from tests.support.membership import add
 from tests.support.processes import Cluster, cluster, wait_log
-from tests.support.restoring import all_keys, changes, raftctl, restore_flags, restored, save_old_format
+from tests.support.restoring import all_keys, changes, raftctl, restore_flags, restored
 from tests.support.zygote import Zygote
 
 KEYS = 2_000
@@ -25,13 +25,8 @@ class Saved:
 
     def __init__(self, directory: Path, keys: int) -> None:
         self.file = directory / "backup.db"
-        self.older = directory / "older.db"
-        """The same store in the format of older versions."""
-        with cluster(directory, 1) as running:
-            with running.client() as client:
-                self._fill(running, client, keys)
-            running.members[0].stop()
-            save_old_format(running.members[0].data, self.older)
+        with cluster(directory, 1) as running, running.client() as client:
+            self._fill(running, client, keys)
 
     def _fill(self, running: Cluster, client: Client, keys: int) -> None:
         fill(client, keys)
@@ -90,10 +85,10 @@ def check(running: Cluster, saved: Saved) -> None:
         assert (kv.version, kv.value) == (2, b"after")
 
 
-@pytest.mark.parametrize(("size", "older"), [(1, False), (1, True), (3, False)])
-def test_a_restored_cluster_has_all_saved_data(saved: Saved, tmp_path: Path, size: int, older: bool) -> None:
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_restored_cluster_has_all_saved_data(saved: Saved, tmp_path: Path, size: int) -> None:
     assert len(saved.attached) > 20
-    with restored(tmp_path, size, saved.older if older else saved.file) as running:
+    with restored(tmp_path, size, saved.file) as running:
         check(running, saved)
         # The restored data survives a restart.
         for member in running.members:
@@ -205,15 +200,13 @@ def damaged(data: bytes) -> bytes:
     return data[:5_000] + bytes([data[5_000] ^ 1]) + data[5_001:]
 
 
-NAMES = ("good", "damaged", "cut", "no-hash", "short", "older", "older-short", "text", "empty")
+NAMES = ("good", "damaged", "cut", "no-hash", "short", "text", "empty")
 
 
 @pytest.fixture
 def files(saved: Saved, tmp_path: Path) -> Path:
     data = saved.file.read_bytes()
-    older = saved.older.read_bytes()
-    short, older_short = (content[: len(content) - 32 - 4096] for content in (data, older))
-    contents = (data, damaged(data), data[:-4096], data[:-32], short, older, older_short, b"hello", b"")
+    contents = (data, damaged(data), data[:-4096], data[:-32], data[: -32 - 4096], b"hello", b"")
     for name, content in zip(NAMES, contents, strict=True):
         (tmp_path / name).write_bytes(content)
     (tmp_path / "used").mkdir()
@@ -229,10 +222,8 @@ ERRORS = [
     (["empty"], "expected sha256 at the end"),
     (["nothing"], "no such file or directory"),
     (["short", "--skip-hash-check"], "it is truncated"),
-    (["older-short", "--skip-hash-check"], "is truncated"),
-    (["text", "--skip-hash-check"], "is not a snapshot"),
-    (["empty", "--skip-hash-check"], "is not a snapshot"),
-    (["older", "--from-etcd"], "is not an etcd snapshot"),
+    (["text", "--skip-hash-check"], "is not an etcd snapshot"),
+    (["empty", "--skip-hash-check"], "is not an etcd snapshot"),
     (["good", "--data-dir", "used"], "holds other files"),
     (["good", "--data-dir", "text"], "not a directory"),
     (["good", "--name", "x", "--initial-cluster", "y=http://h:1"], 'couldn\'t find local name "x"'),

@@ -1,4 +1,4 @@
-"""Fuzz targets for files on disk: the log, and snapshots of raftkv and of etcd."""
+"""Fuzz targets for files on disk: the log, and snapshots."""
 
 import contextlib
 import io
@@ -9,8 +9,6 @@ from pathlib import Path
 
 from raftkv.backup import EtcdFile, OfflineError, range_of_file
 from raftkv.backup.bbolt.pages import META, META_BYTES, fnv1a
-from raftkv.backup.snapshot_file import check_lmdb, examine_lmdb, has_etcd_format
-from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.simulation.disk import FaultyDisk
@@ -19,7 +17,7 @@ from raftkv.wal import format as fmt
 from raftkv.wal.dump import dump
 from tests.fuzz.bytestream import Choices
 from tests.fuzz.target import Target
-from tests.support.etcd_files import database, signed
+from tests.support.etcd_files import database
 
 SEGMENT_BYTES = 2048
 NAME = "0000000000000000.wal"
@@ -107,44 +105,6 @@ def segment() -> bytes:
 # Snapshots
 
 
-def snapshot(data: bytes) -> None:
-    """A snapshot is rejected unless its digest is valid. The checks before LMDB opens it accept any bytes.
-
-    The digest is never corrected, because LMDB trusts its files. Therefore snapshots from untrusted sources must not be
-    restored (SECURITY.md).
-    """
-    with file_of(data) as path:
-        with contextlib.suppress(OfflineError):
-            has_etcd_format(path)
-            check_lmdb(path)
-        if data == VALID:
-            assert examine_lmdb(path).revision == 4
-            return
-        try:
-            examine_lmdb(path)
-        except OfflineError:
-            return
-        raise AssertionError("a damaged snapshot was accepted")
-
-
-def valid_snapshot() -> bytes:
-    with tempfile.TemporaryDirectory() as directory:
-        backend = LmdbBackend(directory, map_bytes=1 << 20)
-        store = Store(backend)
-        for number in range(3):
-            store.put(rpc_pb2.PutRequest(key=b"k%d" % number, value=b"v"))
-        flush = store.begin_flush()
-        assert flush is not None
-        flush.write()
-        backend.end_flush(flush)
-        backend.close()
-        [path] = Path(directory).glob("**/data.mdb")
-        return signed(path.read_bytes())
-
-
-VALID = valid_snapshot()
-
-
 def bbolt(data: bytes) -> None:
     """A database file of etcd is read, or rejected with a clear error."""
     choices = Choices(data)
@@ -173,6 +133,5 @@ def _seal_meta(content: bytearray, at: int) -> None:
 TARGETS = (
     Target("wal", wal, (b"\0" + segment(), b"\1" + segment()), 4096),
     Target("wal_dump", wal_dump, (segment(),), 4096),
-    Target("snapshot", snapshot, (VALID,), 1 << 16),
     Target("bbolt", bbolt, (b"\0" + database(), b"\1" + database()), 1 << 16),
 )

@@ -65,7 +65,7 @@ def etcdctl(endpoint: str, *arguments: str) -> bytes:
 
 @pytest.fixture(scope="module")
 def migrated(source: Source, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with restored(tmp_path_factory.mktemp("raftkv"), 1, source.file, "--from-etcd") as running:
+    with restored(tmp_path_factory.mktemp("raftkv"), 1, source.file) as running:
         yield running
 
 
@@ -110,7 +110,7 @@ def test_leases_keep_their_keys_and_ttls(source: Source, client: Client) -> None
 def test_the_history_continues(source: Source, tmp_path: Path) -> None:
     """A write gets the next revision, an updated key the next version, and revoking a lease deletes its keys."""
     with (
-        restored(tmp_path, 1, source.file, "--from-etcd") as running,
+        restored(tmp_path, 1, source.file) as running,
         running.client() as client,
     ):
         before = source.past[source.revision][-1]
@@ -128,7 +128,7 @@ def test_the_history_continues(source: Source, tmp_path: Path) -> None:
 
 
 def test_a_snapshot_is_restored_to_three_members(source: Source, tmp_path: Path) -> None:
-    with restored(tmp_path, 3, source.file, "--from-etcd") as running:
+    with restored(tmp_path, 3, source.file) as running:
         hashes = set()
         for member in running.members:
             with member.client() as client:
@@ -217,7 +217,7 @@ def test_users_keep_their_passwords_and_permissions(tmp_path: Path) -> None:
             ("--user", "root:s3cret", "snapshot", "save", str(tmp_path / "s")),
         ):
             etcdctl(endpoint, *arguments)
-    with restored(tmp_path / "r", 1, tmp_path / "s", "--from-etcd", auth=True) as running:
+    with restored(tmp_path / "r", 1, tmp_path / "s", auth=True) as running:
         endpoint = running.endpoints
         assert b"root\n" in etcdctl(endpoint, "--user", "root:s3cret", "user", "list")
         assert etcdctl(endpoint, "--user", "reader:s3cret-word", "get", "/open/a") == b"/open/a\n1\n"

@@ -1,9 +1,7 @@
 """Data directories created by `raftctl snapshot restore`, and members that run on them."""
 
 import contextlib
-import hashlib
 import subprocess
-import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +10,7 @@ from raftkv.backup import EtcdFile
 from raftkv.backup.conversion import convert
 from raftkv.backup.memory import MemoryBackend
 from raftkv.client import Client, ClientError
-from raftkv.mvcc import LmdbBackend, hash_as_etcd
+from raftkv.mvcc import hash_as_etcd
 from raftkv.pb import kv_pb2, rpc_pb2
 from tests.support import zygote
 from tests.support.processes import START_SECONDS, Cluster
@@ -28,16 +26,6 @@ def restore_flags(running: Cluster, place: int, token: str = "restored") -> list
     settings = dict(zip(running.members[place].arguments[::2], running.members[place].arguments[1::2], strict=True))
     names = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
     return [word for name in names for word in (name, settings[name])] + ["--initial-cluster-token", token]
-
-
-def save_old_format(data_dir: Path, file: Path) -> None:
-    """Write a snapshot of a stopped member in raftkv's own format, which older versions used."""
-    backend = LmdbBackend(str(data_dir / "member/store"))
-    with tempfile.TemporaryDirectory() as directory:
-        backend.copy_to(directory)
-        content = Path(directory, "data.mdb").read_bytes()
-    backend.close()
-    file.write_bytes(content + hashlib.sha256(content).digest())
 
 
 def history_of(file: Path) -> tuple[int, int]:

@@ -55,7 +55,7 @@ def test_a_store_without_its_free_last_pages_is_opened(environment: lmdb.Environ
         txn.delete(b"c")
     allocated = (environment.info()["last_pgno"] + 1) * PAGE_BYTES
     assert store(environment).stat().st_size < allocated
-    assert check_length(str(store(environment)))
+    check_length(str(store(environment)))
     cut = tmp_path / "cut"
     shutil.copyfile(store(environment), cut)
     os.truncate(cut, 2 * PAGE_BYTES)
@@ -64,7 +64,17 @@ def test_a_store_without_its_free_last_pages_is_opened(environment: lmdb.Environ
 
 
 def test_other_files_are_left_to_lmdb(tmp_path: Path) -> None:
-    assert not check_length(str(tmp_path / "missing"))
+    check_length(str(tmp_path / "missing"))
     for content in (b"", b"text", b"x" * 3 * PAGE_BYTES):
         (tmp_path / "other").write_bytes(content)
-        assert not check_length(str(tmp_path / "other"))
+        check_length(str(tmp_path / "other"))
+
+
+@pytest.mark.parametrize("size", [28, 88, 200, PAGE_BYTES + 28])
+def test_a_file_that_ends_within_its_meta_pages_is_refused(environment: lmdb.Environment, size: int) -> None:
+    put(environment, a=10)
+    cut = store(environment).parent.parent / "cut"
+    cut.mkdir()
+    (cut / "data.mdb").write_bytes(store(environment).read_bytes()[:size])
+    with pytest.raises(lmdb.Error):
+        LmdbBackend(str(cut))
