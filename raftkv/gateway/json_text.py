@@ -1,32 +1,17 @@
-"""Parsing of request bodies, which may contain several JSON values, and encoding of responses as Go does.
-
-Errors have the wording of Go's parser, because clients of etcd know it.
-"""
+"""Parsing of request bodies, which may contain several JSON values, and encoding of responses as Go does."""
 
 import json
 import re
 from collections.abc import Iterator
 from typing import Any, NoReturn
 
-_NO_BRACKETS = re.compile(r'"(?:\\.|[^"\\])*"|[^][{}]')
-"""Matches strings, and all other characters except brackets."""
 _DELIMITERS = re.compile(rb'["\\{}\[\]]')
-_HEXADECIMAL = re.compile(r"[0-9A-Fa-f]{0,4}")
+_PARTIAL_ESCAPE = re.compile(r"u[0-9A-Fa-f]{0,4}")
 _PARTIAL_NUMBER = re.compile(r"[-+.0-9eE]+\Z")
 _MAX_CHECKED_BYTES = 4 << 10
 """Larger incomplete values are not checked for errors."""
-_UNEXPECTED_END = "unexpected EOF"
 _ESCAPES = {ord(char): f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"}
 _LITERALS = ("true", "false", "null")
-_NO_VALUE = "Expecting value"
-_NO_NAME = "Expecting property name enclosed in double quotes"
-_REASONS = {
-    _NO_VALUE: "looking for beginning of value",
-    _NO_NAME: "looking for beginning of object key string",
-    "Expecting ':' delimiter": "after object key",
-    "Expecting ',' delimiter": "after object key:value pair",
-    "Invalid control character at": "in string literal",
-}
 
 
 class InvalidJson(ValueError):
@@ -35,7 +20,7 @@ class InvalidJson(ValueError):
 
 def _no_constant(name: str) -> NoReturn:
     # Python's parser accepts NaN and Infinity, which are not JSON.
-    raise InvalidJson(f"invalid character '{name.lstrip('-')[0]}' looking for beginning of value")
+    raise InvalidJson(f"invalid JSON: {name} is not a value")
 
 
 class Number(str):
@@ -66,7 +51,7 @@ def parse_first_value(body: bytes) -> Any:
     except InvalidJson:
         raise
     except json.JSONDecodeError as error:
-        raise InvalidJson(_reason(text, error)) from error
+        raise InvalidJson(f"invalid JSON: {error}") from error
     except RecursionError as error:
         raise InvalidJson("exceeded max depth") from error
 
@@ -76,9 +61,7 @@ def _may_become_valid(text: str) -> bool:
     try:
         _decoder.raw_decode(text, _skip_space(text))
     except json.JSONDecodeError as error:
-        number = _PARTIAL_NUMBER.search(text)
-        in_number = number is not None and number.start() <= error.pos and error.msg != _NO_NAME
-        return in_number or _reason(text, error) == _UNEXPECTED_END
+        return _ends_too_early(error)
     except (ValueError, RecursionError):
         return False
     return True
@@ -88,44 +71,17 @@ def _skip_space(text: str) -> int:
     return len(text) - len(text.lstrip(" \t\r\n"))
 
 
-def _reason(text: str, error: json.JSONDecodeError) -> str:
-    position, reason = error.pos, _REASONS.get(error.msg, f"({error.msg})")
-    if error.msg.startswith("Illegal trailing comma"):
-        # Python 3.13 reports the position of the comma. Earlier versions and Go report that of the character after it.
-        position += 1 + _skip_space(text[position + 1 :])
-        reason = _REASONS[_NO_NAME if text[position : position + 1] == "}" else _NO_VALUE]
-    elif error.msg.startswith("Invalid \\escape"):
-        position, reason = position + 1, "in string escape code"
-    elif error.msg.startswith("Invalid \\u"):
-        digits = _HEXADECIMAL.match(text, position + 1)
-        position, reason = digits.end() if digits else position, "in \\u hexadecimal character escape"
-    elif error.msg.startswith("Expecting ','") and _in_array(text[:position]):
-        reason = "after array element"
-    elif error.msg == _NO_VALUE:
-        for literal in _LITERALS:
-            common = next((size for size in (4, 3, 2, 1) if text.startswith(literal[:size], position)), 0)
-            if common:
-                position, reason = position + common, f"in literal {literal} (expecting '{literal[common]}')"
-    if position >= len(text) or error.msg.startswith("Unterminated"):
-        return _UNEXPECTED_END
-    return f"invalid character {_quoted(text[position])} {reason}"
-
-
-def _quoted(char: str) -> str:
-    return "'\\''" if char == "'" else f"'{char if char.isprintable() else json.dumps(char)[1:-1]}'"
-
-
-def _in_array(text: str) -> bool:
-    """Return whether the innermost open bracket at the end of a text is that of an array."""
-    closed = 0
-    for bracket in reversed(_NO_BRACKETS.sub("", text)):
-        if bracket in "]}":
-            closed += 1
-        elif closed:
-            closed -= 1
-        else:
-            return bracket == "["
-    return False
+def _ends_too_early(error: json.JSONDecodeError) -> bool:
+    """Return whether a syntax error is only the end of the text, between two tokens or within one."""
+    rest = error.doc[error.pos :]
+    if not rest or error.msg.startswith("Unterminated string"):
+        return True
+    if error.msg.startswith("Invalid \\u"):
+        return _PARTIAL_ESCAPE.fullmatch(rest) is not None
+    if error.msg == "Expecting value" and any(literal.startswith(rest) for literal in _LITERALS):
+        return True
+    number = _PARTIAL_NUMBER.search(error.doc)
+    return number is not None and number.start() <= error.pos and not error.msg.startswith("Expecting property name")
 
 
 class JsonSplitter:

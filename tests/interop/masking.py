@@ -2,12 +2,15 @@
 
 import re
 
+_SYNTAX_ERROR = b'"message":"syntax error"'
+
 
 def masked(body: bytes) -> bytes:
     """Replace values that differ between clusters. The keys of a test are new, so revisions differ as well. Only etcd
     reports the position of an invalid value, and repeats texts, which may be secret. Only raftkv repeats the message of
-    an error for older clients."""
+    an error for older clients. Each describes syntax errors in the words of its own parser."""
     body = re.sub(rb',"error":".*"}$', b"}", body)
+    body = re.sub(rb'"message":"(invalid JSON: |invalid character |unexpected EOF)(\\.|[^"\\])*"', _SYNTAX_ERROR, body)
     # protobuf for Go writes a non-breaking space in some builds.
     body = re.sub(rb":? \(line \d+:\d+\):", b":", body.replace(b"\xc2\xa0", b" "))
     body = re.sub(

@@ -109,7 +109,7 @@ def test_the_messages_match_etcd(tmp_path: Path) -> None:
         assert isinstance(rejected.opened, RejectConnection)
         rejected.close()
     assert found[0] is AcceptConnection
-    assert b"looking for beginning of object key string" in found[-3]  # type: ignore[operator]
+    assert b'{"code":3,"message":"syntax error"' in found[-3]  # type: ignore[operator]
     assert found[-1] is CloseConnection
     assert b'"created":true' in found[1]  # type: ignore[operator]
     if not missing():

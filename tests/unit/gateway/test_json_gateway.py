@@ -135,7 +135,7 @@ def test_invalid_paths_methods_and_bodies_are_refused() -> None:
         assert (status, json.loads(body)["code"]) == (501, 12)
         status, body = await ask("/v3/kv/range", b"{bad").answer()
         assert status == 400
-        text = "invalid character 'b' looking for beginning of object key string"
+        text = "invalid JSON: Expecting property name enclosed in double quotes: line 1 column 2 (char 1)"
         assert json.loads(body) == {"code": 3, "message": text, "error": text}
         # etcd does not respond to this one.
         assert await ask("/v3/watch", b"{bad").answer() == (status, body)

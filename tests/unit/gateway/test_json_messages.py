@@ -1,5 +1,5 @@
-"""Conversion between JSON and messages. The expected errors are those of etcd 3.7 for the same bodies, without the
-position in the body."""
+"""Conversion between JSON and messages. Except for syntax errors, the expected errors are those of etcd 3.7 for the
+same bodies, without the position in the body."""
 
 import json
 
@@ -15,25 +15,27 @@ from raftkv.gateway.json_paths import json_routes
 from raftkv.gateway.json_text import InvalidJson, JsonSplitter, dumps
 from raftkv.pb import kv_pb2, rpc_pb2
 
+MALFORMED = [
+    "{",
+    '{"key"',
+    '{"key":"Zm9v"',
+    '{"key":tr',
+    '{"key":"a',
+    '{"key":"Zm9v",}',
+    "{bad",
+    "x",
+    '{"key":[1,]}',
+    '{"key":"Zm9v" "limit":1}',
+    '{"key" "Zm9v"}',
+    '{"key":[1 2]}',
+    '{"key":tru}',
+    r'{"key":"a\x"}',
+    r'{"key":"a\u12"}',
+    '{"key":NaN}',
+    '{"key":01}',
+    '{"key":"a\nb"}',
+]
 REFUSED = [
-    ("{", "unexpected EOF"),
-    ('{"key"', "unexpected EOF"),
-    ('{"key":"Zm9v"', "unexpected EOF"),
-    ('{"key":tr', "unexpected EOF"),
-    ('{"key":"a', "unexpected EOF"),
-    ('{"key":"Zm9v",}', "invalid character '}' looking for beginning of object key string"),
-    ("{bad", "invalid character 'b' looking for beginning of object key string"),
-    ("x", "invalid character 'x' looking for beginning of value"),
-    ('{"key":[1,]}', "invalid character ']' looking for beginning of value"),
-    ('{"key":"Zm9v" "limit":1}', "invalid character '\"' after object key:value pair"),
-    ('{"key" "Zm9v"}', "invalid character '\"' after object key"),
-    ('{"key":[1 2]}', "invalid character '2' after array element"),
-    ('{"key":tru}', "invalid character '}' in literal true (expecting 'e')"),
-    (r'{"key":"a\x"}', "invalid character 'x' in string escape code"),
-    (r'{"key":"a\u12"}', "invalid character '\"' in \\u hexadecimal character escape"),
-    ('{"key":NaN}', "invalid character 'N' looking for beginning of value"),
-    ('{"key":01}', "invalid character '1' after object key:value pair"),
-    ('{"key":"a\nb"}', "invalid character '\\n' in string literal"),
     ("null", "proto: syntax error: unexpected token null"),
     ("[]", "proto: syntax error: unexpected token ["),
     ("5", "proto: syntax error: unexpected token 5"),
@@ -59,6 +61,13 @@ REFUSED = [
     ("[" * 100_000, "exceeded max depth"),
     ('{"limit":' + "9" * 10_000 + "}", "proto: invalid value for int64 field limit: " + "9" * 10_000),
 ]
+
+
+@pytest.mark.parametrize("body", MALFORMED)
+def test_syntax_errors_are_refused_without_repeating_the_body(body: str) -> None:
+    with pytest.raises(InvalidJson, match=r"^invalid JSON: ") as refused:
+        decode(rpc_pb2.RangeRequest, body.encode())
+    assert "Zm9v" not in str(refused.value)
 
 
 @pytest.mark.parametrize(("body", "text"), REFUSED, ids=[body[:20] for body, _ in REFUSED])
@@ -235,7 +244,15 @@ def test_incomplete_values_are_kept(incomplete: str) -> None:
     assert not list(JsonSplitter(100).feed(incomplete.encode()))
 
 
-@pytest.mark.parametrize("broken", ["nonsense", '{"a\n', '{"a" b', "}", "{5", '{"a":1]', "[}", "7 ", '"a" '])
+def test_every_beginning_of_a_valid_value_is_kept() -> None:
+    value = rb'{"a": [true, false, null, -1.5e+3, {}], "b\u00e4\ud83d\ude00\n": {"c": "\""}}'
+    for size in range(1, len(value)):
+        assert not list(JsonSplitter(100).feed(value[:size])), value[:size]
+
+
+@pytest.mark.parametrize(
+    "broken", ["nonsense", '"\\u1x', '{"a" t', '{"a\n', '{"a" b', "}", "{5", '{"a":1]', "[}", "7 ", '"a" ']
+)
 def test_invalid_values_are_returned_immediately(broken: str) -> None:
     assert list(JsonSplitter(100).feed(broken.encode())) == [broken.encode()]
 
