@@ -14,9 +14,10 @@ from raftctl.printers import shown, write_line
 from raftctl.session import ask_password, session
 from raftkv import errors
 from raftkv.client import access
-from raftkv.client.requests import A, Q, Rpc, prefix_end
+from raftkv.client.requests import A, Q, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.pb.auth_pb2 import Permission
+from raftkv.prefix import prefix_end
 
 KINDS = {"read": Permission.READ, "write": Permission.WRITE, "readwrite": Permission.READWRITE}
 WITHOUT_FIELDS = ("json", "protobuf", "simple")

@@ -4,6 +4,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 import click
@@ -11,6 +12,7 @@ import click
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, Failure, UsageFailure
 from raftctl.session import SETTINGS, session
+from raftkv.duration import parse_duration
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -32,7 +34,7 @@ class GoType(click.ParamType):  # type: ignore[type-arg]
 BOOL = GoType("bool", golang.parse_bool)
 INT = GoType("int", golang.parse_int)
 UINT = GoType("uint", golang.parse_uint)
-DURATION = GoType("duration", golang.parse_duration)
+DURATION = GoType("duration", partial(parse_duration, signed=True))
 
 
 def switch(*names: str, help: str, default: bool | None = False) -> Callable[[F], F]:

@@ -2,10 +2,6 @@
 
 import re
 
-_NANOSECONDS = {"ns": 1, "us": 10**3, "µs": 10**3, "μs": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9}
-_NANOSECONDS["h"] = 3600 * 10**9
-_PART = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
-
 _ESCAPES = {"a": 0x07, "b": 0x08, "t": 0x09, "n": 0x0A, "v": 0x0B, "f": 0x0C, "r": 0x0D, "\\": 0x5C, '"': 0x22}
 _NAMES = {chr(code): "\\" + name for name, code in _ESCAPES.items()}
 _NUMERIC = re.compile(r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})")
@@ -61,30 +57,6 @@ def parse_bool(text: str) -> bool:
     if text in ("0", "f", "F", "FALSE", "false", "False"):
         return False
     raise ValueError(f"{quote(raw(text))} is neither true nor false")
-
-
-def parse_duration(text: str) -> float:
-    """Parse a duration and return it in seconds.
-
-    >>> parse_duration("1m30s"), parse_duration("300ms"), parse_duration("-1.5h"), parse_duration("0")
-    (90.0, 0.3, -5400.0, 0.0)
-
-    Raises:
-        ValueError: the text is not a duration.
-    """
-    sign, rest = (-1 if text[:1] == "-" else 1), text[1:] if text[:1] in ("+", "-") else text
-    if rest == "0":
-        return 0.0
-    total = 0.0
-    while True:
-        match = _PART.match(rest)
-        if match is None or not (match[1] or match[2]) or match[3] not in _NANOSECONDS:
-            shown = quote(raw(text))
-            raise ValueError(f"{shown} is not a duration with units, such as 300ms, 5s or 1m30s")
-        total += float(f"{match[1] or 0}.{match[2] or 0}") * _NANOSECONDS[match[3]]
-        rest = rest[match.end() :]
-        if not rest:
-            return sign * total / 1e9
 
 
 def format_duration(nanoseconds: int) -> str:

@@ -14,8 +14,9 @@ from raftctl.golang import raw
 from raftctl.printers import Printer
 from raftctl.progress import waiting
 from raftctl.session import MESSAGE_FORMATS, session
-from raftkv.client.requests import DELETE_RANGE, PUT, prefix_end, range_rpc
+from raftkv.client.requests import DELETE_RANGE, PUT, range_rpc
 from raftkv.pb import rpc_pb2
+from raftkv.prefix import prefix_end
 
 ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}
 TARGETS = {"": "KEY", "KEY": "KEY", "VERSION": "VERSION", "CREATE": "CREATE", "MODIFY": "MOD", "VALUE": "VALUE"}

@@ -20,8 +20,9 @@ from raftctl.golang import raw
 from raftctl.printers import write_line
 from raftctl.session import session
 from raftkv.client import Client, ClientError, Unavailable
-from raftkv.client.requests import TXN, prefix_end
+from raftkv.client.requests import TXN
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.prefix import prefix_end
 from raftkv.status import Code
 
 REPORT_SECONDS = 30.0

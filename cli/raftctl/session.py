@@ -8,7 +8,7 @@ import os
 import shlex
 import sys
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from getpass import GetPassWarning, getpass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -18,6 +18,7 @@ import click
 
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
+from raftkv.duration import parse_duration
 
 if TYPE_CHECKING:
     from raftctl.printers import Printer
@@ -120,7 +121,11 @@ class Session:
             Failure: the value is invalid.
         """
         text, source = self._find(name)
-        parse = {"": golang.parse_bool, "DURATION": golang.parse_duration}.get(SETTINGS[name].metavar, str)
+        parsers: dict[str, Callable[[str], object]] = {
+            "": golang.parse_bool,
+            "DURATION": partial(parse_duration, signed=True),
+        }
+        parse = parsers.get(SETTINGS[name].metavar, str)
         try:
             return parse(text)
         except ValueError as error:

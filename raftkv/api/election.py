@@ -9,6 +9,7 @@ from raftkv.api.call_checks import end_without_leader
 from raftkv.api.messages import RequestLimits, decode
 from raftkv.pb import kv_pb2
 from raftkv.pb import v3election_pb2 as pb
+from raftkv.prefix import prefix_end
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context
 
@@ -87,7 +88,7 @@ class ElectionService:
         while True:
             leader, revision = await lock_queue.oldest_key(replica, prefix)
             if leader is None:
-                with lock_queue.KeyEvents(replica, prefix, lock_queue.prefix_end(prefix), after=revision) as events:
+                with lock_queue.KeyEvents(replica, prefix, prefix_end(prefix), after=revision) as events:
                     await events.next()
                 continue
             if (leader.key, leader.mod_revision) != sent:

@@ -29,6 +29,7 @@ from raftkv.mvcc import Store, validate
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.interval import Interval, interval
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.prefix import prefix_end
 from raftkv.replica.replica import Replica
 from raftkv.rpc import ChunkedMessage, Context
 from raftkv.rpc.framing import Deframer
@@ -230,11 +231,6 @@ def read_key(replica: Replica, key: bytes) -> kv_pb2.KeyValue | None:
     """Read a key from the local store."""
     encoded_kv = replica.store.newest(key)
     return None if encoded_kv is None else enc.decode_kv(encoded_kv)
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    """Return the end of the range of all keys under a prefix that ends in a slash."""
-    return prefix[:-1] + b"0"
 
 
 def _below(prefix: bytes) -> Interval:

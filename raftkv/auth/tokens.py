@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from raftkv.auth.permissions import Caller
-from raftkv.config.duration import parse_duration
+from raftkv.duration import parse_duration
 
 logger = logging.getLogger(__name__)
 

@@ -21,6 +21,7 @@ from raftkv.client.lease import AsyncLease, LeaseLost
 from raftkv.client.requests import Key
 from raftkv.client.watch import AsyncWatch, WatchCompacted
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.prefix import prefix_end
 from raftkv.status import Code
 
 T = TypeVar("T")
@@ -38,7 +39,7 @@ class QueuePlaceLost(ClientError):
 def queue(name: Key) -> tuple[bytes, bytes]:
     """Return the range of all keys in a queue: key and range_end."""
     prefix = req.as_bytes(name) + b"/"
-    return prefix, req.prefix_end(prefix)
+    return prefix, prefix_end(prefix)
 
 
 def oldest(name: Key) -> rpc_pb2.RangeRequest:

@@ -8,6 +8,7 @@ from typing import Generic, TypeVar
 from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.prefix import prefix_end
 
 Q = TypeVar("Q", bound=Message)
 A = TypeVar("A", bound=Message)
@@ -87,16 +88,6 @@ CHANNEL_OPTIONS: Sequence[tuple[str, int]] = (
 def as_bytes(value: Key) -> bytes:
     """Encode text as UTF-8."""
     return value.encode() if isinstance(value, str) else value
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    """Return the range_end for all keys with this prefix.
-
-    >>> prefix_end(b"a"), prefix_end(b"a\\xff"), prefix_end(b"")
-    (b'b', b'b', b'\\x00')
-    """
-    stripped = prefix.rstrip(b"\xff")
-    return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else b"\0"
 
 
 def key_range(key: Key, range_end: Key | None = None, *, prefix: bool = False) -> tuple[bytes, bytes]:

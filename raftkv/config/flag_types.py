@@ -6,8 +6,8 @@ from ipaddress import ip_address
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from raftkv.config.duration import parse_duration
 from raftkv.config.etcd_flags import FEATURE_GATES
+from raftkv.duration import parse_duration
 from raftkv.rpc.rate_limits import Rate, parse_rate
 
 _BOOLEANS = dict.fromkeys(("true", "t", "yes", "y", "on", "1"), True)

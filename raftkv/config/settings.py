@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from raftkv.config import flag_types as kinds
-from raftkv.config.duration import parse_duration
+from raftkv.duration import parse_duration
 from raftkv.rpc.rate_limits import Rate
 
 T = TypeVar("T")

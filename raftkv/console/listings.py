@@ -4,10 +4,10 @@ import asyncio
 
 from raftkv import errors
 from raftkv.client import AsyncClient, Refused, access
-from raftkv.client.requests import prefix_end
 from raftkv.console.site import Json
 from raftkv.console.values import key_text
 from raftkv.pb import auth_pb2, rpc_pb2
+from raftkv.prefix import prefix_end
 from raftkv.status import Code
 
 LEASE_PAGE = 200

@@ -11,8 +11,9 @@ from os.path import commonprefix
 from typing import NamedTuple
 
 from raftkv.client import AsyncClient
-from raftkv.client.requests import key_range, prefix_end
+from raftkv.client.requests import key_range
 from raftkv.pb.rpc_pb2 import RangeResponse
+from raftkv.prefix import prefix_end
 
 PAGE_KEYS = 100
 """Limit of one request, and the number of children after which a page ends."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from raftkv import errors
 from raftkv.auth import MEMBER
-from raftkv.config.duration import parse_duration
+from raftkv.duration import parse_duration
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Role
 from raftkv.status import StatusError

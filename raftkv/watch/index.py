@@ -9,18 +9,13 @@ from typing import Generic, TypeVar
 
 from sortedcontainers import SortedDict
 
-from raftkv.mvcc.interval import Interval
+from raftkv.mvcc.interval import Interval, interval
+from raftkv.prefix import prefix_end
 
 MAX_PREFIX_BYTES = 128
 """Maximum length of prefixes found by hash. Otherwise a client could make every change cost a thousand lookups."""
 
 T = TypeVar("T")
-
-
-def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the end of the interval of all keys with this prefix; None if it is unbounded."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes([kept[-1] + 1]) if kept else None
 
 
 class WatcherGroup(Generic[T]):
@@ -82,7 +77,7 @@ class WatcherIndex(Generic[T]):
         first, end = span
         if end == first + b"\0":
             return self._keys
-        if len(first) <= MAX_PREFIX_BYTES and end == prefix_end(first):
+        if len(first) <= MAX_PREFIX_BYTES and span == interval(first, prefix_end(first)):
             return self._prefixes.setdefault(len(first), {})
         return self._unbounded if end is None else None
 

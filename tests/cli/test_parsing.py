@@ -1,6 +1,5 @@
-"""raftctl parses and formats durations, numbers, strings, sizes and the requests of a txn like Go."""
+"""raftctl handles durations, numbers, strings, sizes and the requests of a txn like Go."""
 
-import re
 from collections.abc import Callable
 
 import pytest
@@ -10,35 +9,6 @@ from raftctl.failure import Failure
 from raftctl.kv import key_range
 from raftctl.txn import parse_compare, parse_request, split_words
 from raftkv.pb import rpc_pb2
-
-
-@pytest.mark.parametrize(
-    ("text", "seconds"),
-    [
-        ("5s", 5.0),
-        ("1m30s", 90.0),
-        ("300ms", 0.3),
-        ("1.5h", 5400.0),
-        (".5s", 0.5),
-        ("5.s", 5.0),
-        ("2h3m4.5s", 7384.5),
-        ("100us", 1e-4),
-        ("100µs", 1e-4),
-        ("7ns", 7e-9),
-        ("0", 0.0),
-        ("0s", 0.0),
-        ("-2s", -2.0),
-        ("+2s", 2.0),
-    ],
-)
-def test_durations(text: str, seconds: float) -> None:
-    assert golang.parse_duration(text) == pytest.approx(seconds)
-
-
-@pytest.mark.parametrize("text", ["", "x", ".", ".s", "5", "1s5", "5d", "5 s", "-", "1s-1s"])
-def test_invalid_durations(text: str) -> None:
-    with pytest.raises(ValueError, match=f'^"{re.escape(text)}" is not a duration with units, such as'):
-        golang.parse_duration(text)
 
 
 @pytest.mark.parametrize(

@@ -13,14 +13,6 @@ from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.status import Code
 
 
-@pytest.mark.parametrize(
-    ("prefix", "end"),
-    [(b"a", b"b"), (b"a\xff", b"b"), (b"a\xff\xff", b"b"), (b"\xff", b"\0"), (b"", b"\0"), (b"/a/", b"/a0")],
-)
-def test_prefix_end(prefix: bytes, end: bytes) -> None:
-    assert req.prefix_end(prefix) == end
-
-
 def test_key_range() -> None:
     assert req.key_range("ä") == ("ä".encode(), b"")
     assert req.key_range("a", "b") == (b"a", b"b")

@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.mvcc.interval import Interval, contains
+from raftkv.mvcc.interval import Interval, contains, interval
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.watch.index import IntervalTree, WatcherIndex, prefix_end
+from raftkv.prefix import prefix_end
+from raftkv.watch.index import IntervalTree, WatcherIndex
 from tests.unit.watch.world import World
 
 KEYS = [bytes(key) for key in ((97,), (97, 98), (97, 255), (98,), (255,), (255, 255), (0,), (97, 0), (97,) * 200)]
@@ -28,7 +29,7 @@ def test_the_index_matches_a_linear_search() -> None:
         else:
             first, end = rng.choice(KEYS), rng.choice(ENDS)
             if rng.random() < 0.5:
-                end = rng.choice((first + b"\0", prefix_end(first)))
+                end = rng.choice((first + b"\0", interval(first, prefix_end(first))[1]))
             if end is not None and end <= first:
                 continue
             known.append(((first, end), rng.randrange(3), number))
@@ -40,11 +41,6 @@ def test_the_index_matches_a_linear_search() -> None:
         index.remove(*each)
     assert not index
     assert not index.match(b"a")
-
-
-@pytest.mark.parametrize(("prefix", "end"), [(b"a", b"b"), (b"a\xff", b"b"), (b"\xff", None), (b"", None)])
-def test_prefix_end(prefix: bytes, end: bytes | None) -> None:
-    assert prefix_end(prefix) == end
 
 
 def test_a_lookup_compares_few_intervals() -> None:
@@ -99,7 +95,7 @@ def test_only_a_known_seed_allows_an_unbalanced_tree() -> None:
 SPANS: list[Callable[[bytes], tuple[bytes, bytes]]] = [
     lambda name: (b"/registry/same", b""),
     lambda name: (name, b""),
-    lambda name: (name, prefix_end(name) or b""),
+    lambda name: (name, prefix_end(name)),
     lambda name: (name, name + b"/z"),
     lambda name: (name, b"\0"),
 ]
