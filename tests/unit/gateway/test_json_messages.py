@@ -16,6 +16,7 @@ from raftkv.gateway.json_text import InvalidJson, JsonSplitter, dumps
 from raftkv.pb import kv_pb2, rpc_pb2
 
 MALFORMED = [
+    "tnull",
     "{",
     '{"key"',
     '{"key":"Zm9v"',
