@@ -1,13 +1,12 @@
 """An HPACK decoder (RFC 7541), for requests whose headers differ each time, for example in a timeout or a token.
 
-It is several times as fast as the hpack library. It uses the library's constant tables, and the tests compare both.
+It is several times as fast as the hpack library, which provides the static table. The tests compare both.
 """
 
 from collections import deque
 from typing import Final
 
-from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
-from hpack.table import HeaderTable
+import hpack
 
 from raftkv.http.frames import DEFAULT_TABLE_BYTES, ErrorCode, ProtocolError
 
@@ -15,7 +14,12 @@ Header = tuple[bytes, bytes]
 
 ENTRY_BYTES: Final = 32
 """Overhead of a table entry, in addition to its name and value (RFC 7541, section 4.1)."""
-_STATIC: tuple[Header, ...] = ((b"", b""), *((bytes(name), bytes(value)) for name, value in HeaderTable.STATIC_TABLE))
+_EACH_STATIC_ENTRY = bytes(0x80 | index for index in range(1, 62))
+"""A header block that refers to all entries of the static table (appendix A), in order."""
+_STATIC: tuple[Header, ...] = (
+    (b"", b""),
+    *((name, value) for name, value in hpack.Decoder().decode(_EACH_STATIC_ENTRY, raw=True)),
+)
 _FIRST_DYNAMIC: Final = len(_STATIC)
 _MAX_SIZE_UPDATES = 64
 """Maximum table size updates in a block. Two serve every purpose; an endless series would take long to read."""
@@ -139,7 +143,7 @@ def _string(block: bytes, at: int) -> tuple[bytes, int]:
 
 def _decode_huffman(data: bytes) -> bytes:
     pieces = []
-    state, complete = 0, True
+    state, complete = _NO_BITS, True
     for byte in data:
         step = _STEPS.get(state << 8 | byte)
         state, complete, piece = _step(state, byte) if step is None else step
@@ -155,13 +159,55 @@ on the way."""
 
 
 def _step(state: int, byte: int) -> tuple[int, bool, bytes]:
-    """Process a byte with the library's table, which has the transitions for half a byte."""
-    symbols, flags, start = bytearray(), 0, state
-    for half in (byte >> 4, byte & 0xF):
-        state, flags, symbol = HUFFMAN_TABLE[state * 16 + half]
-        if flags & HUFFMAN_FAIL:
+    """Process a byte bit by bit. A state is the bits read of the next code, after a leading 1."""
+    symbols, start = bytearray(), state
+    for shift in range(7, -1, -1):
+        state = state << 1 | byte >> shift & 1
+        symbol = _SYMBOLS.get(state)
+        if symbol == _END_OF_STRING:
             raise _invalid("a string contains the end-of-string symbol")
-        if flags & HUFFMAN_EMIT_SYMBOL:
+        if symbol is not None:
             symbols.append(symbol)
-    found = _STEPS[start << 8 | byte] = (state, bool(flags & HUFFMAN_COMPLETE), bytes(symbols))
+            state = _NO_BITS
+    # Padding is up to seven bits, all of them ones (section 5.2).
+    padding = state <= 0xFF and not state & (state + 1)
+    found = _STEPS[start << 8 | byte] = (state, padding, bytes(symbols))
     return found
+
+
+_NO_BITS: Final = 1
+_END_OF_STRING: Final = 256
+_CODE_BITS: Final = (
+    13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
+    28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 28,
+    6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6,
+    5, 5, 5, 6, 6, 6, 6, 6, 6, 6, 7, 8, 15, 6, 12, 10,
+    13, 6, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7,
+    7, 7, 7, 7, 7, 7, 7, 7, 8, 7, 8, 13, 19, 13, 14, 6,
+    15, 5, 6, 5, 6, 5, 6, 6, 6, 5, 7, 7, 6, 6, 6, 5,
+    6, 7, 6, 5, 5, 6, 7, 7, 7, 7, 7, 15, 11, 14, 13, 28,
+    20, 22, 20, 20, 22, 22, 22, 23, 22, 23, 23, 23, 23, 23, 24, 23,
+    24, 24, 22, 23, 24, 23, 23, 23, 23, 21, 22, 23, 22, 23, 23, 24,
+    22, 21, 20, 22, 22, 23, 23, 21, 23, 22, 22, 24, 21, 22, 23, 23,
+    21, 21, 22, 21, 23, 22, 23, 23, 20, 22, 22, 22, 23, 22, 22, 23,
+    26, 26, 20, 19, 22, 23, 22, 25, 26, 26, 26, 27, 27, 26, 24, 25,
+    19, 21, 26, 27, 27, 26, 27, 24, 21, 21, 26, 26, 28, 27, 27, 27,
+    20, 24, 20, 21, 22, 21, 21, 23, 22, 22, 25, 25, 24, 24, 26, 23,
+    26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26,
+    30,
+)  # fmt: skip
+"""Length of the Huffman code of each symbol, in bits (appendix B)."""
+
+
+def _symbols_by_code() -> dict[int, int]:
+    """Return the symbol of each code, after a leading 1. Codes are canonical: they count up by length and symbol."""
+    symbols = {}
+    code, previous_bits = _NO_BITS, 0
+    for bits, symbol in sorted((bits, symbol) for symbol, bits in enumerate(_CODE_BITS)):
+        code <<= bits - previous_bits
+        symbols[code] = symbol
+        code, previous_bits = code + 1, bits
+    return symbols
+
+
+_SYMBOLS: Final = _symbols_by_code()

@@ -108,3 +108,15 @@ def test_a_block_of_table_size_updates_is_refused() -> None:
     assert decoder.decode(b"\x20\x3f\xe1\x1f\x82") == [(b":method", b"GET")]
     with pytest.raises(ProtocolError):
         decoder.decode(b"\x20" * 10_000)
+
+
+def test_every_huffman_code_and_static_entry_matches_the_library() -> None:
+    for symbol in range(256):
+        header = (b"name", bytes([symbol]) * 3)
+        assert Decoder(4096).decode(hpack.Encoder().encode([header], huffman=True)) == [header]
+    static = Decoder(4096).decode(bytes(0x80 | index for index in range(1, 62)))
+    assert (static[0], static[1], static[60]) == (
+        (b":authority", b""),
+        (b":method", b"GET"),
+        (b"www-authenticate", b""),
+    )
