@@ -1,7 +1,7 @@
 """Work that may be too long for one event loop iteration, written as a generator.
 
 The generator does a small step, yields what that step cost, and finally returns its result. It does not know the event
-loop: whoever runs it adds up the costs and decides when to pause. The same code therefore serves a small request at
+loop: its caller adds up the costs and decides when to pause. The same code therefore serves a small request at
 once and a large one over many iterations (docs/decisions/0003).
 
 Costs are counted, not measured, so that tests and simulations are deterministic. One unit is the work for one small

@@ -1,4 +1,30 @@
-"""Consensus without I/O: messages and ticks in, a `Ready` out. Start with `raftkv.raft.node`."""
+"""Consensus without I/O: messages and ticks in, a `Ready` out. Start with `raftkv.raft.node`.
+
+Example:
+    The loop that drives a node, for three nodes in one process. A real driver also calls `tick()` at a fixed
+    interval, and writes `hard_state`, `entries` and `snapshot` to disk before it calls `advance()`.
+
+    >>> from random import Random
+    >>> members = ConfState(voters=(1, 2, 3))
+    >>> nodes = {id: RaftNode(Config(id=id, random=Random(id)), members, HardState(), []) for id in members.voters}
+    >>> def run() -> None:
+    ...     while node := next((node for node in nodes.values() if node.has_ready()), None):
+    ...         ready = node.ready()
+    ...         node.advance(ready)  # The Ready is durable now.
+    ...         for message in [*ready.messages, *ready.messages_after_persist]:
+    ...             nodes[message.to].step(message)
+    ...         for entry in ready.committed:
+    ...             if entry.data:  # The first entry of a leader is empty.
+    ...                 print(f"node {node.id} applies {entry.data!r} at index {entry.index}")
+    ...             node.applied_to(entry.index)
+    >>> nodes[1].campaign()
+    >>> run()
+    >>> nodes[2].propose([b"x=1"])  # A follower forwards it to the leader.
+    >>> run()
+    node 1 applies b'x=1' at index 2
+    node 2 applies b'x=1' at index 2
+    node 3 applies b'x=1' at index 2
+"""
 
 from .config import Config, DiskStatus, ReadState, Ready, Role
 from .configuration import NOBODY, ChangeRefused, ConfState, NodeId

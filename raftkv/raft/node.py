@@ -9,10 +9,12 @@ to its disk in parallel with its followers (dissertation section 10.2.1).
 `ready()` may be called again before an earlier Ready has been advanced. Readys are advanced in the order in which they
 were returned.
 
-This module implements terms, votes, elections and followers; `leader.py` implements leaders. All changes of term, vote,
-role and leader go through the `_become_*` methods. Differences from the dissertation: PreVote (9.6) and CheckQuorum
-(6.2) are on by default; followers forward proposals; and a configuration takes effect when it is applied, not when it
-is appended.
+This module implements terms, votes, elections and followers; `leader.py` implements leaders. Only the `_become_*`
+methods change the term and the role. Within a term, a node also grants its vote (`_handle_request_vote`) and learns who
+leads (`_follow`).
+
+Differences from the dissertation: PreVote (9.6) and CheckQuorum (6.2) are on by default; followers forward proposals;
+and a configuration takes effect when it is applied, not when it is appended.
 """
 
 from collections import deque
@@ -397,7 +399,7 @@ class RaftNode:
         assert term is not None
         return SnapshotMetadata(index=index, term=term, conf_state=self._members.at(index))
 
-    # Roles: the only methods that change term, vote, role and leader
+    # Roles: the only methods that change the term and the role
 
     def _become_follower(self, term: int, leader: NodeId) -> None:
         self._enter_term(term)
@@ -536,7 +538,7 @@ class RaftNode:
         self._count_vote(message.sender, granted=message.granted)
 
     def _handle_timeout_now(self, message: TimeoutNow) -> None:
-        # With a stalled disk, the vote requests would leave when the stall ends, and depose whoever leads by then.
+        # With a stalled disk, the vote requests would leave when the stall ends, and depose the leader at that time.
         if self.role is Role.FOLLOWER and self._promotable() and not self.disk.stalled:
             self._become_candidate(transfer=True)
 
