@@ -12,10 +12,18 @@ import resource
 import signal
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 from raftkv.config import Config, ConfigError, StartError
-from raftkv.config.flags import environment_warnings, parse, with_sources
+from raftkv.config.flags import (
+    HelpRequested,
+    UnexpectedArgument,
+    VersionRequested,
+    environment_warnings,
+    parse,
+    with_sources,
+)
+from raftkv.config.help import help_text, versions
 from raftkv.config.tls import tls_warnings
 from raftkv.observe import failpoints, logs, systemd
 from raftkv.observe.build_info import VERSION
@@ -33,20 +41,19 @@ WAL_USAGE = (
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command with these arguments, by default those of the process, and return its exit status."""
     arguments = sys.argv[1:] if argv is None else argv
-    if arguments[:1] == ["wal"]:
-        return _wal(arguments[1:])
-    if arguments[:1] == ["sim"]:
-        from raftkv.simulation.command import main as simulate
-
-        return simulate(arguments[1:])
-    if arguments[:1] == ["lab"]:
-        os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC reads it when it is imported.
-        from raftkv.lab.command import lab
-
-        lab.main(arguments[1:], "raftkv lab")
+    if arguments and arguments[0] in COMMANDS:
+        return COMMANDS[arguments[0]].run(arguments[1:])
     try:
         config = parse(arguments, os.environ)
         failpoints.armed()
+    except HelpRequested:
+        print(help_text([(f"{name} {command.arguments}", command.summary) for name, command in COMMANDS.items()]))
+        return 0
+    except VersionRequested:
+        print(versions())
+        return 0
+    except UnexpectedArgument as error:
+        return _refuse(f"{error}, and the commands are {', '.join(COMMANDS)}; see `raftkv --help`")
     except (ConfigError, ValueError, OSError) as error:
         return _refuse(error)
     try:
@@ -109,6 +116,37 @@ def _wal(arguments: Sequence[str]) -> int:
     except OSError as error:
         problem = f"cannot read {error.filename}: {(error.strerror or str(error)).lower()}"
     return 0 if problem is None else _refuse(problem)
+
+
+def _simulate(arguments: Sequence[str]) -> int:
+    from raftkv.simulation.command import main as simulate
+
+    return simulate(arguments)
+
+
+def _lab(arguments: Sequence[str]) -> int:
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC reads it when it is imported.
+    from raftkv.lab.command import lab
+
+    lab.main(arguments, "raftkv lab")
+
+
+class Command(NamedTuple):
+    """What `raftkv NAME` does instead of running a member."""
+
+    run: Callable[[Sequence[str]], int]
+    """Takes the arguments after the name, and returns the exit status. It imports its code, which a member does not
+    need."""
+    arguments: str
+    summary: str
+
+
+COMMANDS = {
+    "lab": Command(_lab, "[FLAGS]", "Start a cluster, and watch and break it in a web browser."),
+    "sim": Command(_simulate, "[FLAGS]", "Run whole clusters under virtual time with faults, and check them."),
+    "wal": Command(_wal, "dump DIR", "Print the log of a stopped member."),
+}
+"""The commands by name. `main`, the help text and the error for an unknown command all use this table."""
 
 
 async def _run(config: Config) -> int:

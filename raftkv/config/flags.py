@@ -50,6 +50,18 @@ _MIN_PROGRESS_SECONDS = 0.1
 _YAML = "tag:yaml.org,2002:"
 
 
+class HelpRequested(Exception):
+    """The command line contains --help."""
+
+
+class VersionRequested(Exception):
+    """The command line contains --version."""
+
+
+class UnexpectedArgument(ConfigError):
+    """The command line contains a word that is neither a flag nor its value."""
+
+
 class _Given(NamedTuple):
     """The text of a setting. `source` names its origin in errors, unless it is the command line."""
 
@@ -60,8 +72,10 @@ class _Given(NamedTuple):
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
     """Read the settings from arguments (without the program's name), the environment and, if one is named, a file.
 
-    Raises ConfigError if a setting is unknown, malformed or contradicts another one, and SystemExit after printing
-    --help or --version.
+    Raises:
+        ConfigError: a setting is unknown, malformed or contradicts another one.
+        HelpRequested: the arguments contain --help.
+        VersionRequested: the arguments contain --version.
     """
     arguments = _read_arguments(argv)
     paths = (arguments.pop("config-file", _Given("")).text, *map(environ.get, _FILE_VARIABLES), SYSTEM_FILE)
@@ -137,15 +151,11 @@ def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
         name, equals, text = word.lstrip("-").partition("=")
         flag = etcd_flags.RENAMED.get(name, name)
         if not word.startswith("-"):
-            raise ConfigError(
-                f"got unexpected extra argument ({word}): settings are flags, and the commands are `wal` and `sim`; "
-                "see `raftkv --help`"
-            )
-        if flag in ("help", "h", "version"):
-            from raftkv.config.help import help_text, versions
-
-            print(versions() if flag == "version" else help_text())
-            raise SystemExit(0)
+            raise UnexpectedArgument(f"got unexpected extra argument ({word}): settings are flags")
+        if flag in ("help", "h"):
+            raise HelpRequested
+        if flag == "version":
+            raise VersionRequested
         if flag != "config-file" and flag not in FLAGS:
             raise ConfigError(_unknown("flag", f"--{name}", [f"--{one}" for one in OPTIONS]))
         if not equals:

@@ -3,6 +3,7 @@
 import os
 import platform
 import sys
+from collections.abc import Sequence
 
 from click import HelpFormatter
 
@@ -34,13 +35,7 @@ Examples:
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
       one of three members; the others differ in --name and their own URLs
   raftkv --config-file n1.yaml
-      the same settings from a file; etcd's files also work
-  raftkv wal dump default.raftkv
-      print the log of a stopped member
-  raftkv lab
-      start a cluster, and watch and break it in a web browser
-  raftkv sim --seeds 100
-      run whole clusters under virtual time with faults, and check them"""
+      the same settings from a file; etcd's files also work"""
 
 
 def versions() -> str:
@@ -72,13 +67,16 @@ def groups() -> dict[str, list[str]]:
     return found
 
 
-def help_text() -> str:
-    """Return the help text, as wide as the terminal."""
+def help_text(commands: Sequence[tuple[str, str]]) -> str:
+    """Return the help text, as wide as the terminal. `commands` contains the usage and summary of each command."""
     formatter = HelpFormatter(max_width=120)
     formatter.write_usage("raftkv", "[FLAGS]")
+    formatter.write_usage("raftkv", "COMMAND [ARGS]...", prefix="       ")
     formatter.write_paragraph()
     with formatter.indentation():
         formatter.write_text(_TEXT)
+    with formatter.section("Commands"):
+        formatter.write_dl(commands)
     for title, flags in groups().items():
         with formatter.section(title):
             records = [

@@ -8,6 +8,7 @@ import pytest
 from raftkv.config import flags
 from raftkv.config.flags import OPTIONS, environment_warnings, parse
 from raftkv.config.settings import Config, ConfigError, check_first_start
+from raftkv.main import COMMANDS, main
 from scripts import settings
 
 THREE = "n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380"
@@ -126,7 +127,7 @@ def test_an_empty_config_file_changes_nothing(tmp_path: Path) -> None:
         (["--nam", "x"], ["unknown flag --nam", "did you mean --name?"]),
         (["-nme", "x"], ["unknown flag --nme", "--name"]),
         (["--zzz"], ["unknown flag --zzz", "raftkv --help"]),
-        (["simm"], ["unexpected extra argument (simm)", "the commands are `wal` and `sim`"]),
+        (["simm"], ["unexpected extra argument (simm)", "settings are flags"]),
         (["--enable-pprof", "maybe"], ["--enable-pprof: 'maybe' is neither true nor false"]),
         (["--data-dir"], ["--data-dir", "requires an argument"]),
         (["--max-request-bytes", "x"], ["--max-request-bytes: 'x' is not a number; expected a whole number of at"]),
@@ -268,13 +269,20 @@ def test_an_even_number_of_members_causes_a_warning(size: int, warned: bool) -> 
 
 
 def test_help_lists_every_flag_and_exits(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as exited:
-        parse(["--help"], {})
-    assert exited.value.code == 0
+    assert main(["--help"]) == 0
     text = capsys.readouterr().out
     for name in OPTIONS:
         assert f"--{name}" in text
     assert "Examples:" in text
+
+
+def test_the_help_and_the_error_for_an_unknown_command_name_every_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert (main(["--help"]), main(["simm"])) == (0, 1)
+    text, error = capsys.readouterr()
+    assert {"lab", "sim", "wal"} <= set(COMMANDS)
+    for name in COMMANDS:
+        assert f"\n  {name} " in text
+        assert name in error.partition("the commands are")[2]
 
 
 def test_the_documentation_of_the_settings_is_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
