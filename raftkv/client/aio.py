@@ -5,25 +5,24 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import grpc.aio
 from google.protobuf.message import Message
 
-from raftkv import client, errors
+from raftkv import errors
+from raftkv.client import lease as leases
 from raftkv.client import requests as req
+from raftkv.client import stm
 from raftkv.client.connections import Connections, read_error
+from raftkv.client.election import AsyncElection
+from raftkv.client.lease import AsyncLease
+from raftkv.client.lock import AsyncLock
 from raftkv.client.login import metadata
 from raftkv.client.requests import A, Key
+from raftkv.client.stm import AsyncTransaction
+from raftkv.client.watch import AsyncWatch
 from raftkv.pb import kv_pb2, rpc_pb2
-
-# `client` imports these when they are first used, so that `raftctl put` starts without locks, leases and watches.
-if TYPE_CHECKING:
-    from raftkv.client.election import AsyncElection
-    from raftkv.client.lease import AsyncLease
-    from raftkv.client.lock import AsyncLock
-    from raftkv.client.stm import AsyncTransaction
-    from raftkv.client.watch import AsyncWatch
 
 T = TypeVar("T")
 
@@ -153,14 +152,14 @@ class AsyncClient(Connections):
             progress_notify=progress_notify,
             filters=[excluded for excluded, included in ((kind.NOPUT, puts), (kind.NODELETE, deletes)) if not included],
         )
-        return client.AsyncWatch(self, request)
+        return AsyncWatch(self, request)
 
     def lease(self, ttl: int, *, on_lost: Callable[[AsyncLease], None] | None = None) -> AsyncLease:
         """Return a lease of `ttl` seconds for `async with`: kept alive inside the context, and revoked at its end.
 
         on_lost: called when the lease is lost; in the event loop, so it must not block.
         """
-        return client.AsyncLease(self, ttl, on_lost)
+        return AsyncLease(self, ttl, on_lost)
 
     async def lease_grant(self, ttl: int, lease_id: int = 0) -> rpc_pb2.LeaseGrantResponse:
         """Grant a lease of `ttl` seconds. The server may grant a longer TTL, and chooses the ID unless one is given."""
@@ -177,7 +176,7 @@ class AsyncClient(Connections):
             NotConnected, Unavailable, Refused
             LeaseNotFound: the lease does not exist (also an instance of Refused).
         """
-        return await client.lease.keep_alive_once(self, lease_id)
+        return await leases.keep_alive_once(self, lease_id)
 
     def lease_keep_alive(self, lease_id: int) -> AsyncIterator[rpc_pb2.LeaseKeepAliveResponse]:
         """Renew a lease whenever a third of its TTL has passed, and yield each response, until the lease is lost.
@@ -185,7 +184,7 @@ class AsyncClient(Connections):
         Raises:
             NotConnected, Unavailable, Refused: only for the first renewal.
         """
-        return client.lease.keep_alive(self, lease_id)
+        return leases.keep_alive(self, lease_id)
 
     async def lease_time_to_live(self, lease_id: int, *, keys: bool = False) -> rpc_pb2.LeaseTimeToLiveResponse:
         """Return the remaining seconds of a lease (-1: it does not exist), and its keys if requested."""
@@ -208,7 +207,7 @@ class AsyncClient(Connections):
         timeout: seconds to wait for the lock; 0: do not wait, None: no limit.
         on_lost: called when the lease is lost; in the event loop, so it must not block.
         """
-        return client.AsyncLock(self, name, ttl, on_lost, timeout)
+        return AsyncLock(self, name, ttl, on_lost, timeout)
 
     def election(
         self, name: Key, *, ttl: int = 60, on_lost: Callable[[AsyncElection], None] | None = None
@@ -217,7 +216,7 @@ class AsyncClient(Connections):
 
         on_lost: called when a candidate or leader loses its lease; in the event loop, so it must not block.
         """
-        return client.AsyncElection(self, name, ttl, on_lost)
+        return AsyncElection(self, name, ttl, on_lost)
 
     async def stm(self, body: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
         """Run a function as a serializable transaction, and return its result.
@@ -228,7 +227,7 @@ class AsyncClient(Connections):
         Raises:
             OutcomeUnknown: the transaction may have committed; it is not run again.
         """
-        return await client.stm.run(self, body)
+        return await stm.run(self, body)
 
     async def member_list(self, *, linearizable: bool = False) -> rpc_pb2.MemberListResponse:
         """List the members, as known to the member that responds or, if `linearizable`, to the cluster."""

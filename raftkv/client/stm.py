@@ -23,9 +23,9 @@ T = TypeVar("T")
 class AsyncTransaction:
     """Reads and writes of the function given to `AsyncClient.stm`."""
 
-    def __init__(self, connections: Connections) -> None:
+    def __init__(self, connections: Connections, revision: int = 0) -> None:
         self._connections = connections
-        self._revision = 0
+        self._revision = revision
         """Revision of all reads; 0 before the first one."""
         self._first_read = asyncio.Lock()
         self._found: dict[bytes, kv_pb2.KeyValue | None] = {}
@@ -86,8 +86,7 @@ class AsyncTransaction:
         response = await self._connections.call(req.TXN, request)
         if response.succeeded:
             return None
-        following = AsyncTransaction(self._connections)
-        following._revision = response.header.revision
+        following = AsyncTransaction(self._connections, response.header.revision)
         for key, op in zip(self._read, response.responses, strict=True):
             following._learn(key, op.response_range)
         return following

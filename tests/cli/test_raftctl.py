@@ -107,15 +107,6 @@ def test_help_and_version_start_without_grpc_and_asyncio() -> None:
         assert not loaded & {"raftkv.client", "raftkv.pb.rpc_pb2"}
 
 
-def test_the_client_imports_locks_leases_and_watches_only_when_they_are_used() -> None:
-    script = "import sys; from raftkv.client import Client; Client().close(); print(*sorted(sys.modules))"
-    found = subprocess.run(
-        [sys.executable, "-c", script], env=environment(), capture_output=True, text=True, check=True
-    )
-    loaded = {name.removeprefix("raftkv.client.") for name in found.stdout.split() if name.startswith("raftkv.client.")}
-    assert loaded == {"aio", "connections", "errors", "failover", "login", "requests", "sync", "threads", "tls"}
-
-
 def test_the_list_of_commands_matches_their_help() -> None:
     for name, place in PLACES.items():
         command = getattr(importlib.import_module(f"raftctl.{place.module}"), place.name)
