@@ -36,10 +36,10 @@ class RecordingHolder(RecordingClient):
 
     async def run(self) -> None:
         """Acquire and release leases or locks until the recorder stops."""
-        members = [AsyncClient([one], timeout=CALL_SECONDS) for one in self.recorder.endpoints] if self.pinned else []
+        members = [AsyncClient([one], timeout=CALL_SECONDS) for one in self.recording.endpoints] if self.pinned else []
         self._members = members
         try:
-            while not self.recorder.stopping:
+            while not self.recording.stopping:
                 await self._pause()
                 await self._hold()
         finally:
@@ -70,7 +70,7 @@ class RecordingHolder(RecordingClient):
             self.failed(operation, error)
             return not isinstance(error, errors.LeaseNotFound)
         operation.returned, operation.response = time.monotonic_ns(), answer
-        self.recorder.history.renewals.append((lease_id, operation.invoked, answer.TTL))
+        self.recording.history.renewals.append((lease_id, operation.invoked, answer.TTL))
         return True
 
 
@@ -82,15 +82,15 @@ class LeasingClient(RecordingHolder):
         if not lease_id:
             return
         key = b"l/%d" % self.number
-        value = b"%d" % (len(self.recorder.history.operations) + 1)
+        value = b"%d" % (len(self.recording.history.operations) + 1)
         await self.call("put", req.PUT, rpc_pb2.PutRequest(key=key, value=value, lease=lease_id))
         for _ in range(self.rng.randrange(5)):
             await self._pause()
-            if self.recorder.stopping or not await self._renew(lease_id):
+            if self.recording.stopping or not await self._renew(lease_id):
                 return
         if self.rng.random() < 0.3:
             await self._revoke(lease_id)
-        while not self.recorder.stopping and await self._lives(lease_id):
+        while not self.recording.stopping and await self._lives(lease_id):
             await self._pause()
         # The lease no longer exists, so this renewal must fail.
         await self._renew(lease_id)
@@ -133,7 +133,7 @@ class LockingClient(RecordingHolder):
         kvs = asked.response.kvs if asked.ok else []
         for _ in range(self.rng.randrange(1, 4)) if kvs else ():
             await self.call(
-                "txn", req.TXN, _fenced(key, kvs[0].create_revision, len(self.recorder.history.operations) + 1)
+                "txn", req.TXN, _fenced(key, kvs[0].create_revision, len(self.recording.history.operations) + 1)
             )
             await self._pause()
         if self.rng.random() < 0.7:

@@ -13,13 +13,14 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Self
 
-from raftkv.checkers.history import History, WatchRecord, WatchSegment
+from raftkv.checkers.history import WatchRecord, WatchSegment
 from raftkv.checkers.linearizability import FOREVER, Access
 from raftkv.checkers.responses import LOGGED
 from raftkv.client import AsyncClient, AsyncWatch, NotConnected, WatchCompacted
 from raftkv.client import requests as req
 from raftkv.pb import rpc_pb2
 from raftkv.testing.workload.holders import LEASERS, LOCKERS, LeasingClient, LockingClient, is_gone
+from raftkv.testing.workload.recording import Recording
 from raftkv.testing.workload.recording_client import CALL_SECONDS, RecordingClient
 
 CLIENTS = 6
@@ -33,22 +34,13 @@ WATCHED = ((b"\0", b"\0", True), (b"k/", b"k0", False), (b"r/0", b"", True))
 _MIX = (("put", 5), ("get", 4), ("range", 2), ("txn", 3), ("delete", 2), ("register", 8), ("compact", 0.1))
 
 
-class Recorder:
+class Recorder(Recording):
     """Runs clients and watchers. Use `with`, or call `start`, `stop`, `drained` and `close` in this order."""
 
     def __init__(self, endpoints: str | Sequence[str], seed: str = "") -> None:
-        self.endpoints = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
-        self.history = History()
-        self.accesses: dict[bytes, list[Access]] = {}
-        self.definite: set[int] = set()
-        """Numbers of the operations that had no effect according to the client."""
+        super().__init__(endpoints, seed)
         self.problems: list[str] = []
-        self.revision = 1
-        self.stopping = False
         self.began = 0
-        self.seed = seed
-        self.seen_at: dict[int, int] = {}
-        """Time (ns) at which a watcher first received each revision."""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._clients: list[asyncio.Task[None]] = []
@@ -137,8 +129,8 @@ class Recorder:
 class _RandomClient(RecordingClient):
     """Performs random operations. With `reads_at`, it only reads registers at that member."""
 
-    def __init__(self, recorder: Recorder, number: int, reads_at: int | None = None) -> None:
-        super().__init__(recorder, number, member=reads_at, pinned=number % 2 == 0 or reads_at is not None)
+    def __init__(self, recording: Recording, number: int, reads_at: int | None = None) -> None:
+        super().__init__(recording, number, member=reads_at, pinned=number % 2 == 0 or reads_at is not None)
         self._reads_at = reads_at
 
     async def run(self) -> None:
@@ -153,7 +145,7 @@ class _RandomClient(RecordingClient):
             "compact": self._compact,
         }
         try:
-            while not self.recorder.stopping:
+            while not self.recording.stopping:
                 await asyncio.sleep(self.rng.expovariate(1 / PAUSE_SECONDS))
                 await doing[self.rng.choices(kinds, weights)[0]]()
         finally:
@@ -164,7 +156,7 @@ class _RandomClient(RecordingClient):
 
     def _value(self) -> bytes:
         # The number of the operation, so that all values are different.
-        return b"%d" % (len(self.recorder.history.operations) + 1)
+        return b"%d" % (len(self.recording.history.operations) + 1)
 
     async def _put(self) -> None:
         await self.call(
@@ -180,7 +172,7 @@ class _RandomClient(RecordingClient):
     async def _range(self) -> None:
         request = rpc_pb2.RangeRequest(key=b"k/", range_end=b"k0", limit=self.rng.choice((0, 0, 2)))
         if self.rng.random() < 0.3:
-            request.revision = max(1, self.recorder.revision - self.rng.randrange(20))
+            request.revision = max(1, self.recording.revision - self.rng.randrange(20))
         await self.call("range", req.range_rpc(request), request)
 
     async def _delete(self) -> None:
@@ -203,14 +195,14 @@ class _RandomClient(RecordingClient):
         await self.call("txn", req.TXN, request)
 
     async def _compact(self) -> None:
-        revision = max(1, self.recorder.revision - 100)
+        revision = max(1, self.recording.revision - 100)
         await self.call("compact", req.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
 
     async def _register(self) -> None:
         """Access a key that the linearizability checker treats as a register."""
         rng = self.rng
         key, value = b"r/%d" % rng.randrange(REGISTERS), self._value()
-        accesses = self.recorder.accesses.setdefault(key, [])
+        accesses = self.recording.accesses.setdefault(key, [])
         kinds = ("put", "get", "delete", "cas") if self._reads_at is None else ("get",)
         kind = rng.choices(kinds, (3, 4, 1, 2)[: len(kinds)])[0]
         access = Access(kind, time.monotonic_ns(), FOREVER, None if kind in ("get", "delete") else value)
@@ -229,7 +221,7 @@ class _RandomClient(RecordingClient):
             put = request.success.add().request_put
             put.key, put.value = key, value
             operation = await self.call("txn", req.TXN, request)
-        if operation.number in self.recorder.definite:
+        if operation.number in self.recording.definite:
             return
         accesses.append(access)
         if operation.ok:
@@ -239,16 +231,16 @@ class _RandomClient(RecordingClient):
 class _Watcher:
     """Watches some keys, starting at the first revision. After a compaction, it continues at the compacted revision."""
 
-    def __init__(self, recorder: Recorder, number: int, watched: WatchRecord) -> None:
-        self._recorder = recorder
+    def __init__(self, recording: Recording, number: int, watched: WatchRecord) -> None:
+        self._recording = recording
         self._watched = watched
-        endpoints = recorder.endpoints
+        endpoints = recording.endpoints
         place = number % len(endpoints)
         self._endpoints = endpoints[place:] + endpoints[:place]
         self.received = WatchSegment(1, 0)
         self.watch: AsyncWatch | None = None
         watched.segments.append(self.received)
-        recorder.history.watches.append(watched)
+        recording.history.watches.append(watched)
 
     async def run(self) -> None:
         async with AsyncClient(self._endpoints, dial_timeout=CALL_SECONDS) as client:
@@ -278,7 +270,7 @@ class _Watcher:
                 if answer.events:
                     now = time.monotonic_ns()
                     for event in answer.events:
-                        self._recorder.seen_at.setdefault(event.kv.mod_revision, now)
+                        self._recording.seen_at.setdefault(event.kv.mod_revision, now)
                     self.received.responses.append(answer.events)
                     self.received.reached = max(self.received.reached, answer.events[-1].kv.mod_revision)
                 else:

@@ -2,16 +2,13 @@
 
 import random
 import time
-from typing import TYPE_CHECKING
 
 from raftkv.checkers.history import ClientOperation, marked
 from raftkv.checkers.responses import LOGGED
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
 from raftkv.client import requests as req
 from raftkv.status import StatusError
-
-if TYPE_CHECKING:
-    from raftkv.testing.workload.recorder import Recorder
+from raftkv.testing.workload.recording import Recording
 
 CALL_SECONDS = 1.0
 
@@ -22,11 +19,11 @@ class RecordingClient:
     If it is `pinned`, this class chooses the member. Otherwise, the Python client does.
     """
 
-    def __init__(self, recorder: "Recorder", number: int, *, member: int | None = None, pinned: bool) -> None:
-        self.recorder = recorder
+    def __init__(self, recording: Recording, number: int, *, member: int | None = None, pinned: bool) -> None:
+        self.recording = recording
         self.number = number
-        self.rng = random.Random(f"{recorder.seed}/{number}")
-        endpoints = recorder.endpoints[:]
+        self.rng = random.Random(f"{recording.seed}/{number}")
+        endpoints = recording.endpoints[:]
         self.rng.shuffle(endpoints)
         self._moves = member is None
         self.member = number % len(endpoints) if member is None else member
@@ -37,21 +34,21 @@ class RecordingClient:
         self, kind: str, rpc: req.Rpc[req.Q, req.A], request: req.Q, timeout: float = CALL_SECONDS
     ) -> ClientOperation:
         """Make a call and record it, whatever its outcome."""
-        recorder = self.recorder
+        recording = self.recording
         operation = self.begin(kind, request)
         sent = type(request).FromString(marked(request, operation.number)) if kind in LOGGED else request
-        endpoint = recorder.endpoints[self.member] if self.pinned else None
+        endpoint = recording.endpoints[self.member] if self.pinned else None
         try:
             operation.response = await self.client.call(rpc, sent, timeout=timeout, endpoint=endpoint)
             operation.returned = time.monotonic_ns()
-            recorder.revision = max(recorder.revision, operation.response.header.revision)
+            recording.note_revision(operation.response.header.revision)
         except ClientError as error:
             self.failed(operation, error)
         return operation
 
     def begin(self, kind: str, request: req.Q) -> ClientOperation:
         """Record a request that is about to be sent."""
-        operations = self.recorder.history.operations
+        operations = self.recording.history.operations
         member = self.member if self.pinned else -1
         operation = ClientOperation(len(operations) + 1, self.number, member, kind, request, time.monotonic_ns())
         operations.append(operation)
@@ -61,7 +58,7 @@ class RecordingClient:
         """Record an error, and choose another member."""
         operation.returned = time.monotonic_ns()
         if isinstance(error, Refused | NotConnected):
-            self.recorder.definite.add(operation.number)
+            self.recording.definite.add(operation.number)
         operation.error = StatusError(error.code, error.message)
         if self._moves:
-            self.member = self.rng.randrange(len(self.recorder.endpoints))
+            self.member = self.rng.randrange(len(self.recording.endpoints))
