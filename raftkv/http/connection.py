@@ -11,10 +11,10 @@ from collections.abc import Callable
 from raftkv.http import frames, limits
 from raftkv.http.asgi import DIRECT, ASGIApp
 from raftkv.http.frames import ErrorCode, ProtocolError
-from raftkv.http.http2 import MAX_BLOCK_BYTES, Http2Connection, unpadded
+from raftkv.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.http.limits import SLICE_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
 from raftkv.http.requests import HeaderReader, address_of, connection_scope
-from raftkv.http.stream import Stream
+from raftkv.http.stream import Stream, StreamOwner
 
 logger = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ A client receives at most one window per iteration. grpc-go enlarges its window 
 than ever before. After one fast response from an idle member, the window would stay too small for a busy one."""
 
 
-class Connection(Http2Connection[Stream]):
+class Connection(StreamOwner):
     """The server side of a connection.
 
     Invariants:

@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
+from abc import abstractmethod
 from collections.abc import Coroutine, MutableMapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftkv.http.asgi import BodyCallback, Headers
 from raftkv.http.frames import (
@@ -16,11 +17,8 @@ from raftkv.http.frames import (
     header_block,
     header_frames,
 )
-from raftkv.http.http2 import SendQueue
+from raftkv.http.http2 import Http2Connection, SendQueue
 from raftkv.http.requests import Request
-
-if TYPE_CHECKING:
-    from raftkv.http.connection import Connection
 
 logger = logging.getLogger(__name__)
 
@@ -47,7 +45,7 @@ class Stream(SendQueue):
     2. After `close`, nothing is written, and no received data is kept.
     """
 
-    def __init__(self, connection: "Connection", stream_id: int, receive_window: int, request: Request) -> None:
+    def __init__(self, connection: "StreamOwner", stream_id: int, receive_window: int, request: Request) -> None:
         super().__init__(stream_id)
         self._connection = connection
         self.scope = request.scope
@@ -290,6 +288,29 @@ class Stream(SendQueue):
             _wake(self._receive_waiter)
         if self._send_waiter is not None:
             _wake(self._send_waiter)
+
+
+class StreamOwner(Http2Connection[Stream]):
+    """What a stream needs of its connection: the sending side of HTTP/2, and methods that take its progress.
+
+    This is a base class instead of a protocol, because mypyc looks up the methods of a protocol by name at each call.
+    """
+
+    @abstractmethod
+    def consume(self, stream: Stream, size: int) -> None:
+        """Return the flow-control window for `size` bytes of request data that the application has read."""
+
+    @abstractmethod
+    def expect_progress(self, stream: Stream) -> None:
+        """Watch a stream whose response is complete, but still waits for the client."""
+
+    @abstractmethod
+    def response_sent(self, stream: Stream) -> None:
+        """Close a stream whose response is sent completely."""
+
+    @abstractmethod
+    def finished(self, stream: Stream) -> None:
+        """Forget a stream after the application has finished."""
 
 
 def _wake(waiter: "asyncio.Future[None]") -> None:
