@@ -12,7 +12,6 @@ does. Most handlers finish before that, and a proposal cannot be withdrawn.
 import asyncio
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 
 from raftkv.http.asgi import (
     BODY_COMPLETE,
@@ -30,20 +29,13 @@ from raftkv.http.asgi import (
 from raftkv.http.limits import ServerLoad
 from raftkv.http.stream import Stream
 from raftkv.rpc.cancellation import Deadlines, Disconnected, TaskCancelScope, deadline_of
-from raftkv.rpc.counters import ClientVersionCounter, MethodCounters
+from raftkv.rpc.counters import ClientVersionCounter
 from raftkv.rpc.framing import (
-    PIECE_BYTES,
-    PREFIX_BYTES,
-    ChunkedMessage,
     Deframer,
-    FramedMessages,
-    Response,
-    frame_response,
     single_message,
 )
 from raftkv.rpc.inflight import (
     ByteReservation,
-    check_response_fits,
     inflight_bytes_exceeded,
     too_many_streams,
     with_body_deadline,
@@ -51,13 +43,11 @@ from raftkv.rpc.inflight import (
 from raftkv.rpc.method import Context, Kind, Method
 from raftkv.rpc.requests import UNCOUNTED_BYTES, Requests
 from raftkv.rpc.responses import (
-    EMPTY_BODY,
-    START,
     forward,
-    send_all_but_last,
     send_error,
     send_status,
 )
+from raftkv.rpc.stream_responses import StreamResponses
 from raftkv.rpc.unary_call import UnaryCall
 from raftkv.status import Code, StatusError
 
@@ -229,7 +219,7 @@ class App:
         except Disconnected:
             pass
         except Exception as error:
-            code = await send_error(send, error, method, started=responses.started)
+            code = await send_error(send, error, method.handler, started=responses.started)
         finally:
             load.streams -= counts
             if code is not None:
@@ -280,7 +270,7 @@ class App:
         direct: Stream | None,
         encoding: bytes,
         context: Context,
-        responses: "StreamResponses",
+        responses: StreamResponses,
     ) -> None:
         """Run the handler and send its responses."""
         cancel_scope = context.cancel_scope
@@ -318,83 +308,6 @@ class App:
                 requests.close()
             else:
                 reader.cancel()
-
-
-@dataclass(eq=False)
-class StreamResponses:
-    """Sends the responses of a streaming call.
-
-    A handler yields messages for `send`. If raftkv's server received the request, it may also call this object to send
-    messages immediately, from outside the handler. These do not wait for earlier ones, so check `congested`.
-    """
-
-    _send: Send
-    _max_bytes: int
-    _calls: MethodCounters
-    _load: ServerLoad
-    _direct: Stream | None
-    started: bool = False
-    _busy: bool = False
-    """Whether a message is partly sent, so that nothing else may be sent."""
-
-    async def start(self) -> None:
-        self.started = True
-        try:
-            await self._send(START)
-            # Servers keep the headers until the body starts, because the response may consist of a single header block.
-            await self._send(EMPTY_BODY)
-        except OSError as error:
-            raise Disconnected from error
-
-    async def send(self, message: Response | FramedMessages) -> None:
-        """Send a message and wait until the server has taken it."""
-        body: bytes | ChunkedMessage
-        if isinstance(message, FramedMessages):
-            body, count = message.data, message.count
-            if len(body) > PIECE_BYTES:
-                body = ChunkedMessage(body)
-        else:
-            body, count = frame_response(message, self._max_bytes), 1
-        size = len(body)
-        if not self.started:
-            await self.start()
-        self._busy = True
-        try:
-            if isinstance(body, ChunkedMessage):
-                check_response_fits(self._load, size)
-                body = await send_all_but_last(self._send, body, self._load)
-            await self._send({"type": "http.response.body", "body": body, "more_body": True})
-        except OSError as error:
-            raise Disconnected from error
-        finally:
-            self._busy = False
-        self._count(size, count)
-
-    def _count(self, size: int, count: int) -> None:
-        self._calls.sent += count
-        self._calls.sent_bytes += size - count * PREFIX_BYTES
-
-    def available_window(self) -> int:
-        """Return how many bytes can be sent now; 0 while earlier responses wait."""
-        return 0 if self._busy or self._direct is None else self._direct.available_window()
-
-    @property
-    def congested(self) -> bool:
-        """Whether earlier responses wait for the client, or the client has disconnected."""
-        return self._busy or self._direct is None or self._direct.closed or bool(self._direct.unsent)
-
-    async def drained(self) -> None:
-        """Wait until earlier responses are sent. Raise Disconnected if the client disconnects."""
-        assert self._direct is not None
-        await self._direct.drained()
-        if self._direct.closed:
-            raise Disconnected
-
-    def __call__(self, messages: FramedMessages) -> None:
-        """Send messages now."""
-        assert self._direct is not None
-        self._direct.write(messages.data)
-        self._count(len(messages.data), messages.count)
 
 
 def _context(scope: Scope, headers: dict[bytes, bytes]) -> Context:

@@ -5,7 +5,7 @@ import binascii
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftkv.http.limits import ServerLoad
 from raftkv.rpc.cancellation import TaskCancelScope
@@ -13,10 +13,8 @@ from raftkv.rpc.counters import MethodCounters
 from raftkv.rpc.framing import PREFIX_BYTES, ChunkedMessage, FramedMessages, Response, frame_response
 from raftkv.rpc.inflight import check_response_fits
 from raftkv.rpc.requests import Incoming, Requests
+from raftkv.rpc.stream_responses import StreamResponses
 from raftkv.status import Code
-
-if TYPE_CHECKING:
-    from raftkv.rpc.app import StreamResponses
 
 
 class Kind(Enum):

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from raftkv.http.asgi import Send
 from raftkv.http.limits import ServerLoad
 from raftkv.rpc.framing import ChunkedMessage, FramedMessages, percent_encode
-from raftkv.rpc.method import Method
 from raftkv.status import Code, StatusError
 
 logger = logging.getLogger(__name__)
@@ -24,17 +23,17 @@ READ_SECONDS = 60.0
 """Maximum time in which a client may read nothing of a large response."""
 
 
-def to_status(error: Exception, method: Method) -> StatusError:
+def to_status(error: Exception, handler: Callable[..., object]) -> StatusError:
     """Return the status for an exception of a handler. Anything but a `StatusError` is a bug and logged."""
     if isinstance(error, StatusError):
         return error
-    logger.error("%s failed", getattr(method.handler, "__qualname__", "a handler"), exc_info=error)
+    logger.error("%s failed", getattr(handler, "__qualname__", "a handler"), exc_info=error)
     return StatusError(Code.INTERNAL, f"internal error: {type(error).__name__}")
 
 
-async def send_error(send: Send, error: Exception, method: Method, *, started: bool) -> Code:
-    """End a call with the status for an exception, and return its code."""
-    status = to_status(error, method)
+async def send_error(send: Send, error: Exception, handler: Callable[..., object], *, started: bool) -> Code:
+    """End a call with the status for an exception of a handler, and return its code."""
+    status = to_status(error, handler)
     await send_status(send, status, started=started)
     return status.code
 

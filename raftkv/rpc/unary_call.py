@@ -133,7 +133,7 @@ class UnaryCall(CancelScope):
             self._end(Code.CANCELED, None)
         else:
             # The traceback refers to this call, so keeping it would create a reference cycle.
-            status = to_status(error, self._method).with_traceback(None)
+            status = to_status(error, self._method.handler).with_traceback(None)
             self._end(status.code, status)
 
     def _end(self, code: Code, unsent: Outcome | None) -> None:
