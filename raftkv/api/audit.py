@@ -102,7 +102,7 @@ def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], 
                 renewed.add(lease)
             write(context, message_fields(request), stage="message", revision=revision(), code=GO_NAMES[code])
 
-        context.on_request = on_request
+        context.observe_requests(on_request)
         return stream(requests, context, {})
 
     return method.intercept(unary=unary, server_stream=server_stream, bidi=bidi)

@@ -100,11 +100,9 @@ class LeaseService:
             try:
                 self._replica.authorizer.check_renewal(await authenticate(self._replica, context), lease_id)
             except errors.EtcdError as error:
-                if context.on_request is not None:
-                    context.on_request(wanted, error.code)
+                context.report_request(wanted, error.code)
                 raise
-        if context.on_request is not None:
-            context.on_request(wanted, Code.OK)
+        context.report_request(wanted, Code.OK)
         # The header is encoded before the renewal, at a revision at which the lease existed.
         start = self._replica.header() + int_field(_KEEP_ALIVE_ID, lease_id)
         return start, self._leases.renew(lease_id)

@@ -204,8 +204,7 @@ class _Stream:
         self._half_closed = True
 
     def _record(self, request: rpc_pb2.WatchRequest, code: Code) -> None:
-        if self._context.on_request is not None:
-            self._context.on_request(request, code)
+        self._context.report_request(request, code)
 
     async def _refusal(self, request: rpc_pb2.WatchCreateRequest) -> errors.EtcdError | None:
         """Return why the caller may not watch this range, or None if it may."""

@@ -77,7 +77,7 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
 from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import StoreCopy, settle_at_start
-from raftkv.rpc import App, ClientVersionCounter, Context, Method, Requests
+from raftkv.rpc import App, ClientVersionCounter, Context, Method, Multiplexer, Requests
 from raftkv.status import Code, StatusError
 from raftkv.wal import CorruptLog, Wal, WalContents
 from raftkv.wal.disk import OsDisk, free_bytes
@@ -337,11 +337,11 @@ class Member:
         }
         load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
         app = App(methods, load=load, urgent=methods)
-        app.http = Router(
+        http = Router(
             peer_pages(identity.cluster_id, lambda: self._replica.membership.members if self._replica else ())
         )
         assert self._peers is not None
-        await self._peers.serve(app, load)
+        await self._peers.serve(Multiplexer(app, http), load)
 
     async def _receive(self, batches: Requests, context: Context) -> bytes:
         return await self._started_transport().receive(batches, context)
@@ -448,14 +448,14 @@ class Member:
         app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)
         gateway = Gateway(app, max_receive_bytes=max_receive_bytes, load=load) if config.enable_grpc_gateway else None
         pages = client_pages(checks, metrics.render, debug=config.enable_pprof)
-        app.http = Router(
+        http = Router(
             pages | {"/debug/vars": partial(variables_page, replica)},
             gateway=gateway,
             origins=config.cors,
             auth_enabled=lambda: replica.auth.enabled,
         )
         assert self._clients is not None
-        await self._clients.serve(app, load, ping_seconds=config.grpc_keepalive_min_time_seconds)
+        await self._clients.serve(Multiplexer(app, http), load, ping_seconds=config.grpc_keepalive_min_time_seconds)
 
     # Threads
 

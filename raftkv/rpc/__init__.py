@@ -8,6 +8,7 @@ from raftkv.rpc.app import App
 from raftkv.rpc.counters import ClientVersionCounter
 from raftkv.rpc.framing import ChunkedMessage, FramedMessages, Response
 from raftkv.rpc.method import Context, Kind, Method
+from raftkv.rpc.multiplexer import Multiplexer
 from raftkv.rpc.requests import Incoming, Requests
 from raftkv.rpc.responses import close_stream, respond_after
 from raftkv.rpc.unary_call import Deferred
@@ -22,6 +23,7 @@ __all__ = [
     "Incoming",
     "Kind",
     "Method",
+    "Multiplexer",
     "Requests",
     "Response",
     "close_stream",

@@ -56,7 +56,7 @@ _NOT_POST = (405, b"gRPC calls are POST requests\n", (*TEXT, (b"allow", b"POST")
 
 
 class App:
-    """Serves gRPC methods by path. Other requests are passed to the ASGI application `http`, if it is set."""
+    """Serves gRPC methods by path, and refuses other requests. `Multiplexer` adds another application to its port."""
 
     def __init__(
         self,
@@ -80,7 +80,6 @@ class App:
         self._client_versions = client_versions
         self._load = load or ServerLoad()
         self._urgent = frozenset(urgent)
-        self.http: ASGIApp | None = None
         self._deadlines = Deadlines()
         self._streams: set[TaskCancelScope] = set()
         self._stopping = False
@@ -97,11 +96,8 @@ class App:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":
-            if self.http is None:
-                await receive()
-                await send({"type": "websocket.close"})
-            else:
-                await self._pass_to_http(self.http, scope, receive, send)
+            await receive()
+            await send({"type": "websocket.close"})
             return
         if scope["type"] != "http":
             # Without a response, servers continue without the lifespan protocol.
@@ -111,10 +107,16 @@ class App:
         problem = self._not_grpc(scope, headers.get(b"content-type", b""))
         if problem is None:
             await self._call(scope, receive, send, headers)
-        elif problem[0] == 404 and self.http is not None:
-            await self._pass_to_http(self.http, scope, receive, send)
         else:
             await respond(send, *problem)
+
+    def claims(self, scope: Scope) -> bool:
+        """Return whether a request is meant to be a gRPC call: it has the path of a method or gRPC's content type."""
+        if scope["type"] == "websocket":
+            return False
+        if scope["path"] in self._methods:
+            return True
+        return _GRPC_TYPE.match(dict(scope["headers"]).get(b"content-type", b"")) is not None
 
     def try_inline(self, request: Stream) -> bool:
         """Handle a request without a task if it is an uncompressed unary call."""
@@ -157,8 +159,8 @@ class App:
             return _NOT_POST
         return 415, b'invalid gRPC request content-type "' + content_type + b'"\n', TEXT
 
-    async def _pass_to_http(self, http: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass on a request that is not a gRPC call. It counts as an open stream if it is incomplete."""
+    async def pass_on(self, http: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+        """Let `http` serve a request that is not a gRPC call. It counts as an open stream if it is incomplete."""
         if scope["type"] == "http" and _body_complete(scope):
             await http(scope, receive, send)
             return
@@ -195,7 +197,10 @@ class App:
                 if encoding and encoding not in (b"identity", b"gzip"):
                     text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding.decode("latin-1")}"'
                     raise StatusError(Code.UNIMPLEMENTED, text)
-                context = _context(scope, headers)
+                if is_unary:
+                    context = _context(scope, headers)
+                else:
+                    context = _context(scope, headers, cancel_scope, None if direct is None else responses)
                 if load.bytes >= load.max_bytes and path not in self._urgent:
                     load.refused_calls += 1
                     raise inflight_bytes_exceeded()
@@ -206,7 +211,6 @@ class App:
                 if is_unary:
                     message = await self._read_request(receive, direct, encoding)
                 else:
-                    context.cancel_scope = cancel_scope
                     await self._stream(method, receive, direct, encoding, context, responses)
             if is_unary:
                 # From here on, the call counts its own status.
@@ -291,8 +295,6 @@ class App:
             await requests.read_all_now()
         else:
             reader = asyncio.get_running_loop().create_task(requests.read())
-        if direct is not None:
-            context.push = responses
         self._streams.add(cancel_scope)
         try:
             if method.kind is Kind.CLIENT_STREAM:
@@ -310,11 +312,16 @@ class App:
                 reader.cancel()
 
 
-def _context(scope: Scope, headers: dict[bytes, bytes]) -> Context:
+def _context(
+    scope: Scope,
+    headers: dict[bytes, bytes],
+    cancel_scope: TaskCancelScope | None = None,
+    push: StreamResponses | None = None,
+) -> Context:
     """Return the context of a call. Raise StatusError if its timeout is 0 or malformed."""
     timeout = headers.get(b"grpc-timeout")
     deadline = None if timeout is None else deadline_of(timeout)
-    return Context(scope["headers"], scope.get("client"), deadline, scope.get(CERTIFICATE_USER, ""))
+    return Context(scope["headers"], scope.get("client"), deadline, scope.get(CERTIFICATE_USER, ""), cancel_scope, push)
 
 
 def _stopping() -> StatusError:

@@ -22,14 +22,13 @@ class CancelScope:
     The reason distinguishes this cancellation from others. Call `close` when the call ends.
     """
 
-    __slots__ = ("_future", "_groups", "_reason", "timer")
+    __slots__ = ("_future", "_groups", "_reason", "_timer")
 
     def __init__(self) -> None:
         self._future: asyncio.Future[Any] | None = None
         self._reason: Exception | None = None
         self._groups: tuple[dict[CancelScope, None], ...] = ()
-        self.timer: asyncio.TimerHandle | None = None
-        """Cancelled by `close`."""
+        self._timer: asyncio.TimerHandle | None = None
 
     def __call__(self, reason: Exception) -> None:
         """End the call with this error, unless it already has one."""
@@ -42,13 +41,17 @@ class CancelScope:
         self._groups = (*self._groups, group)
         group[self] = None
 
+    def expire_at(self, deadline: float) -> None:
+        """End the call at a loop time (seconds) with a timer of its own, unless `close` is called earlier."""
+        self._timer = asyncio.get_running_loop().call_at(deadline, self, deadline_exceeded())
+
     def close(self) -> None:
         """Ignore later reasons, and leave all groups. Safe to call twice."""
         self._future = None
         for group in self._groups:
             group.pop(self, None)
-        if self.timer is not None:
-            self.timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
 
 
 class TaskCancelScope(CancelScope):
@@ -89,7 +92,7 @@ class Deadlines:
             loop = asyncio.get_running_loop()
             if deadline - loop.time() > NEAR_SECONDS:
                 # A group exists until its deadline, so groups with distant ones, which clients choose, would pile up.
-                scope.timer = loop.call_at(deadline, scope, deadline_exceeded())
+                scope.expire_at(deadline)
                 return
             group = self._groups[slot] = {}
             loop.call_at(slot * RESOLUTION_SECONDS, self._expire, slot)

@@ -20,6 +20,11 @@ class MethodCounters:
     durations: Histogram | None = None
     """Durations of the handlers, if they are measured (`with_timing`)."""
 
+    def measure_durations(self, bounds: tuple[float, ...]) -> Histogram:
+        """Create `durations` with these upper bounds of its buckets (seconds), and return it."""
+        self.durations = Histogram(bounds)
+        return self.durations
+
 
 class ClientVersionCounter:
     """Counts calls by the value of a header. Clients choose the values, so only the first few are distinguished."""

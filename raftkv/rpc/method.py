@@ -35,6 +35,8 @@ class Context:
         peer: tuple[str, int] | None,
         deadline: float | None,
         certificate_user: str = "",
+        cancel_scope: TaskCancelScope | None = None,
+        push: StreamResponses | None = None,
     ) -> None:
         self._headers = headers
         self._peer = peer
@@ -45,12 +47,20 @@ class Context:
         """User named by the client's certificate, or an empty string."""
         self.caller: Any = None
         """The authenticated caller; set by an interceptor."""
-        self.on_request: Callable[[Any, Code], None] | None = None
-        """Called by the handlers of request streams with each relevant request and its status; may raise."""
-        self.push: StreamResponses | None = None
+        self._on_request: Callable[[Any, Code], None] | None = None
+        self.push = push
         """Sends responses of a streaming call immediately, if the server supports it."""
-        self.cancel_scope: TaskCancelScope | None = None
+        self.cancel_scope = cancel_scope
         """Ends a streaming call from outside; None for unary calls."""
+
+    def observe_requests(self, observer: Callable[[Any, Code], None]) -> None:
+        """Pass the requests that the handler of a stream reports to `observer`, which may raise to refuse one."""
+        self._on_request = observer
+
+    def report_request(self, request: Any, code: Code) -> None:
+        """Report a relevant request of a stream and its status. Raise what the observer raises, if there is one."""
+        if self._on_request is not None:
+            self._on_request(request, code)
 
     @property
     def peer(self) -> str:

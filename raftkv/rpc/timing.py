@@ -4,7 +4,6 @@ import time
 from collections.abc import AsyncIterator
 from typing import Any
 
-from raftkv.observe.histogram import Histogram
 from raftkv.rpc.framing import FramedMessages, Response
 from raftkv.rpc.method import Context, Method
 from raftkv.rpc.responses import close_stream
@@ -15,7 +14,7 @@ BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 def with_timing(method: Method) -> Method:
     """Return a method that records the duration of each call in `calls.durations`; of a stream, from start to end."""
-    times = method.calls.durations = Histogram(BOUNDS)
+    times = method.calls.measure_durations(BOUNDS)
     handler = method.handler
 
     async def unary(request: Any, context: Context) -> Response:

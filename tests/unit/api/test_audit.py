@@ -142,8 +142,7 @@ def request_callback(log: Log) -> Callable[[Any, Code], None]:
     """Return the callback that receives the requests of a stream."""
     call_context = context()
     wrapped(WATCH, Method.bidi(Call().stream), log)(b"", call_context)
-    assert call_context.on_request is not None
-    return call_context.on_request
+    return call_context.report_request
 
 
 def test_watchers_and_first_renewals_are_refused_while_the_audit_log_fails() -> None:

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from raftkv.gateway import Gateway
 from raftkv.http import HttpServer, listen
-from tests.unit.gateway.service import LIMIT, Service
+from raftkv.rpc import Multiplexer
+from tests.unit.gateway.service import Service
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
@@ -19,9 +19,8 @@ def test_a_call_ends_when_its_client_disconnects(leave: Callable[[asyncio.Stream
         served = []
         try:
             for one in (service, staying):
-                _, app = one.gateway()
-                app.http = Gateway(app, max_receive_bytes=LIMIT)
-                served.append(HttpServer(app, listen(host, 0), grace_seconds=1.0))
+                gateway, app = one.gateway()
+                served.append(HttpServer(Multiplexer(app, gateway), listen(host, 0), grace_seconds=1.0))
                 await served[-1].start()
             writers = [await watch(host, server) for server in served]
             leave(writers[0])

@@ -10,6 +10,7 @@ from h2.settings import SettingCodes
 from raftkv.gateway import Gateway
 from raftkv.gateway.router import PageResponse, Router
 from raftkv.http import HttpServer, ServerLoad, listen
+from raftkv.rpc import Multiplexer
 from tests.unit.gateway.service import LIMIT, Service
 from tests.unit.rpc.wire import WAIT_SECONDS, Wire, connect
 from tests.unit.rpc.wire import Answer as WireAnswer
@@ -31,8 +32,8 @@ async def serving(max_streams: int, **settings: int) -> AsyncIterator[tuple[Serv
     async def page(query: object) -> PageResponse:
         return PageResponse(200, b"%d open" % load.streams)
 
-    app.http = Router({"/page": page}, gateway=gateway, origins=["*"])
-    server = HttpServer(app, listen("127.0.0.1", 0), grace_seconds=1.0, load=load)
+    http = Router({"/page": page}, gateway=gateway, origins=["*"])
+    server = HttpServer(Multiplexer(app, http), listen("127.0.0.1", 0), grace_seconds=1.0, load=load)
     await server.start()
     try:
         async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
