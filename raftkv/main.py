@@ -47,11 +47,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         config = parse(arguments, os.environ)
         failpoints.armed()
     except HelpRequested:
-        print(help_text([(f"{name} {command.arguments}", command.summary) for name, command in COMMANDS.items()]))
-        return 0
+        return _print(help_text([(f"{name} {one.arguments}", one.summary) for name, one in COMMANDS.items()]))
     except VersionRequested:
-        print(versions())
-        return 0
+        return _print(versions())
     except UnexpectedArgument as error:
         return _refuse(f"{error}, and the commands are {', '.join(COMMANDS)}; see `raftkv --help`")
     except (ConfigError, ValueError, OSError) as error:
@@ -96,6 +94,20 @@ def _refuse(problem: object) -> int:
     return 1
 
 
+def _print(text: str) -> int:
+    try:
+        print(text, flush=True)
+    except BrokenPipeError:
+        return _reader_gone()
+    return 0
+
+
+def _reader_gone() -> int:
+    """Discard further output after the reader has closed the pipe. Python would fail again when it flushes at exit."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    return 1
+
+
 def _wal(arguments: Sequence[str]) -> int:
     if any(argument in ("-h", "--help") for argument in arguments):
         print(WAL_USAGE)
@@ -110,9 +122,7 @@ def _wal(arguments: Sequence[str]) -> int:
         problem = dump(inner if os.path.isdir(inner) else arguments[1], sys.stdout)
         sys.stdout.flush()
     except BrokenPipeError:
-        # The reader has closed the pipe. Without this, Python would fail again when it flushes at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return 1
+        return _reader_gone()
     except OSError as error:
         problem = f"cannot read {error.filename}: {(error.strerror or str(error)).lower()}"
     return 0 if problem is None else _refuse(problem)
