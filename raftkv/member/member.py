@@ -50,6 +50,7 @@ from raftkv.member.assembly import (
     replica_options,
 )
 from raftkv.member.data_dir import DataDir, disk_error, member_directory
+from raftkv.member.first_election import hold_first_election
 from raftkv.member.first_start import (
     bootstrap,
     check_store_exists,
@@ -198,6 +199,7 @@ class Member:
         # From now on these pages read the store, so they must end before it closes.
         self._exit.push_async_callback(monitors.stop)
         await self._serve_clients(replica, transport, audit)
+        self._run(hold_first_election(replica.node, transport.is_connected, replica.wake))
         self._run_tasks(replica)
 
     def _run_tasks(self, replica: Replica) -> None:
