@@ -5,16 +5,11 @@ import os
 import signal
 import sys
 from collections.abc import Generator, Iterator
-from pathlib import Path
 
 import pytest
 
 from raftkv.observe.build_info import COMPILED
 from tests.support import measuring, secrets, skips
-from tests.support.run_lock import run_lock
-
-ENTRY, SHARED = Path(__file__), Path(__file__).with_name("__init__.py")
-"""Existing files that the workers lock."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -56,15 +51,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if COMPILED and (marker := item.get_closest_marker("plain_python")):
             item.add_marker(pytest.mark.skip(reason=f"needs plain Python: {marker.args[0]}"))
-
-
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Run a test that is marked `alone` only while no other worker runs a test."""
-    if "PYTEST_XDIST_WORKER" not in os.environ:
-        return (yield)
-    with run_lock(ENTRY, SHARED, alone=item.get_closest_marker("alone") is not None):
-        return (yield)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -157,17 +157,21 @@ class MemberProcess:
     def wait_started(self) -> None:
         """Wait until the member responds, which needs no quorum. Raises MemberExited or TimeoutError."""
 
-        def responds() -> bool:
+        def started() -> bool:
             self._check_running()
-            if self._tls is not None:
-                return bool(self.status())
-            connection = http.client.HTTPConnection(self.direct_endpoint, timeout=5.0)
-            with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(connection):
-                connection.request("GET", "/version")
-                return bool(connection.getresponse().read())
-            return False
+            return bool(self.status()) if self._tls else self.responds("/version")
 
-        until(responds, f"{self} has started", pause=_POLL_SECONDS)
+        until(started, f"{self} has started", pause=_POLL_SECONDS)
+
+    def responds(self, path: str, seconds: float = 5.0) -> bool:
+        """Return whether a page of a member without TLS, such as `/readyz`, has the status 200 within `seconds`."""
+        connection = http.client.HTTPConnection(self.direct_endpoint, timeout=seconds)
+        with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(connection):
+            connection.request("GET", path)
+            with connection.getresponse() as response:
+                response.read()
+                return response.status == http.HTTPStatus.OK
+        return False
 
     def wait_ready(self, **options: Any) -> None:
         """Wait until the member serves linearizable reads. Raises MemberExited or TimeoutError."""

@@ -28,7 +28,7 @@ from raftkv.peer.unary import ConnectionPool
 from raftkv.wal.disk import OsDisk
 from tests.support import virtual
 from tests.support.disk import WrappedDisk
-from tests.support.processes import CALL_SECONDS, Cluster, Process, cluster, free_ports, wait_log
+from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
 from tests.support.restoring import raftctl
 
 
@@ -289,3 +289,16 @@ def test_a_member_that_waits_for_the_others_answers_probes_and_logs_why(new_thre
     new_three.wait_ready(member)
     assert get("/readyz")[0] == 200
     assert b"\netcd_server_has_leader 1\n" in get("/metrics")[1]
+
+
+def test_the_first_election_does_not_wait_for_the_election_timeout(tmp_path: Path) -> None:
+    """An election after a timeout would be won by any member, and not within 50 seconds."""
+    with Cluster(tmp_path, 3, *STABLE_LEADER) as three:
+        for member in three.members:
+            member.start()
+        for member in three.members:
+            member.wait_started()
+        leader = three.leader(timeout=45.0)
+        three.wait_ready()
+        assert leader.id == min(member.id for member in three.members)
+        assert leader.status().raftTerm == 1

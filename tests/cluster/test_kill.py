@@ -14,9 +14,10 @@ import pytest
 from google.protobuf import json_format
 
 from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.testing import until
 from tests.cluster.agreement import assert_equal, check_agreement, check_writes
 from tests.support.objects import Writers
-from tests.support.processes import Cluster, Process, cluster, retry
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster
 
 TRANSFERRING = "transferring leadership to member "
 
@@ -67,27 +68,27 @@ def test_acknowledged_objects_survive_a_kill_of_all_members(three: Cluster) -> N
     assert len(contents) >= 1_500
 
 
-@pytest.mark.alone
-def test_writes_continue_within_two_election_timeouts_of_the_leaders_death(three: Cluster) -> None:
+def test_writes_continue_after_the_leaders_death(three: Cluster) -> None:
     with three.client() as client:
         client.put("before", "1")
+    three.leader().kill()
+    with three.client() as client:
+        until(lambda: client.put("after", "1"), "the new leader accepts a write")
+        assert client.get("before") is not None
 
-    def kill_leader() -> None:
-        leader = three.leader()
-        leader.kill()
-        # A proposal waits for a leader, so the call returns when the new leader has committed it.
-        with three.client() as client:
-            started = time.monotonic()
-            client.put("after", "1")
-            seconds = time.monotonic() - started
-            assert client.get("before") is not None
-        leader.start()
-        three.wait_ready(leader)
-        # Two election timeouts take two seconds. The limit is higher for a busy machine.
-        assert seconds < 6.0
-        print(f"writes continued after {seconds:.2f} s")
 
-    retry(3, kill_leader)
+@pytest.mark.soak
+def test_writes_continue_within_two_election_timeouts_of_the_leaders_death(three: Cluster) -> None:
+    """tests/simulation/test_cluster.py checks the exact limit in virtual time."""
+    three.leader().kill()
+    # A proposal waits for a leader, so the call returns when the new leader has committed it.
+    with three.client() as client:
+        started = time.monotonic()
+        client.put("after", "1")
+        seconds = time.monotonic() - started
+    # Two election timeouts take two seconds. The limit is higher for a busy machine.
+    assert seconds < 6.0
+    print(f"writes continued after {seconds:.2f} s")
 
 
 def test_sigterm_transfers_leadership_and_exits_with_0(three: Cluster) -> None:
@@ -99,21 +100,15 @@ def test_sigterm_transfers_leadership_and_exits_with_0(three: Cluster) -> None:
         client.put("after", "1")
 
 
-def test_leadership_is_not_transferred_to_a_killed_member(three: Cluster) -> None:
-    def stop_leader(leader: Process) -> None:
-        before = leader.log().count(TRANSFERRING)
+def test_leadership_is_not_transferred_to_a_killed_member(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as three:
+        leader = three.leader()
         # The logs are equal, so if the leader did not know better, it would choose the member with the lower ID.
         killed, other = sorted(three.serving_members(leader), key=lambda member: member.member_id)
         three.kill_and_disconnect(killed)
         leader.stop()
-        transfers = leader.log().split(TRANSFERRING)[before + 1 :]
-        killed.start()
-        leader.start()
-        for member in three.members:
-            three.wait_ready(member)
+        transfers = leader.log().split(TRANSFERRING)[1:]
         assert [words.split()[0] for words in transfers] == [f"{other.member_id:x}"]
-
-    three.with_stable_leader(stop_leader)
 
 
 def test_a_killed_member_catches_up_after_a_restart(three: Cluster) -> None:

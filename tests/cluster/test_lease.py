@@ -3,16 +3,20 @@
 import asyncio
 import contextlib
 import signal
+import statistics
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+from raftkv import errors
 from raftkv.client import AsyncClient, Client, ClientError, Lease
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
-from tests.support.processes import Cluster, Process, cluster, retry
+from raftkv.testing import until
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster
 from tests.unit.rpc.wire import connect, message
 
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -108,6 +112,7 @@ def test_a_leader_without_a_majority_neither_renews_nor_expires_leases(three: Cl
         assert wait_gone(client, "expiring", SHORT + LATE_SECONDS) - resumed >= SHORT
 
 
+@pytest.mark.soak
 def test_a_lease_expires_within_two_seconds_of_its_ttl_under_a_stable_leader(three: Cluster) -> None:
     """Only the median counts, because a busy machine may delay some of them."""
     late: list[float] = []
@@ -117,10 +122,7 @@ def test_a_lease_expires_within_two_seconds_of_its_ttl_under_a_stable_leader(thr
             granted = time.monotonic()
             client.put("expiring", "v", lease=lease.ID)
             late.append(wait_gone(client, "expiring", SHORT + LATE_SECONDS) - granted - SHORT)
-            # Four of seven are enough.
-            if sum(seconds <= 2 for seconds in late) == 4:
-                return
-    raise AssertionError(f"late by {late} seconds")
+    assert statistics.median(late) <= 2, f"late by {late} seconds"
 
 
 def test_a_lease_can_be_renewed_on_every_member_immediately_after_its_grant(three: Cluster) -> None:
@@ -239,31 +241,13 @@ async def _fill(endpoints: str, leases: int, keys: int, ttl: int) -> None:
         await asyncio.gather(*(work() for _ in range(100)))
 
 
-def fill_in_time(leader: Process, leases: int, ttl: int) -> float | None:
-    """Return the seconds needed to grant leases with ten keys each, or None if some expired before the end."""
-    started = time.monotonic()
-    with contextlib.suppress(ClientError):
-        asyncio.run(_fill(leader.endpoint, leases, 10, ttl))
-        filled = time.monotonic() - started
-        return filled if filled < ttl else None
-    return None
-
-
-def wait_empty(client: Client, seconds: float) -> None:
-    deadline = time.monotonic() + seconds
-    while client.leases().leases or client.range("", prefix=True, count_only=True).count:
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def expire_together(three: Cluster, leases: int, *, ttl: int, limit: float) -> None:
     """Check that all leases are granted before any expires, that all expire, and that no leader is elected."""
     leader = three.leader()
     with three.client() as client:
-        while (filled := fill_in_time(leader, leases, ttl)) is None:
-            # A slow machine needs a longer TTL.
-            ttl *= 3
-            wait_empty(client, ttl + limit)
+        started = time.monotonic()
+        asyncio.run(_fill(leader.endpoint, leases, 10, ttl))
+        filled = time.monotonic() - started
         term = client.status(leader.endpoint).raftTerm
         assert client.range("", prefix=True, count_only=True).count == leases * 10
         deadline = time.monotonic() + ttl + limit
@@ -279,9 +263,21 @@ def expire_together(three: Cluster, leases: int, *, ttl: int, limit: float) -> N
         print(f"{leases} leases of 10 keys: granted in {filled:.1f} s, expired in {took:.1f} s")
 
 
-@pytest.mark.alone
-def test_many_leases_that_expire_together_cause_no_election(three: Cluster) -> None:
-    retry(3, lambda: expire_together(three, 200, ttl=5, limit=60))
+def test_many_leases_expire_together_each_in_one_revision(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1) as one, one.client() as client:
+        first, attached = client.status().header.revision, 0
+        end = time.monotonic() + SHORT
+        for _ in range(200):
+            lease_id = client.lease_grant(max(1, round(end - time.monotonic()))).ID
+            puts = [rpc_pb2.PutRequest(key=b"%d/%d" % (lease_id, number), lease=lease_id) for number in range(10)]
+            # A stall of the machine may outlast the lease.
+            with contextlib.suppress(errors.LeaseNotFound):
+                client.txn(rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put) for put in puts]))
+                attached += 1
+        until(lambda: not client.leases().leases, "all leases have expired")
+        left = client.range("", prefix=True, count_only=True)
+        assert attached
+        assert (left.count, left.header.revision) == (0, first + 2 * attached)
 
 
 SAMPLE = 1000
@@ -340,9 +336,9 @@ def revoke_at_once(three: Cluster, keys: int) -> None:
         print(f"a lease of {keys} keys: revoked in {took:.2f} s")
 
 
-@pytest.mark.alone
-def test_a_lease_of_many_keys_is_revoked_in_one_revision_and_without_an_election(three: Cluster) -> None:
-    retry(3, lambda: revoke_at_once(three, 5_000))
+def test_a_lease_of_many_keys_is_revoked_in_one_revision(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as three:
+        revoke_at_once(three, 5_000)
 
 
 @pytest.mark.soak

@@ -10,14 +10,14 @@ from raftkv.client import ClientError
 from raftkv.client.requests import HASH_KV, MOVE_LEADER, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster
 
 HASH = Rpc("/etcdserverpb.Maintenance/Hash", rpc_pb2.HashRequest, rpc_pb2.HashResponse, read=True)
 
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("cluster"), 3) as running:
+    with cluster(tmp_path_factory.mktemp("cluster"), 3, *STABLE_LEADER) as running:
         yield running
 
 
@@ -43,22 +43,18 @@ def hashes(three: Cluster, revision: int) -> list[rpc_pb2.HashKVResponse]:
 
 
 def test_leadership_is_transferred_to_the_given_member(three: Cluster) -> None:
-    def transfer(leader: Process) -> None:
-        target = next(member for member in three.members if member is not leader)
-        move(leader, member_id(target))
-        assert three.leader() is target
-        with leader.client() as client:
-            client.put("after", "the transfer")
-
-    three.with_stable_leader(transfer)
+    leader = three.leader()
+    target = next(member for member in three.members if member is not leader)
+    move(leader, member_id(target))
+    assert three.leader() is target
+    with leader.client() as client:
+        client.put("after", "the transfer")
 
 
 def test_a_follower_cannot_transfer_leadership(three: Cluster) -> None:
-    def attempt(leader: Process) -> None:
-        follower = next(member for member in three.members if member is not leader)
-        assert transfer_error(follower, member_id(follower)) == (Code.FAILED_PRECONDITION, "etcdserver: not leader")
-
-    three.with_stable_leader(attempt)
+    leader = three.leader()
+    follower = next(member for member in three.members if member is not leader)
+    assert transfer_error(follower, member_id(follower)) == (Code.FAILED_PRECONDITION, "etcdserver: not leader")
 
 
 def transfer_error(member: Process, target: int) -> tuple[Code, str] | None:
@@ -70,27 +66,20 @@ def transfer_error(member: Process, target: int) -> tuple[Code, str] | None:
 
 
 def test_leadership_is_transferred_only_to_a_voter(three: Cluster) -> None:
-    def attempt(leader: Process) -> None:
-        error = transfer_error(leader, 12345)
-        assert error is not None
-        assert error[1] == "etcdserver: bad leader transferee"
-
-    three.with_stable_leader(attempt)
+    leader = three.leader()
+    error = transfer_error(leader, 12345)
+    assert error is not None
+    assert error[1] == "etcdserver: bad leader transferee"
 
 
 def test_transferring_leadership_to_the_leader_changes_nothing(three: Cluster) -> None:
-    def transfer(leader: Process) -> None:
-        move(leader, member_id(leader))
-        assert three.leader() is leader
-
-    three.with_stable_leader(transfer)
+    leader = three.leader()
+    move(leader, member_id(leader))
+    assert three.leader() is leader
 
 
 def test_status_has_all_fields_that_etcd_sets(three: Cluster) -> None:
-    three.with_stable_leader(lambda leader: check_status(three, leader))
-
-
-def check_status(three: Cluster, leader: Process) -> None:
+    leader = three.leader()
     with leader.client() as client:
         client.put("status", "x")
     leader_id = member_id(leader)

@@ -16,7 +16,7 @@ from raftkv.testing.process import reported_leader
 from raftkv.wal.dump import dump
 from tests.cluster.http_pages import get
 from tests.support.membership import FAST, add, served, wait_until
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
+from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
 
 
 @pytest.fixture
@@ -25,12 +25,13 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
         yield running
 
 
-def retry_change(attempt: Callable[[], None], *temporary: str) -> None:
-    """Repeat a change while the cluster rejects it with one of these temporary errors."""
+def when_accepted(change: Callable[[], object], *temporary: str) -> None:
+    """Make a change as soon as the cluster no longer rejects it with one of these temporary errors."""
     deadline = time.monotonic() + START_SECONDS
     while True:
         try:
-            return attempt()
+            change()
+            return
         except ClientError as error:
             if not any(words in str(error) for words in temporary) or time.monotonic() > deadline:
                 raise
@@ -43,19 +44,24 @@ def ids(client: Client) -> dict[str, int]:
 
 
 def promote(client: Client, member: int) -> None:
-    retry_change(lambda: [None, client.member_promote(member)][0], "in sync with leader", "not enough started")
+    when_accepted(lambda: client.member_promote(member), "in sync with leader", "not enough started")
 
 
 def wait_voter(running: Cluster, member: Process) -> None:
     running.wait_ready(member)
 
 
-@pytest.mark.alone
-def test_a_learner_is_added_and_promoted_and_the_leader_is_removed(three: Cluster) -> None:
-    with three.client() as client:
+@pytest.fixture
+def stable(tmp_path: Path) -> Iterator[Cluster]:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as running:
+        yield running
+
+
+def test_a_learner_is_added_and_promoted_and_the_leader_is_removed(stable: Cluster) -> None:
+    with stable.client() as client:
         for number in range(50):
             client.put(f"key-{number}", "v")
-        learner, learner_id = add(three, client, "m3", learner=True)
+        learner, learner_id = add(stable, client, "m3", learner=True)
         with learner.client() as at_learner:
             wait_until(lambda: served(at_learner, 50), f"the learner is not ready\n{learner.log()}")
             for refused in (at_learner.member_list, lambda: at_learner.put("a", "b"), lambda: at_learner.range("a")):
@@ -67,16 +73,16 @@ def test_a_learner_is_added_and_promoted_and_the_leader_is_removed(three: Cluste
         with pytest.raises(ClientError, match="etcdserver: too many learner members in cluster"):
             client.member_add(["http://127.0.0.1:1"], learner=True)
         promote(client, learner_id)
-        wait_voter(three, learner)
+        wait_voter(stable, learner)
         with pytest.raises(ClientError, match="etcdserver: can only promote a learner member"):
             client.member_promote(learner_id)
         # The promotion was counted by the leader at that time.
-        counted = "".join(get(member, "/metrics")[1] for member in three.members)
+        counted = "".join(get(member, "/metrics")[1] for member in stable.members)
         assert "\netcd_server_learner_promote_successes 1\n" in counted
         reason = 'Reason="etcdserver: can only promote a learner member"'
         assert f"\netcd_server_learner_promote_failures{{{reason}}} 1\n" in counted
-    removed = remove_leader_after_transfer(three)
-    with three.client() as client:
+    removed = remove_leader_after_transfer(stable)
+    with stable.client() as client:
         assert removed.member_id not in ids(client).values()
         with pytest.raises(ClientError, match="etcdserver: member not found"):
             client.member_remove(removed.member_id)
@@ -87,24 +93,22 @@ def test_a_learner_is_added_and_promoted_and_the_leader_is_removed(three: Cluste
 
 
 def remove_leader_after_transfer(running: Cluster) -> Process:
-    """Remove the leader. If it loses an election before it transfers leadership, remove the next leader."""
-    for _ in range(2):
-        leader = running.leader()
-        with running.client(leader) as client:
-            client.member_remove(leader.member_id)
-        assert leader.wait() == 0
-        assert leader.log().splitlines()[-1] == (
-            f"raftkv: member {leader.member_id:x} has been permanently removed from the cluster; "
-            "its data can be deleted, unless another member was started with --force-new-cluster by mistake"
-        )
-        running.members.remove(leader)
-        if successor := re.search(r"transferring leadership to member (\w+)", leader.log()):
-            # There was only one election: the successor leads in the next term.
-            led = re.findall(rf"follows leader {leader.member_id:x} in term (\d+)", leader.log())
-            (next_leader,) = (member for member in running.members if f"{member.member_id:x}" == successor[1])
-            wait_log(next_leader, f"member {successor[1]} follows leader {successor[1]} in term {int(led[-1]) + 1}")
-            return leader
-    raise AssertionError("no removed leader transferred leadership")
+    """Remove the leader, check that it transfers leadership, and return it."""
+    leader = running.leader()
+    with running.client(leader) as client:
+        client.member_remove(leader.member_id)
+    assert leader.wait() == 0
+    assert leader.log().splitlines()[-1] == (
+        f"raftkv: member {leader.member_id:x} has been permanently removed from the cluster; "
+        "its data can be deleted, unless another member was started with --force-new-cluster by mistake"
+    )
+    running.members.remove(leader)
+    [successor] = re.findall(r"transferring leadership to member (\w+)", leader.log())
+    # There was only one election: the successor leads in the next term.
+    led = re.findall(rf"follows leader {leader.member_id:x} in term (\d+)", leader.log())
+    (next_leader,) = (member for member in running.members if f"{member.member_id:x}" == successor)
+    wait_log(next_leader, f"member {successor} follows leader {successor} in term {int(led[-1]) + 1}")
+    return leader
 
 
 def test_all_three_members_are_replaced(three: Cluster) -> None:
@@ -114,7 +118,7 @@ def test_all_three_members_are_replaced(three: Cluster) -> None:
             member, member_id = add(three, client, f"n{number}", learner=True)
             promote(client, member_id)
             wait_voter(three, member)
-            retry_change(lambda name=replaced.name, c=client: [None, c.member_remove(ids(c)[name])][0], "unhealthy")  # type: ignore[misc]
+            when_accepted(lambda name=replaced.name, c=client: c.member_remove(ids(c)[name]), "unhealthy")  # type: ignore[misc]
         assert replaced.wait() == 0
         three.members.remove(replaced)
     with three.client() as client:

@@ -79,7 +79,8 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
         for member in restored:
             running.wait_ready(member)
 
-        def has_later_term(leader: Process) -> bool:
+        def has_later_term() -> bool:
+            leader = running.leader()
             with leader.client() as client:
                 if client.status().raftTerm > old_term:
                     return True
@@ -87,7 +88,7 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
                 client.call(MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=other.member_id))
             return False
 
-        until(lambda: running.with_stable_leader(has_later_term), "the old member cannot lead", START_SECONDS)
+        until(has_later_term, "the old member cannot lead", START_SECONDS)
         old.start()
         stopped = until(lambda: [one for one in restored if not one.serving()], "the leader stops", START_SECONDS)
         assert "conflicting histories" in last_words(stopped[0])

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support import secrets
-from tests.support.processes import Cluster, Process, cluster
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster
 
 RAFTCTL = [sys.executable, "-m", "raftctl"]
 PROGRAMS = [
@@ -22,7 +22,7 @@ PROGRAMS = [
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster(tmp_path_factory.mktemp("cluster"), 3) as running:
+    with cluster(tmp_path_factory.mktemp("cluster"), 3, *STABLE_LEADER) as running:
         with running.client() as client:
             for number in range(100):
                 client.put(f"key{number % 10}", bytes(5_000))
@@ -101,10 +101,7 @@ def test_all_members_have_the_same_hash(three: Cluster, program: list[str]) -> N
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_move_leader_transfers_leadership(three: Cluster, program: list[str]) -> None:
-    three.with_stable_leader(lambda leader: transfer_leadership(three, leader, program))
-
-
-def transfer_leadership(three: Cluster, leader: Process, program: list[str]) -> None:
+    leader = three.leader()
     members = ids(three)
     source = next(number for number, member in members.items() if member is leader)
     target = next(number for number in members if number != source)

@@ -4,6 +4,7 @@ import contextlib
 import random
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from raftkv.client import Client, ClientError
 from raftkv.client.requests import HASH_KV
 from raftkv.pb import rpc_pb2
+from raftkv.testing import until
 from tests.support.membership import FAST, add
 from tests.support.processes import Cluster, Process, cluster
 
@@ -81,50 +83,28 @@ class Killer(threading.Thread):
         self.join(90)
 
 
-def retry(running: Cluster, attempt: "Attempt") -> None:
-    """Repeat a change until `attempt` returns True."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    last_error = ""
-    while time.monotonic() < deadline:
+def change_member(running: Cluster, name: str, step: Callable[[Client, rpc_pb2.Member | None], bool]) -> None:
+    """Wait until `step` has changed a member. The cluster refuses changes while a killed member is down, and a change
+    may take effect without a response, so `step` receives the member as it is listed now."""
+
+    def done() -> bool:
         with Client([member.endpoint for member in running.members], timeout=5.0) as client:
-            try:
-                if attempt(client):
-                    return
-            except ClientError as error:
-                last_error = str(error)
-        time.sleep(0.2)
-    raise AssertionError(f"the change failed: {last_error}")
+            listed = {member.name: member for member in client.member_list(linearizable=True).members}
+            return step(client, listed.get(name))
+
+    until(done, f"{name} is {step.__name__}", TIMEOUT_SECONDS, pause=0.2)
 
 
-class Attempt:
-    """One step of a change, based on the current members."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-
-    def __call__(self, client: Client) -> bool:
-        members = client.member_list(linearizable=True).members
-        return self.step(client, {member.name: member for member in members})
-
-    def step(self, client: Client, members: "dict[str, rpc_pb2.Member]") -> bool:
-        raise NotImplementedError
+def promoted(client: Client, member: rpc_pb2.Member | None) -> bool:
+    if member is not None and member.isLearner:
+        client.member_promote(member.ID)
+    return member is not None
 
 
-class Promote(Attempt):
-    def step(self, client: Client, members: "dict[str, rpc_pb2.Member]") -> bool:
-        member = members.get(self._name)
-        if member is None:
-            return False
-        if member.isLearner:
-            client.member_promote(member.ID)
-        return True
-
-
-class Remove(Attempt):
-    def step(self, client: Client, members: "dict[str, rpc_pb2.Member]") -> bool:
-        if self._name in members:
-            client.member_remove(members[self._name].ID)
-        return True
+def absent(client: Client, member: rpc_pb2.Member | None) -> bool:
+    if member is not None:
+        client.member_remove(member.ID)
+    return True
 
 
 def grow(running: Cluster, name: str) -> None:
@@ -140,12 +120,12 @@ def grow(running: Cluster, name: str) -> None:
             assert "unknown" not in type(error).__name__.lower(), "the outcome of adding the member is unknown"
             assert time.monotonic() < deadline, error
             time.sleep(0.2)
-    retry(running, Promote(name))
+    change_member(running, name, promoted)
 
 
 def shrink(running: Cluster, removed: Process) -> None:
     running.members.remove(removed)
-    retry(running, Remove(removed.name))
+    change_member(running, removed.name, absent)
     removed.wait()
 
 

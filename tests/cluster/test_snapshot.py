@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.client import Client
 from tests.cluster.agreement import check_agreement, check_writes
 from tests.support.membership import wait_until
 from tests.support.objects import Writers
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster, retry, wait_log
+from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, wait_log
 from tests.support.watching import Stream
 
 FLAGS = ("--snapshot-count", "20", "--snapshot-catchup-entries", "5")
@@ -223,26 +224,41 @@ def logged_at(member: Process, words: str) -> float:
 SENT_BYTES, SENT_RATE = 4_000_000, 1 << 20
 
 
-@pytest.mark.alone
+def begin_snapshot(three: Cluster, follower: Process, client: Client) -> None:
+    """Make a follower receive a snapshot of about `SENT_BYTES`."""
+    follower.kill()
+    index = max(map(last_index, three.serving_members()))
+    for number in range(40):
+        client.put(f"k{number}", os.urandom(SENT_BYTES // 40))
+    while any(first_index(member) < index for member in three.serving_members()):
+        client.put("k0", os.urandom(SENT_BYTES // 40))
+    follower.start()
+    wait_log(follower, "receiving a snapshot")
+
+
+def test_writes_continue_while_a_throttled_snapshot_is_sent(tmp_path: Path) -> None:
+    """The transfer would take longer than any timeout of this test."""
+    with cluster(tmp_path, 3, *FLAGS, *STABLE_LEADER, f"--snapshot-send-bytes-per-second={SENT_BYTES // 400}") as three:
+        follower = a_follower(three)
+        with three.client(follower) as client:
+            begin_snapshot(three, follower, client)
+            for number in range(20):
+                client.put("k0", str(number))
+        assert INSTALLED not in follower.log()
+
+
+@pytest.mark.soak
 def test_a_snapshot_does_not_delay_heartbeats_and_writes(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *FLAGS, f"--snapshot-send-bytes-per-second={SENT_RATE}") as three:
-        retry(3, lambda: write_during_snapshot(three))
+        write_during_snapshot(three)
 
 
 def write_during_snapshot(three: Cluster) -> None:
     follower = a_follower(three)
-    before = follower.log().count(INSTALLED)
     with three.client(follower) as client:
-        follower.kill()
-        index = max(map(last_index, three.serving_members()))
-        for number in range(40):
-            client.put(f"k{number}", os.urandom(SENT_BYTES // 40))
-        while any(first_index(member) < index for member in three.serving_members()):
-            client.put("k0", os.urandom(SENT_BYTES // 40))
-        follower.start()
-        wait_log(follower, "receiving a snapshot", before + 1)
+        begin_snapshot(three, follower, client)
         writes = 0
-        while follower.log().count(INSTALLED) == before:
+        while INSTALLED not in follower.log():
             client.put("k0", str(writes))
             writes += 1
         last = client.put("last", "x").header.revision

@@ -11,7 +11,7 @@ import pytest
 from raftkv.testing import Program
 from scripts import compile as script
 from tests.compiled.compiler import needs_compiler
-from tests.support.processes import ATTEMPTS, cluster, retry
+from tests.support.processes import STABLE_LEADER, cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 
 ROOT = Path(__file__).parents[2]
@@ -54,10 +54,10 @@ def install(package: Path) -> Path:
 def check_cluster(programs: Path, form: str) -> None:
     """Start three members of an installation, write to one and read from another."""
     assert f" ({form})\n" in run(programs / "raftkv", "--version").stdout
-    with cluster(Path.cwd(), 3, program=Program([str(programs / "raftkv")])) as running:
+    with cluster(Path.cwd(), 3, *STABLE_LEADER, program=Program([str(programs / "raftkv")])) as running:
         first, _, last = ((programs / "raftctl", *LONG_TIMEOUTS, "--endpoints", m.endpoint) for m in running.members)
-        assert retry(ATTEMPTS, lambda: run(*first, "put", "hello", "world")).stdout == "OK\n"
-        assert retry(ATTEMPTS, lambda: run(*last, "get", "hello")).stdout == "hello\nworld\n"
+        assert run(*first, "put", "hello", "world").stdout == "OK\n"
+        assert run(*last, "get", "hello").stdout == "hello\nworld\n"
         assert all(f"({form})" in member.log() for member in running.members)
 
 

@@ -1,6 +1,5 @@
 """The WebSocket gateway compared with etcd's: the messages are equal, with requests and responses in turn."""
 
-import contextlib
 import socket
 import time
 from collections.abc import Iterator, Sequence
@@ -33,7 +32,12 @@ class WebSocket:
         while True:
             for event in self._http.events():
                 return event
-            self._http.receive_data(self._socket.recv(65536) or None)
+            try:
+                data = self._socket.recv(65536)
+            except ConnectionResetError:
+                # etcd may close the socket before it has read our message. That is a reset, after its response.
+                data = b""
+            self._http.receive_data(data or None)
 
     def ask(self, text: str) -> bytes:
         """Send a message and return the response."""
@@ -113,16 +117,8 @@ def test_the_messages_match_etcd(tmp_path: Path) -> None:
     assert found[-1] is CloseConnection
     assert b'"created":true' in found[1]  # type: ignore[operator]
     if not missing():
-        assert talk_to_etcd(tmp_path) == found
-
-
-def talk_to_etcd(directory: Path) -> list[object]:
-    """Return etcd's responses. It closes connections with an unread message, so its last response is sometimes lost in
-    the reset."""
-    for attempt in range(5):
-        with contextlib.suppress(ConnectionResetError), serve("etcd", directory / f"etcd{attempt}") as endpoint:
-            return talk(endpoint)
-    raise AssertionError("etcd reset the connection in every attempt")
+        with serve("etcd", tmp_path) as endpoint:
+            assert talk(endpoint) == found
 
 
 def test_a_watch_ends_when_the_client_disconnects(tmp_path: Path) -> None:

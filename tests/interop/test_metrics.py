@@ -17,7 +17,7 @@ from raftkv import errors
 from raftkv.client import Client, ClientError
 from raftkv.pb import rpc_pb2
 from tests.support.etcd_programs import required
-from tests.support.processes import CALL_SECONDS, Cluster, Process, cluster, free_ports
+from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports
 from tests.support.servers import serve
 
 SECRET = "hunter2"
@@ -274,6 +274,7 @@ def test_requests_are_counted_by_client_version(member: Process) -> None:
 def test_maintenance_is_timed(member: Process) -> None:
     before = values(scrape(member.endpoint))
     with member.client() as client:
+        client.put("timed", "0")
         client.put("timed", "1")
         revision = client.put("timed", "2").header.revision
         client.compact(revision, physical=True)
@@ -351,8 +352,8 @@ def test_logs_and_pages_contain_no_values_or_secrets(member: Process) -> None:
 
 
 def test_metrics_of_peers(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, "--metrics", "extensive") as three:
-        three.with_stable_leader(lambda leader: check_peers(three, leader))
+    with cluster(tmp_path, 3, "--metrics", "extensive", *STABLE_LEADER) as three:
+        check_peers(three, three.leader())
 
 
 def check_peers(three: Cluster, leader: Process) -> None:

@@ -2,7 +2,7 @@
 
 No result depends on the speed of the machine. `Process.client` and `Cluster.client` return clients with long timeouts
 that never use a stopped member, because a write on a connection that is about to break has an unknown outcome. Tests
-that depend on the current leader use `Cluster.with_stable_leader`.
+that depend on the current leader start their cluster with `STABLE_LEADER`.
 """
 
 import collections
@@ -13,11 +13,11 @@ import re
 import signal
 import socket
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-from raftkv.client import Client, ClientError
+from raftkv.client import Client
 from raftkv.testing import MemberGroup, MemberProcess, until
 from raftkv.testing.addresses import reserve_port
 from raftkv.testing.group import MemberRef
@@ -28,10 +28,9 @@ START_SECONDS = 90.0
 CALL_SECONDS = 60.0
 """Timeout for calls that usually take milliseconds, on a busy machine."""
 _LONG_TIMEOUTS: dict[str, Any] = {"timeout": CALL_SECONDS, "dial_timeout": CALL_SECONDS}
-ATTEMPTS = 5
-"""Maximum number of attempts if elections interfere."""
-
-Result = TypeVar("Result")
+STABLE_LEADER = ("--election-timeout", "50000")
+"""Flags of a cluster whose leader only changes if the test moves or stops it. The first election does not wait for this
+timeout, but an election after a crash would. Leases last at least 75 seconds."""
 
 _held: "collections.deque[socket.socket]" = collections.deque(maxlen=200)
 """Sockets bound to the ports chosen last, more than any test uses."""
@@ -42,15 +41,6 @@ def free_ports(count: int) -> list[int]:
     holders = [reserve_port() for _ in range(count)]
     _held.extend(holders)
     return [holder.getsockname()[1] for holder in holders]
-
-
-def retry(tries: int, attempt: Callable[[], Result]) -> Result:
-    """Call `attempt` until it succeeds, at most `tries` times, and return its result. A stall of the machine makes
-    single attempts fail, but a bug makes all of them fail."""
-    for _ in range(tries - 1):
-        with contextlib.suppress(AssertionError):
-            return attempt()
-    return attempt()
 
 
 class Process(MemberProcess):
@@ -144,19 +134,6 @@ class Cluster(MemberGroup):
 
     def leader(self, *, other_than: MemberRef | None = None, timeout: float = START_SECONDS) -> Process:
         return cast(Process, super().leader(other_than=other_than, timeout=timeout))
-
-    def with_stable_leader(self, attempt: Callable[[Process], Result]) -> Result:
-        """Call `attempt` with the leader and return its result. If it fails during an election, try again."""
-        tries = 0
-        while True:
-            leader = self.leader()
-            term = leader.status().raftTerm
-            tries += 1
-            try:
-                return attempt(leader)
-            except (AssertionError, ClientError):
-                if tries == ATTEMPTS or self.leader().status().raftTerm == term:
-                    raise
 
     def kill_and_disconnect(self, lost: Process) -> None:
         """Kill a member, and wait until no other member has a stream to it."""

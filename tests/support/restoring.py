@@ -2,18 +2,19 @@
 
 import contextlib
 import subprocess
-import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 from raftkv.backup import EtcdFile
 from raftkv.backup.conversion import convert
 from raftkv.backup.memory import MemoryBackend
-from raftkv.client import Client, ClientError
+from raftkv.client import Client
 from raftkv.mvcc import hash_as_etcd
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.testing import until
 from tests.support import zygote
-from tests.support.processes import START_SECONDS, Cluster
+from tests.support.processes import Cluster
 
 
 def raftctl(*arguments: str) -> subprocess.CompletedProcess[bytes]:
@@ -58,17 +59,8 @@ def start_with_auth(running: Cluster) -> None:
     """Start the members of a cluster with authentication, and wait until they are ready."""
     for member in running.members:
         member.start()
-    deadline = time.monotonic() + START_SECONDS
     for member in running.members:
-        with member.client(timeout=5.0, dial_timeout=5.0) as client:
-            while True:
-                try:
-                    client.range("ready")
-                except ClientError as error:
-                    if "user name is empty" in str(error):
-                        break
-                assert time.monotonic() < deadline, member.log()
-                time.sleep(0.05)
+        until(partial(member.responds, "/readyz"), f"{member} is ready (see {member.log_file})")
 
 
 def all_keys(client: Client, revision: int = 0) -> list[kv_pb2.KeyValue]:

@@ -310,7 +310,7 @@ def test_an_attack_at_most_triples_the_latency_of_others(name: str, tls: Tls) ->
     """The attacker is a separate process; the server runs in this one.
 
     Latency is measured during the attack, and before and after it, so that other work on the machine affects both
-    results. Since other work can only add to a result, the best of three runs counts.
+    results. The median of three runs counts.
     """
 
     async def times(server: HttpServer, context: ssl.SSLContext, taken: list[float]) -> None:
@@ -347,9 +347,9 @@ def test_an_attack_at_most_triples_the_latency_of_others(name: str, tls: Tls) ->
         print(f"{name}: p99 {now * 1e3:.1f} ms, quiet {before * 1e3:.1f} ms")
         found.append(now / before)
 
-    while len(found) < 3 and min(found, default=9.0) > 3:
+    for _ in range(3):
         run(scenario)
-    assert min(found) <= 3
+    assert sorted(found)[1] <= 3
 
 
 def test_a_thousand_connections() -> None:
