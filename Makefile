@@ -16,7 +16,7 @@ COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-
 .PHONY: help check static run cluster lab screenshots compiled certs test soak sim mutant fuzz partition partition-compose failover bench bench-compare lint format docs proto sync-client kubernetes lock clean
 help:
 	@echo "make run                start one member on http://localhost:2379 (flags: ARGS='--name a')"
-	@echo "make cluster            start three members on this machine"
+	@echo "make cluster            start three members on this machine (ARGS='--members 5')"
 	@echo "make lab                watch and break a cluster in the browser (ARGS='--members 5'; docs/lab.md)"
 	@echo "make certs              create certificates for development in ./certs (docs/tls.md)"
 	@echo "make compiled           compile the busiest modules; then use COMPILED=1 with run, cluster, test, partition or sim"
@@ -108,7 +108,7 @@ run: $(RUNS)
 	@exec $(BIN)/raftkv $(ARGS)
 
 cluster: $(RUNS)
-	@exec $(BIN)/python scripts/cluster.py $(ARGS)
+	@exec $(BIN)/raftkv cluster $(ARGS)
 
 lab: $(RUNS)
 	@exec $(BIN)/raftkv lab $(ARGS)

@@ -134,6 +134,12 @@ def _simulate(arguments: Sequence[str]) -> int:
     return simulate(arguments)
 
 
+def _cluster(arguments: Sequence[str]) -> int:
+    from raftkv.testing.command import cluster
+
+    cluster.main(arguments, "raftkv cluster")
+
+
 def _lab(arguments: Sequence[str]) -> int:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC reads it when it is imported.
     from raftkv.lab.command import lab
@@ -152,6 +158,7 @@ class Command(NamedTuple):
 
 
 COMMANDS = {
+    "cluster": Command(_cluster, "[FLAGS]", "Start a cluster on this machine, with its first member on port 2379."),
     "lab": Command(_lab, "[FLAGS]", "Start a cluster, and watch and break it in a web browser."),
     "sim": Command(_simulate, "[FLAGS]", "Run whole clusters under virtual time with faults, and check them."),
     "wal": Command(_wal, "dump DIR", "Print the log of a stopped member."),
