@@ -1,8 +1,6 @@
 """Compare etcd and raftkv under the same load, and print a table. Progress is printed to stderr."""
 
 import argparse
-import contextlib
-import json
 import os
 import shlex
 import signal
@@ -12,18 +10,16 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.argument_types import count, counts, loads, some_of
-from benchmarks.machine import description, keep_awake
-from benchmarks.reports import plots, table
-from benchmarks.runner.phases import Cell, Plan, measure
-from benchmarks.scenarios.cli_get import CLI
-from benchmarks.scenarios.lease_renewal import RENEW
-from benchmarks.scenarios.mixed import BACKGROUND, MIXED
-from benchmarks.scenarios.repeated_request import KEYSPACE, MEMORY, OVERLOADED, RESTART, VALUES, WATCHERS, WORKS
-from benchmarks.scenarios.watch import FAN_OUT, WATCH
-from benchmarks.servers import engines
+from benchmarks.generators.load import CheckFailed
+from benchmarks.machine.description import describe
+from benchmarks.reports import json_file, plots, table
+from benchmarks.runner.cell import Cell
+from benchmarks.runner.phases import CLI, FAN_OUT, NAMES, RESTART, measure
+from benchmarks.runner.plan import CURVE, Plan
+from benchmarks.servers.contenders import ETCD, FORMS, missing, versions
+from benchmarks.servers.engines import EngineError
 
 USUAL = ("put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART)
-NAMES = (*WORKS, MIXED, OVERLOADED, BACKGROUND, RENEW, FAN_OUT, WATCH, CLI, MEMORY, RESTART, VALUES, KEYSPACE, WATCHERS)
 TLS = ("off", "on")
 
 
@@ -36,7 +32,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--work", type=some_of(NAMES), default=USUAL, help=f"some of {', '.join(NAMES)} ({','.join(USUAL)})"
     )
-    forms = tuple(engines.FORMS)
+    forms = tuple(FORMS)
     parser.add_argument("--forms", type=some_of(forms), default=forms, help="forms of raftkv (plain,compiled)")
     parser.add_argument("--tls", type=some_of(TLS), default=TLS, help="TLS for clients and between members (off,on)")
     parser.add_argument("--load", type=loads, help="connections x streams, such as 1x1,10x10 (all)")
@@ -70,9 +66,10 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         requests=arguments.requests,
         keys=10_000 if quick else 100_000,
         patience=arguments.wait_idle,
-        contenders=(engines.ETCD, *(engines.FORMS[name] for name in arguments.forms)),
+        contenders=(ETCD, *(FORMS[name] for name in arguments.forms)),
         tls=tuple(setting == "on" for setting in arguments.tls),
-        curve=plots.CURVE if arguments.plots is not None else (),
+        curve=CURVE if arguments.plots is not None else (),
+        keep_awake=not arguments.let_sleep,
     )
 
 
@@ -82,27 +79,26 @@ def main(argv: Sequence[str] | None = None) -> int:
     argv = sys.argv[1:] if argv is None else argv
     arguments = _parser().parse_args(argv)
     plan = _plan(arguments)
-    if missing := engines.missing(plan.contenders):
-        print(missing, file=sys.stderr)
+    if absent := missing(plan.contenders):
+        print(absent, file=sys.stderr)
         return 2
     command = f"make bench ARGS={shlex.quote(shlex.join(argv))}" if argv else "make bench"
     with tempfile.TemporaryDirectory(prefix="raftkv-bench-", dir=arguments.dir) as name:
         directory = Path(name).resolve()
-        properties = description.describe(directory, plan.contenders)
+        properties = describe(directory, versions(plan.contenders))
         properties["load average before"] = f"{os.getloadavg()[0]:.2f}"
         properties["CPUs"] = "may sleep" if arguments.let_sleep else "kept awake"
         cells: list[Cell] = []
         complete = False
         try:
-            with contextlib.nullcontext() if arguments.let_sleep else keep_awake.processors():
-                cells.extend(measure(plan, directory))
+            cells.extend(measure(plan, directory))
             complete = True
-        except (engines.EngineError, RuntimeError, KeyboardInterrupt) as error:
+        except (EngineError, CheckFailed, KeyboardInterrupt) as error:
             print(f"The table is incomplete: {str(error) or 'interrupted'}", file=sys.stderr)
     text = table.markdown(cells, properties, command)
     print(text)
     if arguments.json is not None:
-        arguments.json.write_text(json.dumps(table.document(cells, properties, command), indent=1) + "\n")
+        json_file.write(arguments.json, cells, properties, command)
     if arguments.plots is not None:
         for path in plots.write(cells, arguments.plots):
             print(path, file=sys.stderr)
@@ -112,6 +108,6 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    # The servers are child processes. On SIGTERM, stop them before exiting.
+    # On SIGTERM, stop the servers and remove their data before exiting.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main())

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-from benchmarks.generators.h2load import Load
+from benchmarks.generators.load import Load
 
 
 def count(text: str) -> int:

@@ -5,9 +5,8 @@ the machine affect both alike. The table shows the median ratio with a bootstrap
 """
 
 import argparse
-import contextlib
-import json
 import random
+import shutil
 import signal
 import statistics
 import subprocess
@@ -16,13 +15,17 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from benchmarks import ROOT
 from benchmarks.argument_types import at_least, count, counts, loads, some_of
-from benchmarks.generators.h2load import Load
-from benchmarks.machine import description, keep_awake
-from benchmarks.reports.table import document
-from benchmarks.runner.phases import Cell, Plan, measure
+from benchmarks.generators.load import CheckFailed, Load
+from benchmarks.machine.description import describe
+from benchmarks.reports import json_file
+from benchmarks.runner.cell import Cell
+from benchmarks.runner.phases import measure
+from benchmarks.runner.plan import Plan
 from benchmarks.scenarios.repeated_request import WORKS
-from benchmarks.servers import engines
+from benchmarks.servers.contenders import missing, sources
+from benchmarks.servers.engines import EngineError
 
 HERE = "."
 """Stands for the working tree, including uncommitted changes."""
@@ -30,24 +33,25 @@ ROUNDS, ROUNDS_LEAST = 9, 5
 """With fewer rounds, even the best interval would be meaningless."""
 RESAMPLES = 10_000
 CONFIDENCE = 0.95
+USUAL = ("put", "txn", "range")
 LOADS = (Load(1, 1), Load(10, 10))
 
 
 class UnknownCommit(Exception):
-    """Git does not know the commit."""
+    """Git does not know the commit, or it does not contain raftkv."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the comparison and return the exit status: 1 if a response was wrong or an engine failed, 2 if it cannot
     start."""
     options = _parser().parse_args(argv)
-    if absent := engines.missing():
+    if absent := missing():
         print(absent, file=sys.stderr)
         return 2
-    with contextlib.ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-compare-"))).resolve()
+    with tempfile.TemporaryDirectory(prefix="raftkv-compare-") as temporary:
+        directory = Path(temporary).resolve()
         try:
-            first, second = (stack.enter_context(_tree(name, directory)) for name in (options.a, options.b))
+            first, second = _tree(options.a, directory / "a"), _tree(options.b, directory / "b")
         except UnknownCommit as error:
             print(error, file=sys.stderr)
             return 2
@@ -61,21 +65,20 @@ def main(argv: Sequence[str] | None = None) -> int:
             keys=10_000,
             patience=0,
             tls=(options.tls,),
-            contenders=(engines.sources(f"A ({options.a})", first), engines.sources(f"B ({options.b})", second)),
+            contenders=(sources(f"A ({options.a})", first), sources(f"B ({options.b})", second)),
         )
-        stack.enter_context(keep_awake.processors())
         try:
             cells = list(measure(plan, directory))
-        except (engines.EngineError, RuntimeError) as error:
+        except (EngineError, CheckFailed) as error:
             print(error, file=sys.stderr)
             return 1
-        properties = description.describe(directory)
+        properties = describe(directory, {})
     for name in ("machine", "disk", "h2load"):
         print(f"- {name}: {properties[name]}")
     print(f"- A: {_described(options.a)}\n- B: {_described(options.b)}\n")
     print("\n".join(table(cells)))
     if options.json is not None:
-        options.json.write_text(json.dumps(document(cells, properties, "make bench-compare"), indent=1) + "\n")
+        json_file.write(options.json, cells, properties, "make bench-compare")
     return 1 if any(cell.failure is not None for cell in cells) else 0
 
 
@@ -85,7 +88,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("b", metavar="B", help="the commit to compare with A")
     parser.add_argument("--members", type=counts, default=(1,), help="sizes of the clusters (1)")
     parser.add_argument(
-        "--work", type=some_of(tuple(WORKS)), default=("put", "range"), help=f"some of {','.join(WORKS)} (put,range)"
+        "--work", type=some_of(tuple(WORKS)), default=USUAL, help=f"some of {','.join(WORKS)} ({','.join(USUAL)})"
     )
     parser.add_argument("--tls", action="store_true", help="use TLS for clients and between members")
     parser.add_argument("--load", type=loads, default=LOADS, help="connections x streams (1x1,10x10)")
@@ -101,25 +104,23 @@ def _parser() -> argparse.ArgumentParser:
 # Sources
 
 
-@contextlib.contextmanager
-def _tree(commit: str, directory: Path) -> Iterator[Path]:
-    """Check out a commit in a temporary worktree.
+def _tree(commit: str, directory: Path) -> Path:
+    """Return a directory with the package `raftkv` of a commit: the working tree, or a copy in the new `directory`.
 
     Raises:
-        UnknownCommit
+        UnknownCommit: git does not know the commit, or it has no such package.
     """
     if commit == HERE:
-        yield engines.ROOT
-        return
-    found = _git("rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
-    if found.returncode != 0:
+        return ROOT
+    if _git("rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}").returncode != 0:
         raise UnknownCommit(f"{commit} is not a commit: use a commit, branch or tag, or . for the working tree")
-    tree = Path(tempfile.mkdtemp(prefix="sources-", dir=directory))
-    _git("worktree", "add", "--detach", "--force", str(tree), found.stdout.strip())
-    try:
-        yield tree
-    finally:
-        _git("worktree", "remove", "--force", str(tree))
+    archive = directory.with_suffix(".zip")
+    # Without this file, Python would import the installed raftkv instead, and compare it with itself.
+    exported = _git("archive", f"--output={archive}", commit, "raftkv", "raftkv/__init__.py")
+    if exported.returncode != 0:
+        raise UnknownCommit(f"cannot export raftkv from {commit}; use a later commit: {exported.stderr.strip()}")
+    shutil.unpack_archive(archive, directory)
+    return directory
 
 
 def _described(commit: str) -> str:
@@ -129,7 +130,7 @@ def _described(commit: str) -> str:
 
 
 def _git(*arguments: str) -> "subprocess.CompletedProcess[str]":
-    return subprocess.run(["git", *arguments], cwd=engines.ROOT, capture_output=True, text=True, check=False)
+    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
 
 
 # Results
@@ -168,6 +169,6 @@ def table(cells: Sequence[Cell]) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    # The servers are child processes. On SIGTERM, stop them before exiting.
+    # On SIGTERM, stop the servers and remove their data before exiting.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main())

@@ -14,12 +14,16 @@ import time
 from pathlib import Path
 
 import grpc
+from rich.console import Console
+from rich.progress import MofNCompleteColumn, Progress
 
-from benchmarks.clients.grpc_channel import PUT
+from benchmarks.clients.grpc_protocol import PUT
 from benchmarks.machine.description import describe
-from benchmarks.servers.engines import CONTENDERS, Contender, Engine, EngineError, Member, missing, running
+from benchmarks.servers.contenders import ETCD, PLAIN, Contender, missing, versions
+from benchmarks.servers.engines import Engine, EngineError, Member, running
 from raftkv.pb import rpc_pb2 as pb
 
+CONTENDERS = (ETCD, PLAIN)
 ATTEMPT_SECONDS = 0.25
 """Timeout of a write, which is then retried."""
 PAUSE_SECONDS = 0.01
@@ -38,7 +42,7 @@ def fail_over(engine: Engine) -> float:
     accepted = threading.Event()
     times: list[float] = []
     threads = [threading.Thread(target=_write, args=(member, accepted, times), daemon=True) for member in rest]
-    leader.stop()
+    leader.kill()
     killed = time.monotonic()
     for thread in threads:
         thread.start()
@@ -56,7 +60,7 @@ def _write(member: Member, accepted: threading.Event, times: list[float]) -> Non
     """Write to a member repeatedly until any member has accepted a write."""
     while not accepted.is_set():
         with contextlib.suppress(grpc.RpcError):
-            member.connection.call(PUT, WRITE, timeout=ATTEMPT_SECONDS)
+            member.channel.call(PUT, WRITE, timeout=ATTEMPT_SECONDS)
             times.append(time.monotonic())
             accepted.set()
         accepted.wait(PAUSE_SECONDS)
@@ -64,13 +68,14 @@ def _write(member: Member, accepted: threading.Event, times: list[float]) -> Non
 
 def measure(contender: Contender, size: int, times: int, directory: Path) -> list[float]:
     """Return the seconds of consecutive failovers in one cluster."""
-    with running(contender, size, directory) as engine:
-        found = []
-        for number in range(times):
-            found.append(fail_over(engine))
-            print(f"\r{contender.name}, {size} members: {number + 1} of {times}", end="", file=sys.stderr)
-        print(file=sys.stderr)
-        return found
+    # Without `auto_refresh`, no thread draws the bar during a measurement.
+    progress = Progress(
+        *Progress.get_default_columns(), MofNCompleteColumn(), console=Console(stderr=True), auto_refresh=False
+    )
+    with running(contender, size, directory) as engine, progress:
+        return [
+            fail_over(engine) for _ in progress.track(range(times), description=f"{contender.name}, {size} members")
+        ]
 
 
 def percentile(values: list[float], share: float) -> float:
@@ -90,7 +95,7 @@ def main() -> int:
         print(absent, file=sys.stderr)
         return 1
     with tempfile.TemporaryDirectory(prefix="raftkv-failover-") as base:
-        machine = describe(Path(base), CONTENDERS)
+        machine = describe(Path(base), versions(CONTENDERS))
         figures = {
             f"{one.name}, {size} members": measure(one, size, options.times, Path(base) / f"{one.name}{size}")
             for size in options.members

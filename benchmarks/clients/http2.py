@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 from hpack import Encoder, NeverIndexedHeaderTuple
 
-from benchmarks.clients.grpc_channel import frame, uses_tls
+from benchmarks.clients.grpc_protocol import frame
+from benchmarks.clients.tls import uses_tls
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 ACK = END_STREAM = 1

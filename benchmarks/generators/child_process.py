@@ -1,14 +1,16 @@
-"""Load generators that run in their own process. They receive a plan and return their results as JSON."""
+"""Runs a load generator in its own process. It receives a plan and returns its results as JSON."""
 
+import gc
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from benchmarks.generators.h2load import CheckFailed
-from benchmarks.servers.engines import ROOT
+from benchmarks import ROOT
+from benchmarks.generators.load import CheckFailed
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
@@ -16,9 +18,10 @@ if TYPE_CHECKING:
 RUN_SECONDS_MAX = 120.0
 BUSY_MAX = 0.8
 """A generator that uses a larger part of a CPU may itself be the bottleneck."""
-
+NANOSECONDS_PER_MS = 10**6
 
 P = TypeVar("P")
+T = TypeVar("T")
 
 
 class BadResponse(Exception):
@@ -40,6 +43,22 @@ def generate(module: str, plan: "DataclassInstance") -> dict[str, Any]:
         raise CheckFailed(done.stderr.strip() or f"{module} failed with exit status {done.returncode}")
     outcome: dict[str, Any] = json.loads(done.stdout)
     return outcome
+
+
+def timed(action: Callable[[], T]) -> tuple[T, float, float]:
+    """Run an action without garbage collection, whose pauses would count as latency.
+
+    Return its result, its duration in seconds, and the part of a CPU that this process used (0 to 1).
+    """
+    gc.collect()
+    gc.disable()
+    try:
+        wall, processor = time.perf_counter(), time.process_time()
+        result = action()
+        wall, processor = time.perf_counter() - wall, time.process_time() - processor
+    finally:
+        gc.enable()
+    return result, wall, processor / wall
 
 
 def serve_plan(text: str, plan: Callable[..., P], run: "Callable[[P], DataclassInstance]") -> int:

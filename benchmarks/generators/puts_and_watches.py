@@ -1,4 +1,4 @@
-"""Load generator of the watch benchmark (`python -m benchmarks.generators.puts_and_watches PLAN`).
+"""Load generator that watches keys and writes them (`python -m benchmarks.generators.puts_and_watches PLAN`).
 
 During the measurement, it only sends puts and stores the received bytes with their time of arrival. It counts markers
 in the values to detect that all events have arrived. The events are decoded and checked afterwards: every watcher must
@@ -8,19 +8,18 @@ sent, from the same clock.
 
 import array
 import contextlib
-import gc
 import selectors
 import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks.clients.grpc_channel import FRAME_HEAD_BYTES, PUT
+from benchmarks.clients.grpc_protocol import PUT, WATCH, unframe
 from benchmarks.clients.http2 import DATA, END_STREAM, HEADERS, RECEIVE_BYTES, RST_STREAM, Connection, Frame, split
-from benchmarks.generators.child_process import BadResponse, serve_plan
+from benchmarks.generators.child_process import NANOSECONDS_PER_MS, BadResponse, serve_plan, timed
+from benchmarks.generators.load import p50_and_p99_ms
 from raftkv.pb import rpc_pb2 as pb
 
-WATCH = "/etcdserverpb.Watch/Watch"
 MARK = b"#event#"
 VALUE_BYTES = 64
 OVERDUE_SECONDS = 20.0
@@ -107,17 +106,8 @@ class Messages:
             raise BadResponse("the server ended a watch stream")
         if one.kind != DATA:
             return
-        data = self._parts.pop(one.stream, b"") + one.payload
-        position = 0
-        while position + FRAME_HEAD_BYTES <= len(data):
-            begin = position + FRAME_HEAD_BYTES
-            end = begin + int.from_bytes(data[position + 1 : begin], "big")
-            if end > len(data):
-                break
-            yield data[begin:end]
-            position = end
-        if position < len(data):
-            self._parts[one.stream] = data[position:]
+        messages, self._parts[one.stream] = unframe(self._parts.get(one.stream, b"") + one.payload)
+        yield from messages
 
 
 class Listener:
@@ -156,7 +146,7 @@ class Listener:
         """Receive data and return the number of events that it completes.
 
         Raises:
-            ConnectionError
+            ConnectionError: the server closed the connection.
         """
         piece = self.connection.socket.recv(RECEIVE_BYTES)
         if not piece:
@@ -287,7 +277,8 @@ def run(plan: Watching) -> Outcome:
     """Run a plan.
 
     Raises:
-        BadResponse, OSError
+        BadResponse: a response is missing or wrong.
+        OSError: a connection failed.
     """
     with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
         listeners = [Listener(plan, place) for place in range(plan.connections)]
@@ -298,20 +289,16 @@ def run(plan: Watching) -> Outcome:
             selector.register(end.connection.socket, selectors.EVENT_READ, end.take)
         for listener in listeners:
             listener.wait_created(plan.streams * plan.watchers)
-        gc.collect()
-        gc.disable()
-        stack.callback(gc.enable)
-        wall, processor = time.perf_counter(), time.process_time()
-        puts_per_second = drive(plan, writer, listeners, selector)
-        wall, processor = time.perf_counter() - wall, time.process_time() - processor
+        puts_per_second, _, busy = timed(lambda: drive(plan, writer, listeners, selector))
     first, last, latencies = judge(plan, listeners)
+    p50, p99 = p50_and_p99_ms(latencies, NANOSECONDS_PER_MS)
     return Outcome(
         events=len(latencies),
         seconds=(last - first) / NANO,
-        p50_ms=latencies[len(latencies) // 2] / 1e6,
-        p99_ms=latencies[len(latencies) * 99 // 100] / 1e6,
+        p50_ms=p50,
+        p99_ms=p99,
         puts_per_second=puts_per_second,
-        busy=processor / wall,
+        busy=busy,
     )
 
 

@@ -6,7 +6,6 @@ as new as the last write of this key acknowledged before the read began.
 
 import array
 import contextlib
-import gc
 import random
 import selectors
 import sys
@@ -14,9 +13,10 @@ import time
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from benchmarks.clients.grpc_channel import FRAME_HEAD_BYTES, PUT, RANGE
+from benchmarks.clients.grpc_protocol import FRAME_HEAD_BYTES, PUT, RANGE
 from benchmarks.clients.http2 import DATA, END_STREAM, HEADERS, RST_STREAM, Connection, Frame
-from benchmarks.generators.child_process import BadResponse, serve_plan
+from benchmarks.generators.child_process import NANOSECONDS_PER_MS, BadResponse, serve_plan, timed
+from benchmarks.generators.load import p50_and_p99_ms
 from raftkv.pb import rpc_pb2 as pb
 
 PREFIX = b"/mixed/"
@@ -79,16 +79,15 @@ class Driver:
         self._acknowledged = [0] * plan.keys
         self._value = b"v" * plan.value_bytes
 
-    def begin(self, line: "Line", due: int) -> None:
-        """Queue the next request."""
+    def begin(self, due: int) -> tuple[bytes, PendingRequest]:
+        """Return the next request, and what is needed to check its response. `due` is in ns."""
         number = self._rng.randrange(self.plan.keys)
         key = key_of(number)
         reading = self._rng.random() < self.plan.reads
         request = pb.RangeRequest(key=key) if reading else pb.PutRequest(key=key, value=self._value)
-        stream = line.connection.queue([request.SerializeToString()], last=True, method=0 if reading else 1)
-        line.in_flight[stream] = PendingRequest(number, reading, due, self.floor(number))
         self.started += 1
         self.puts += not reading
+        return request.SerializeToString(), PendingRequest(number, reading, due, self.floor(number))
 
     def floor(self, number: int) -> int:
         """Return the highest acknowledged mod revision of a key."""
@@ -98,7 +97,7 @@ class Driver:
         """Check a response.
 
         Raises:
-            BadResponse
+            BadResponse: the request was refused, or a read is wrong or stale.
         """
         self.latencies.append(time.perf_counter_ns() - request.due)
         self.answered += 1
@@ -126,15 +125,22 @@ class Line:
 
     def __init__(self, driver: Driver) -> None:
         self.connection = Connection(driver.plan.endpoint, *METHODS)
-        self.in_flight: dict[int, PendingRequest] = {}
+        self._in_flight: dict[int, PendingRequest] = {}
         self._driver = driver
         self._bodies: dict[int, bytes] = {}
+
+    def queue(self, due: int) -> None:
+        """Queue the driver's next request. `due` is in ns."""
+        message, request = self._driver.begin(due)
+        stream = self.connection.queue([message], last=True, method=0 if request.reading else 1)
+        self._in_flight[stream] = request
 
     def take(self) -> int:
         """Receive responses and return their number.
 
         Raises:
-            BadResponse, ConnectionError
+            BadResponse: a response is wrong.
+            ConnectionError: the server closed the connection.
         """
         return sum(self._take(one) for one in self.connection.receive())
 
@@ -144,12 +150,13 @@ class Line:
         if one.kind == DATA:
             self._bodies[one.stream] = self._bodies.get(one.stream, b"") + one.payload
         if one.kind in (DATA, HEADERS) and one.flags & END_STREAM:
-            self._driver.end(self.in_flight.pop(one.stream), self._bodies.pop(one.stream, b""))
+            self._driver.end(self._in_flight.pop(one.stream), self._bodies.pop(one.stream, b""))
             return True
         return False
 
 
 def key_of(number: int) -> bytes:
+    """Return the key with a number."""
     return PREFIX + b"%08d" % number
 
 
@@ -157,7 +164,8 @@ def drive(driver: Driver, lines: list[Line], selector: selectors.BaseSelector) -
     """Send all requests and receive all responses.
 
     Raises:
-        BadResponse, ConnectionError
+        BadResponse: a response is missing or wrong.
+        ConnectionError: the server closed a connection.
     """
     plan = driver.plan
     start = last_response = time.perf_counter_ns()
@@ -181,7 +189,7 @@ def drive(driver: Driver, lines: list[Line], selector: selectors.BaseSelector) -
 def _refill(driver: Driver, line: Line, count: int) -> None:
     now = time.perf_counter_ns()
     for _ in range(min(count, driver.plan.requests - driver.started)):
-        driver.begin(line, now)
+        line.queue(now)
     line.connection.flush()
 
 
@@ -191,7 +199,7 @@ def _begin_due(driver: Driver, lines: list[Line], start: int) -> None:
     touched = set()
     while driver.started < min(due, plan.requests):
         line = lines[driver.started % len(lines)]
-        driver.begin(line, start + int(driver.started / plan.rate * 1e9))
+        line.queue(start + int(driver.started / plan.rate * 1e9))
         touched.add(line)
     for line in touched:
         line.connection.flush()
@@ -201,7 +209,8 @@ def run(plan: Mix) -> Outcome:
     """Run a plan.
 
     Raises:
-        BadResponse, OSError
+        BadResponse: a response is missing or wrong.
+        OSError: a connection failed.
     """
     driver = Driver(plan)
     with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
@@ -209,19 +218,9 @@ def run(plan: Mix) -> Outcome:
         for line in lines:
             stack.callback(line.connection.close)
             selector.register(line.connection.socket, selectors.EVENT_READ, line)
-        gc.collect()
-        gc.disable()
-        wall, processor = time.perf_counter(), time.process_time()
-        drive(driver, lines, selector)
-        wall, processor = time.perf_counter() - wall, time.process_time() - processor
-    found = sorted(driver.latencies)
-    return Outcome(
-        seconds=wall,
-        puts=driver.puts,
-        p50_ms=found[len(found) // 2] / 1e6,
-        p99_ms=found[len(found) * 99 // 100] / 1e6,
-        busy=processor / wall,
-    )
+        _, seconds, busy = timed(lambda: drive(driver, lines, selector))
+    p50, p99 = p50_and_p99_ms(sorted(driver.latencies), NANOSECONDS_PER_MS)
+    return Outcome(seconds=seconds, puts=driver.puts, p50_ms=p50, p99_ms=p99, busy=busy)
 
 
 if __name__ == "__main__":

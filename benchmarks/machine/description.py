@@ -1,28 +1,27 @@
-"""Properties of the machine that affect the results: hardware, versions, and the CPU time of other processes."""
+"""Properties of the machine that affect the results: hardware, disk and versions."""
 
 import os
 import platform
-import resource
 import statistics
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping
 from pathlib import Path
 
-from benchmarks.servers.engines import ROOT, TICKS_PER_SECOND, Contender
+from benchmarks import ROOT
 
 RECORD_BYTES = 320
 SYNCS = 200
 
 
-def describe(directory: Path, contenders: Sequence[Contender] = ()) -> dict[str, str]:
-    """Return the properties by name. The data of the benchmark will be in `directory`."""
+def describe(directory: Path, versions: Mapping[str, str]) -> dict[str, str]:
+    """Return the properties by name, including the `versions` of the servers, whose data will be in `directory`."""
     processors = f"{os.cpu_count()} × {_field('/proc/cpuinfo', 'model name')}"
     return {
         "machine": f"{processors}, {_memory()}, Linux {platform.release()}",
         "disk": f"{_filesystem(directory)}, fdatasync of {RECORD_BYTES} B {_sync_us(directory):.0f} µs (median)",
         "date": time.strftime("%Y-%m-%d"),
-        **{one.name: _first_line(*one.command, "--version", directory=one.directory) for one in contenders},
+        **versions,
         "commit": _first_line("git", "describe", "--always", "--dirty") or "unknown",
         "Python": platform.python_version(),
         "h2load": _first_line("h2load", "--version").removeprefix("h2load "),
@@ -65,28 +64,6 @@ def _sync_us(directory: Path) -> float:
         path.unlink()
 
 
-def _first_line(*command: str, directory: Path = ROOT) -> str:
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+def _first_line(*command: str) -> str:
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     return done.stdout.partition("\n")[0].strip()
-
-
-class Processors:
-    """CPU time since the creation of this object: of the machine, and of this process with its finished children."""
-
-    def __init__(self) -> None:
-        self._begin = self._read()
-
-    @staticmethod
-    def _read() -> tuple[float, float, float]:
-        ticks = [int(field) for field in Path("/proc/stat").read_text().partition("\n")[0].split()[1:9]]
-        own = sum(
-            used.ru_utime + used.ru_stime
-            for used in map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
-        )
-        idle = ticks[3] + ticks[4]
-        return sum(ticks) / TICKS_PER_SECOND, (sum(ticks) - idle) / TICKS_PER_SECOND, own
-
-    def share_of_others(self, servers_seconds: float) -> float:
-        """Return the part of all CPU time (0 to 1) used by processes other than the benchmark and its servers."""
-        whole, busy, own = (now - then for now, then in zip(self._read(), self._begin, strict=True))
-        return max(0.0, busy - own - servers_seconds) / whole if whole else 0.0

@@ -12,8 +12,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
-from benchmarks.servers.engines import process_cpu_seconds
-
 _SPIN = """
 import os, sys
 os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
@@ -25,8 +23,6 @@ while os.getppid() == parent:
         pass
 """
 
-_keepers: list[subprocess.Popen[bytes]] = []
-
 
 @contextlib.contextmanager
 def processors() -> Iterator[list[int]]:
@@ -35,21 +31,12 @@ def processors() -> Iterator[list[int]]:
     Yield the process IDs of the loops, which end with the context.
     """
     with contextlib.ExitStack() as stack:
+        loops = []
         for processor in os.sched_getaffinity(0) if hasattr(os, "SCHED_IDLE") else ():
-            keeper = subprocess.Popen([sys.executable, "-c", _SPIN, str(processor)], stdout=subprocess.PIPE)
-            stack.callback(_end, keeper)
-            _keepers.append(keeper)
-            assert keeper.stdout is not None
-            keeper.stdout.readline()
-        yield [keeper.pid for keeper in _keepers]
-
-
-def _end(keeper: subprocess.Popen[bytes]) -> None:
-    _keepers.remove(keeper)
-    keeper.kill()
-    keeper.communicate()
-
-
-def cpu_seconds() -> float:
-    """Return the CPU time that the loops have used."""
-    return sum(process_cpu_seconds(keeper.pid) for keeper in _keepers)
+            command = [sys.executable, "-c", _SPIN, str(processor)]
+            loop = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
+            stack.callback(loop.kill)
+            assert loop.stdout is not None
+            loop.stdout.readline()
+            loops.append(loop.pid)
+        yield loops

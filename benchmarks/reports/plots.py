@@ -7,12 +7,9 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.generators.h2load import Load
-from benchmarks.runner.phases import Cell
+from benchmarks.generators.load import Load
+from benchmarks.runner.cell import Cell
 
-CURVE = tuple(Load(connections, streams) for connections, streams in ((1, 1), (2, 1), (4, 1), (8, 1), (16, 1), (32, 1)))
-CURVE += (Load(64, 1), Load(64, 2), Load(64, 4), Load(64, 8), Load(64, 16))
-"""Loads from 1 to 1,024 requests in flight."""
 WIDTH, HEIGHT = 420, 300
 LEFT, RIGHT, TOP, BOTTOM = 64, 26, 40, 44
 COLOURS = ("#c2410c", "#1d4ed8", "#111827")

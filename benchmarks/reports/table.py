@@ -1,12 +1,13 @@
-"""The results as a Markdown table and as JSON."""
+"""The results as a Markdown table."""
 
 import statistics
 from collections.abc import Iterable
 from pathlib import Path
 
-from benchmarks.runner.phases import Cell
+from benchmarks import ROOT
+from benchmarks.runner.cell import Cell
 
-README = Path(__file__).parents[1] / "README.md"
+README = ROOT / "benchmarks" / "README.md"
 BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
 
 
@@ -16,34 +17,6 @@ def markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
     return "\n".join(
         [f"`{command}`", "", *properties, f"- CPU time of other processes: {_others(cells)}", "", *_table(cells)]
     )
-
-
-def document(cells: list[Cell], machine: dict[str, str], command: str) -> dict[str, object]:
-    """Return all results for JSON."""
-    return {
-        "command": command,
-        "machine": machine,
-        "cells": [
-            {
-                "members": cell.members,
-                "tls": cell.tls,
-                "work": cell.work,
-                "load": cell.load.replace("×", "x"),
-                "unit": cell.unit,
-                "figures": cell.figures,
-                "cpu_us": cell.cpu,
-                "latency_ms": cell.latency_ms,
-                "saturated": cell.saturated,
-                "requests": cell.requests,
-                "ratios": cell.ratios,
-                "others": cell.others,
-                "repeated": cell.repeated,
-                "elections": cell.elections,
-                "failure": cell.failure,
-            }
-            for cell in cells
-        ],
-    }
 
 
 def write_readme(text: str, readme: Path = README) -> None:

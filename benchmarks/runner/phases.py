@@ -1,54 +1,48 @@
-"""Measures engines side by side: all of them run, and each round drives one after the other."""
+"""Divides a plan into phases. The scenarios of a phase share their clusters and the data in them."""
 
 import contextlib
 import itertools
-import statistics
-import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-import grpc
-
-from benchmarks.generators.h2load import OVERLOAD, PEAK, CallJob, CheckFailed, Job, Load, OverloadJob
+from benchmarks.generators.load import CheckFailed, Load
 from benchmarks.machine import keep_awake
-from benchmarks.machine.wait_idle import Patience
-from benchmarks.scenarios.cli_get import CLI, CommandJob
-from benchmarks.scenarios.lease_renewal import KEYS_PER_LEASE, RENEW, STREAMS, RenewJob, grant_many
-from benchmarks.scenarios.mixed import (
-    BACKGROUND,
-    BACKGROUND_WORK,
-    MIXED,
-    READS,
-    STEADY_RATE,
-    BackgroundJob,
-    BackgroundWork,
-    MixJob,
-    store_mixed,
-)
+from benchmarks.runner.cell import Cell, Place
+from benchmarks.runner.plan import Plan
+from benchmarks.runner.rounds import Runner, say
+from benchmarks.scenarios.background import BACKGROUND_WORK, STEADY_RATE, BackgroundJob
+from benchmarks.scenarios.cli_get import CommandJob
+from benchmarks.scenarios.job import Job
+from benchmarks.scenarios.lease_renewal import KEYS_PER_LEASE, STREAMS, RenewJob, grant_many
+from benchmarks.scenarios.mixed import READS, MixJob
 from benchmarks.scenarios.repeated_request import (
-    KEYS,
-    KEYSPACE,
     LIST_KEYS,
-    MEMORY,
-    OVERLOADED,
+    OVERLOAD,
+    PEAK,
     POINTS,
-    RESTART,
-    VALUE_BYTES,
-    VALUES,
-    WATCHERS,
     WORKS,
+    CallJob,
+    OverloadJob,
     Work,
     sized,
-    store_many,
 )
 from benchmarks.scenarios.restart import restart, store_small
-from benchmarks.scenarios.watch import CROWD_SIZES, FAN_OUT, ONE_KEY, SHAPES, WATCH, Shape, WatchJob
-from benchmarks.servers import engines
-from benchmarks.servers.engines import CONTENDERS, Contender, Engine, EngineError
+from benchmarks.scenarios.stored_keys import store_many, store_mixed
+from benchmarks.scenarios.watch import CROWD_SIZES, ONE_KEY, SHAPES, Shape, WatchJob
+from benchmarks.servers.engines import Engine, EngineError, running, settle
 
+MIXED, OVERLOADED, BACKGROUND, RENEW = "mixed", "overload", "background", "renew"
+FAN_OUT, WATCH, CLI, MEMORY, RESTART = "fanout", "watch", "cli", "memory", "restart"
+VALUES, KEYSPACE, WATCHERS = "values", "keyspace", "watchers"
+NAMES = (*WORKS, MIXED, OVERLOADED, BACKGROUND, RENEW, FAN_OUT, WATCH, CLI, MEMORY, RESTART, VALUES, KEYSPACE, WATCHERS)
+"""The names that `--work` accepts. README.md describes them."""
+
+VALUE_BYTES = (100, 1000, 10_000, 100_000, 1_000_000)
+"""Sizes of the values in `values`."""
+KEYS = (1000, 10_000, 100_000, 1_000_000)
+"""Numbers of keys in `keyspace`."""
 MEBIBYTE = 2**20
 MIXTURE = f"{READS:.0%} reads, {1 - READS:.0%} puts of 256 B"
 FEW_IN_FLIGHT = Load(10, 1)
@@ -56,339 +50,166 @@ FEW_IN_FLIGHT = Load(10, 1)
 SMALL_PER_LARGE = 10
 """Number of keys of 256 B that `restart` stores for each key of 1 KiB that other benchmarks store."""
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
-    """What to measure, and for how long."""
-
-    members: tuple[int, ...]
-    """Sizes of the clusters."""
-    works: tuple[str, ...]
-    loads: tuple[Load, ...] | None
-    """Use only these of the loads of each benchmark; None: all."""
-    rounds: int
-    seconds: float
-    """Duration of a run."""
-    requests: int | None
-    """Number of requests in a run, instead of as many as fit into `seconds`."""
-    keys: int
-    """Number of keys of 1 KiB in benchmarks with many keys."""
-    patience: float
-    """Maximum delay of a run in seconds while other processes use the machine."""
-    contenders: tuple[Contender, ...]
-    """Ratios are relative to the first."""
-    tls: tuple[bool, ...]
-    """Whether clusters use TLS: one setting or both."""
-    curve: tuple[Load, ...] = ()
-    """Loads that replace the usual ones, with latencies for each."""
-
-
-@dataclass(frozen=True, slots=True)
-class Place:
-    """Position of a cell in a plot whose x-axis is not the number of requests in flight."""
-
-    title: str
-    """Title of the plot."""
-    axis: str
-    """Label of the x-axis."""
-    value: float
-
-
-@dataclass(slots=True, kw_only=True)
-class Cell:
-    """A row of the table."""
-
-    members: int
-    work: str
-    title: str
-    load: str
-    unit: str
-    tls: bool = False
-    place: Place | None = None
-    kinds: tuple[str, ...] = tuple(one.name for one in CONTENDERS)
-    """Names of the engines, which are the keys of the following fields."""
-    figures: dict[str, list[float]] = field(init=False)
-    """The result of each round, in `unit`."""
-    cpu: dict[str, list[float]] = field(init=False)
-    """CPU time of all members per request in µs, for each round. Other processes affect it less than the rate."""
-    latency_ms: dict[str, list[tuple[float, float]]] = field(init=False)
-    """p50 and p99 of each round, if measured."""
-    saturated: dict[str, int] = field(init=False)
-    """Number of rounds in which the load generator was too busy or too late."""
-    requests: dict[str, int] = field(default_factory=dict)
-    """Number of requests in a round."""
-    others: list[float] = field(default_factory=list)
-    """Part of the CPUs that other processes used in each run (0 to 1)."""
-    repeated: int = 0
-    """Number of runs that were repeated because other processes disturbed them."""
-    elections: dict[str, int] = field(default_factory=dict)
-    failure: str | None = None
-
-    def __post_init__(self) -> None:
-        self.figures = {kind: [] for kind in self.kinds}
-        self.cpu = {kind: [] for kind in self.kinds}
-        self.latency_ms = {kind: [] for kind in self.kinds}
-        self.saturated = dict.fromkeys(self.kinds, 0)
-
-    def median(self, kind: str) -> float:
-        """Return the median of an engine's results."""
-        return statistics.median(self.figures[kind])
-
-    @property
-    def ratios(self) -> dict[str, float]:
-        """The median of each other engine divided by that of the first. Empty if the measurement failed."""
-        first, *others = self.kinds
-        return {} if self.failure else {kind: self.median(kind) / self.median(first) for kind in others}
+Phase = Callable[[Runner, list[str]], Iterator[Cell]]
+"""Measures the scenarios with these names on new clusters."""
 
 
 def measure(plan: Plan, directory: Path) -> Iterator[Cell]:
-    """Measure everything in the plan, with the data in a directory. Yield each cell when it is complete."""
-    for size, tls, (wanted, phase) in itertools.product(plan.members, plan.tls, _PHASES):
-        works = [work for work in plan.works if work in wanted]
-        if not works or (phase is _restart and (size, tls) != (1, plan.tls[0])):
-            continue
-        _say(f"starting clusters of {size} {'with' if tls else 'without'} TLS")
-        with tempfile.TemporaryDirectory(dir=directory) as data, contextlib.ExitStack() as stack:
-            clusters = {
-                one.name: stack.enter_context(engines.running(one, size, Path(data, str(place)), tls=tls))
-                for place, one in enumerate(plan.contenders)
-            }
-            for cell in phase(plan, size, clusters, works, directory / "body"):
-                cell.tls = tls
-                yield cell
+    """Measure everything in the plan, with the data in a directory. Yield each cell when it is complete.
+
+    Raises:
+        EngineError: a cluster did not start, or has no leader.
+        CheckFailed: keys that a phase has stored are missing.
+    """
+    with keep_awake.processors() if plan.keep_awake else contextlib.nullcontext(()) as idle_loops:
+        for size, tls, (wanted, phase) in itertools.product(plan.members, plan.tls, _PHASES):
+            works = [work for work in plan.works if work in wanted]
+            if not works or (phase is _restart and (size, tls) != (1, plan.tls[0])):
+                continue
+            say(f"starting clusters of {size} {'with' if tls else 'without'} TLS")
+            with tempfile.TemporaryDirectory(dir=directory) as data, contextlib.ExitStack() as stack:
+                engines = [
+                    stack.enter_context(running(one, size, Path(data, str(place)), tls=tls))
+                    for place, one in enumerate(plan.contenders)
+                ]
+                yield from phase(Runner(plan, engines, Path(data, "body"), idle_loops), works)
 
 
-Clusters = dict[str, Engine]
-Phase = Callable[[Plan, int, Clusters, list[str], Path], Iterator[Cell]]
-
-
-def _empty(plan: Plan, size: int, clusters: Clusters, works: list[str], body: Path) -> Iterator[Cell]:
+def _empty(runner: Runner, works: list[str]) -> Iterator[Cell]:
     """Measure with a store that is empty at first."""
-    yield from _calls(plan, size, clusters, works, body)
+    yield from _calls(runner, works)
     if OVERLOADED in works:
-        title = f"{WORKS['put'].title}: throughput at {OVERLOAD} relative to {PEAK}"
-        cell = _cell(clusters, size, OVERLOADED, title, str(OVERLOAD), unit="of the peak")
-        yield _fill(
-            cell, plan, clusters, lambda engine: OverloadJob(WORKS["put"].call(engine.leader().connection), body)
-        )
+        put = WORKS["put"]
+        title = f"{put.title}: throughput at {OVERLOAD} relative to {PEAK}"
+        cell = runner.cell(OVERLOADED, title, OVERLOAD, unit="of the peak")
+        yield runner.fill(cell, lambda engine: OverloadJob(put.call(engine.leader().channel), runner.body))
     if CLI in works:
-        cell = _cell(clusters, size, CLI, "`etcdctl get`, `raftctl get`", "", unit="ms")
-        yield _fill(cell, plan, clusters, CommandJob.prepare)
+        yield runner.fill(runner.cell(CLI, "`etcdctl get`, `raftctl get`", unit="ms"), CommandJob.prepare)
     if FAN_OUT in works:
-        yield from _watch(plan, size, clusters, FAN_OUT, [ONE_KEY])
+        yield from _watch(runner, FAN_OUT, [ONE_KEY])
     if WATCH in works:
-        yield from _watch(plan, size, clusters, WATCH, SHAPES)
+        yield from _watch(runner, WATCH, SHAPES)
 
 
-def _large(plan: Plan, size: int, clusters: Clusters, works: list[str], body: Path) -> Iterator[Cell]:
+def _large(runner: Runner, works: list[str]) -> Iterator[Cell]:
     """Measure with many keys of 1 KiB in the store, and the memory that these need."""
-    cell = _store_and_measure_memory(size, clusters, plan.keys)
+    cell = _store_and_measure_memory(runner)
     if MEMORY in works:
         yield cell
-    yield from _calls(plan, size, clusters, works, body)
+    yield from _calls(runner, works)
 
 
-def _calls(plan: Plan, size: int, clusters: Clusters, works: list[str], body: Path) -> Iterator[Cell]:
+def _calls(runner: Runner, works: list[str]) -> Iterator[Cell]:
+    plan = runner.plan
     for name in works:
-        if name in WORKS:
-            work = WORKS[name]
-            for load in plan.curve if plan.curve and work.loads == POINTS else work.loads:
-                if plan.loads is None or load in plan.loads:
-                    cell = _cell(clusters, size, name, work.title, str(load))
-                    yield _fill(cell, plan, clusters, partial(_call_job, plan, work, load, body))
+        if work := WORKS.get(name):
+            for load in filter(plan.includes, plan.curve if plan.curve and work.loads == POINTS else work.loads):
+                prepare = partial(_call_job, work, load, runner.body, timed=bool(plan.curve))
+                yield runner.fill(runner.cell(name, work.title, load), prepare)
 
 
-def _mixed(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
-    _store_mixed(clusters, 0, plan.keys)
-    title = f"{MIXTURE}, over {plan.keys:,} keys"
-    for load in plan.curve or POINTS:
-        if plan.loads is None or load in plan.loads:
-            cell = _cell(clusters, size, MIXED, title, str(load))
-            yield _fill(cell, plan, clusters, partial(_mix_job, load, plan.keys))
+def _mixed(runner: Runner, _: list[str]) -> Iterator[Cell]:
+    plan = runner.plan
+    _store_mixed(runner, 0, plan.keys)
+    for load in filter(plan.includes, plan.curve or POINTS):
+        cell = runner.cell(MIXED, f"{MIXTURE}, over {plan.keys:,} keys", load)
+        yield runner.fill(cell, _for_all(MixJob(load, plan.keys)))
 
 
-def _background(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
-    _store_and_measure_memory(size, clusters, plan.keys)
-    _store_mixed(clusters, 0, plan.keys)
-    for background in BACKGROUND_WORK:
-        title = f"p99 of {STEADY_RATE:,.0f} puts/s {background.title}"
-        cell = _cell(clusters, size, BACKGROUND, title, "", unit="ms")
-        yield _fill(cell, plan, clusters, partial(_background_job, plan.keys, background))
+def _background(runner: Runner, _: list[str]) -> Iterator[Cell]:
+    _store_and_measure_memory(runner)
+    _store_mixed(runner, 0, runner.plan.keys)
+    for work in BACKGROUND_WORK:
+        cell = runner.cell(BACKGROUND, f"p99 of {STEADY_RATE:,.0f} puts/s {work.title}", unit="ms")
+        yield runner.fill(cell, _for_all(BackgroundJob(runner.plan.keys, work)))
 
 
-def _values(plan: Plan, size: int, clusters: Clusters, _works: list[str], body: Path) -> Iterator[Cell]:
+def _values(runner: Runner, _: list[str]) -> Iterator[Cell]:
     for value_bytes in VALUE_BYTES:
         for what, work in sized(value_bytes).items():
-            cell = _cell(clusters, size, f"{VALUES}-{what}", work.title, str(FEW_IN_FLIGHT))
-            cell.place = Place(work.title.partition(",")[0], "value size (bytes)", value_bytes)
-            yield _fill(cell, plan, clusters, partial(_sized_job, work, body))
+            place = Place(work.title.partition(",")[0], "value size (bytes)", value_bytes)
+            cell = runner.cell(f"{VALUES}-{what}", work.title, FEW_IN_FLIGHT, place=place)
+            yield runner.fill(cell, partial(_call_job, work, FEW_IN_FLIGHT, runner.body, timed=True))
 
 
-def _keyspace(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
-    stored = 0
-    for keys in KEYS:
-        _store_mixed(clusters, stored, keys)
-        stored = keys
-        load = POINTS[1]
-        cell = _cell(clusters, size, KEYSPACE, f"{MIXTURE}, over {keys:,} keys", str(load))
-        cell.place = Place(MIXTURE, "keys", keys)
-        yield _fill(cell, plan, clusters, partial(_mix_job, load, keys))
+def _keyspace(runner: Runner, _: list[str]) -> Iterator[Cell]:
+    load = POINTS[1]
+    for stored, keys in itertools.pairwise((0, *KEYS)):
+        _store_mixed(runner, stored, keys)
+        cell = runner.cell(KEYSPACE, f"{MIXTURE}, over {keys:,} keys", load, place=Place(MIXTURE, "keys", keys))
+        yield runner.fill(cell, _for_all(MixJob(load, keys)))
 
 
-def _watchers(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
-    yield from _watch(plan, size, clusters, WATCHERS, CROWD_SIZES)
+def _watchers(runner: Runner, _: list[str]) -> Iterator[Cell]:
+    yield from _watch(runner, WATCHERS, CROWD_SIZES)
 
 
-def _store_mixed(clusters: Clusters, first: int, last: int) -> None:
-    for kind, engine in clusters.items():
-        _say(f"{kind}: storing {last:,} keys of 256 B")
-        store_mixed(engine.leader().connection, first, last)
-        engines.settle(engine)
-
-
-def _cell(clusters: Clusters, size: int, work: str, title: str, load: str, unit: str = "/s") -> Cell:
-    return Cell(kinds=tuple(clusters), members=size, work=work, title=title, load=load, unit=unit)
-
-
-def _sized_job(work: Work, body: Path, engine: Engine) -> Job:
-    return CallJob(work.call(engine.leader().connection), FEW_IN_FLIGHT, body, timed=True)
-
-
-def _mix_job(load: Load, keys: int, _: Engine) -> Job:
-    return MixJob(load, keys)
-
-
-def _background_job(keys: int, background: BackgroundWork, _: Engine) -> Job:
-    return BackgroundJob(keys, background)
-
-
-def _call_job(plan: Plan, work: Work, load: Load, body: Path, engine: Engine) -> Job:
-    return CallJob(work.call(engine.leader().connection), load, body, timed=bool(plan.curve))
-
-
-def _watch(plan: Plan, size: int, clusters: Clusters, name: str, shapes: Sequence[Shape]) -> Iterator[Cell]:
+def _watch(runner: Runner, name: str, shapes: Sequence[Shape]) -> Iterator[Cell]:
     for shape in shapes:
-        if plan.loads is None or shape.load in plan.loads:
-            cell = _cell(clusters, size, name, shape.title, str(shape.load))
-            if name == WATCHERS:
-                cell.place = Place("Watch of 1 key", "watchers", shape.fan_out)
-            yield _fill(cell, plan, clusters, partial(_watch_job, shape))
+        if runner.plan.includes(shape.load):
+            place = Place("Watch of 1 key", "watchers", shape.fan_out) if name == WATCHERS else None
+            yield runner.fill(runner.cell(name, shape.title, shape.load, place=place), _for_all(WatchJob(shape)))
 
 
-def _watch_job(shape: Shape, _: Engine) -> Job:
-    return WatchJob(shape)
+def _renew(runner: Runner, _: list[str]) -> Iterator[Cell]:
+    leases = runner.plan.keys
+
+    def prepare(engine: Engine) -> Job:
+        say(f"  {engine.kind}: granting {leases:,} leases")
+        grant_many(engine.leader().endpoint, leases)
+        return RenewJob(leases)
+
+    title = f"LeaseKeepAlive of {leases:,} leases with {KEYS_PER_LEASE} keys each"
+    yield runner.fill(runner.cell(RENEW, title, Load(1, STREAMS)), prepare)
 
 
-def _renew(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
-    title = f"LeaseKeepAlive of {plan.keys:,} leases with {KEYS_PER_LEASE} keys each"
-    cell = _cell(clusters, size, RENEW, title, str(Load(1, STREAMS)))
-    yield _fill(cell, plan, clusters, partial(_renew_job, plan.keys))
-
-
-def _renew_job(leases: int, engine: Engine) -> Job:
-    _say(f"  {engine.kind}: granting {leases:,} leases")
-    grant_many(engine.leader().endpoint, leases)
-    return RenewJob(leases)
-
-
-def _store_and_measure_memory(size: int, clusters: Clusters, keys: int) -> Cell:
-    title = f"Memory of the leader with {max(keys, LIST_KEYS):,} keys of 1 KiB"
-    cell = _cell(clusters, size, MEMORY, title, "", unit="MiB")
-    for kind, engine in clusters.items():
-        _say(f"{size} member{'s' * (size > 1)}, {kind}: storing {max(keys, LIST_KEYS):,} keys of 1 KiB")
-        store_many(engine.leader().connection, max(keys, LIST_KEYS))
-        engines.settle(engine)
-        cell.figures[kind].append(engine.leader().resident_bytes() / MEBIBYTE)
-    return cell
-
-
-def _restart(plan: Plan, size: int, clusters: Clusters, _works: list[str], _body: Path) -> Iterator[Cell]:
-    keys = plan.keys * SMALL_PER_LARGE
-    stored = f"with {keys:,} keys of 256 B"
-    time_cell, memory_cell = (
-        _cell(clusters, size, RESTART, f"{what} {stored}", "", unit)
-        for what, unit in (("Restart after kill -9", "s"), ("Memory after a restart", "MiB"))
-    )
-    for kind, engine in clusters.items():
-        _say(f"1 member, {kind}: storing {keys:,} keys of 256 B")
+def _restart(runner: Runner, _: list[str]) -> Iterator[Cell]:
+    keys = runner.plan.keys * SMALL_PER_LARGE
+    stored = f"{keys:,} keys of 256 B"
+    time_cell = runner.cell(RESTART, f"Restart after kill -9 with {stored}", unit="s")
+    memory_cell = runner.cell(RESTART, f"Memory after a restart with {stored}", unit="MiB")
+    for engine in runner.engines:
+        say(f"{engine.kind}: storing {stored}")
         try:
             store_small(engine, keys)
-            found = restart(engine, plan.rounds)
+            found = restart(engine, runner.plan.rounds)
         except (CheckFailed, EngineError, OSError) as error:
-            time_cell.failure = memory_cell.failure = f"{kind}: {error}"
+            for cell in (time_cell, memory_cell):
+                cell.fail(f"{engine.kind}: {error}")
             break
-        time_cell.figures[kind] += found.seconds
-        memory_cell.figures[kind] += [size / MEBIBYTE for size in found.resident_bytes]
-        _say(f"  {kind} {found.seconds[-1]:.1f} s, {memory_cell.figures[kind][-1]:,.0f} MiB")
+        for seconds, resident_bytes in zip(found.seconds, found.resident_bytes, strict=True):
+            time_cell.add_figure(engine.kind, seconds)
+            memory_cell.add_figure(engine.kind, resident_bytes / MEBIBYTE)
+        say(f"  {engine.kind} {found.seconds[-1]:.1f} s, {found.resident_bytes[-1] / MEBIBYTE:,.0f} MiB")
     yield time_cell
     yield memory_cell
 
 
-def _fill(cell: Cell, plan: Plan, clusters: Clusters, prepare: Callable[[Engine], Job]) -> Cell:
-    """Measure one cell and return it. `prepare` prepares an engine and returns its job."""
-    _say(f"{cell.members} member{'s' * (cell.members > 1)}, {cell.title}, {cell.load}")
-    try:
-        _rounds(cell, plan, clusters, prepare)
-    except CheckFailed as error:
-        cell.failure = str(error)
-        _say(f"  FAILED: {error}")
+def _store_mixed(runner: Runner, first: int, last: int) -> None:
+    for engine in runner.engines:
+        say(f"{engine.kind}: storing {last:,} keys of 256 B")
+        store_mixed(engine.leader().channel, first, last)
+        settle(engine)
+
+
+def _store_and_measure_memory(runner: Runner) -> Cell:
+    keys = max(runner.plan.keys, LIST_KEYS)
+    cell = runner.cell(MEMORY, f"Memory of the leader with {keys:,} keys of 1 KiB", unit="MiB")
+    for engine in runner.engines:
+        say(f"{engine.kind}: storing {keys:,} keys of 1 KiB")
+        store_many(engine.leader().channel, keys)
+        settle(engine)
+        cell.add_figure(engine.kind, engine.leader().resident_bytes() / MEBIBYTE)
     return cell
 
 
-def _rounds(cell: Cell, plan: Plan, clusters: Clusters, prepare: Callable[[Engine], Job]) -> None:
-    """Warm the engines up, then measure them in turn for several rounds."""
-    jobs = {}
-    for kind, engine in clusters.items():
-        with _named(engine):
-            jobs[kind] = prepare(engine)
-            cell.requests[kind] = jobs[kind].size(engine.leader().endpoint, plan.seconds, plan.requests)
-    for _ in range(plan.rounds):
-        for kind, engine in clusters.items():
-            with _named(engine):
-                _run(cell, plan, clusters, kind, jobs[kind])
-        unit = cell.unit if cell.unit == "/s" else f" {cell.unit}"
-        latest = {kind: figures[-1] for kind, figures in cell.figures.items()}
-        _say("  " + ", ".join(f"{kind} {value:,.{0 if value >= 100 else 2}f}{unit}" for kind, value in latest.items()))
+def _call_job(work: Work, load: Load, body: Path, engine: Engine, *, timed: bool) -> Job:
+    return CallJob(work.call(engine.leader().channel), load, body, timed=timed)
 
 
-@contextlib.contextmanager
-def _named(engine: Engine) -> Iterator[None]:
-    """Turn errors into a `CheckFailed` that names the engine and the number of elections during the run."""
-    term = engine.term()
-    try:
-        yield
-    except (CheckFailed, EngineError, grpc.RpcError) as error:
-        reason = f"{error.code()}: {error.details()}" if isinstance(error, grpc.Call) else str(error)
-        with contextlib.suppress(EngineError, grpc.RpcError):
-            elections = engine.term() - term
-            reason += f" ({elections} elections)" if elections else ""
-        raise CheckFailed(f"{engine.kind}: {reason}") from error
-
-
-def _run(cell: Cell, plan: Plan, clusters: Clusters, kind: str, job: Job) -> None:
-    """Run a job on one engine and record the result. Repeat the run if other processes disturbed it."""
-    patience = Patience(
-        plan.patience, lambda: keep_awake.cpu_seconds() + sum(engine.cpu_seconds() for engine in clusters.values())
-    )
-    while True:
-        engines.settle(*clusters.values())
-        patience.wait()
-        leader = clusters[kind].leader()
-        term = clusters[kind].term()
-        used = clusters[kind].cpu_seconds()
-        sample = job.run(leader.endpoint, cell.requests[kind])
-        used = clusters[kind].cpu_seconds() - used
-        share, counts = patience.judge()
-        cell.elections[kind] = cell.elections.get(kind, 0) + clusters[kind].term() - term
-        if counts:
-            break
-        cell.repeated += 1
-    cell.others.append(share)
-    cell.cpu[kind].append(used / sample.operations * 1e6)
-    cell.figures[kind].append(sample.rate)
-    cell.saturated[kind] += sample.saturated
-    if sample.latency_ms is not None:
-        cell.latency_ms[kind].append(sample.latency_ms)
+def _for_all(job: Job) -> Callable[[Engine], Job]:
+    """Return the preparation of a job that is the same for all engines."""
+    return lambda _: job
 
 
 _PHASES: tuple[tuple[set[str], Phase], ...] = (
@@ -403,7 +224,3 @@ _PHASES: tuple[tuple[set[str], Phase], ...] = (
     ({WATCHERS}, _watchers),
 )
 """Which benchmarks share their clusters, and the function that runs them."""
-
-
-def _say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)

@@ -1,18 +1,17 @@
 """The time of `etcdctl get` and `raftctl get`, from the start of the process to its exit."""
 
 import statistics
-import subprocess
 import time
 from dataclasses import dataclass
 
-from benchmarks.clients.grpc_channel import PUT, certificates, uses_tls
-from benchmarks.generators.h2load import CheckFailed, Sample
-from benchmarks.scenarios.repeated_request import HOT, SMALL
-from benchmarks.servers.engines import Contender, Engine
+from benchmarks.clients.grpc_protocol import PUT
+from benchmarks.clients.tls import certificates, uses_tls
+from benchmarks.generators.load import CheckFailed
+from benchmarks.scenarios.job import Sample
+from benchmarks.scenarios.stored_keys import HOT, SMALL
+from benchmarks.servers.contenders import Contender
+from benchmarks.servers.engines import Engine
 from raftkv.pb import rpc_pb2 as pb
-
-CLI = "cli"
-"""Name of the benchmark on the command line."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +23,7 @@ class CommandJob:
     @classmethod
     def prepare(cls, engine: Engine) -> "CommandJob":
         """Store the key and return the job."""
-        engine.leader().connection.call(PUT, pb.PutRequest(key=HOT, value=SMALL).SerializeToString())
+        engine.leader().channel.call(PUT, pb.PutRequest(key=HOT, value=SMALL).SerializeToString())
         return cls(engine.contender)
 
     def size(self, endpoint: str, seconds: float, requests: int | None) -> int:
@@ -42,7 +41,7 @@ class CommandJob:
         if uses_tls(endpoint):
             command += ["--cacert", str(certificates() / "ca.pem")]
         begin = time.perf_counter()
-        done = subprocess.run(command, cwd=self.contender.directory, capture_output=True, check=False)
+        done = self.contender.run(command)
         seconds = time.perf_counter() - begin
         if done.returncode or done.stdout.split() != [HOT, SMALL]:
             raise CheckFailed(f"get did not print the key and its value: {done.stderr.decode()}")

@@ -3,15 +3,14 @@
 import time
 from dataclasses import dataclass
 
-from benchmarks.clients.grpc_channel import FRAME_HEAD_BYTES, GRANT, KEEP_ALIVE, TXN
+from benchmarks.clients.grpc_protocol import GRANT, KEEP_ALIVE, TXN, unframe
 from benchmarks.clients.http2 import DATA, END_STREAM, RST_STREAM, Connection
+from benchmarks.generators.bulk_calls import call_each
 from benchmarks.generators.child_process import BUSY_MAX
-from benchmarks.generators.h2load import CheckFailed, Sample
-from benchmarks.scenarios.restart import call_each
+from benchmarks.generators.load import CheckFailed
+from benchmarks.scenarios.job import Sample
 from raftkv.pb import rpc_pb2 as pb
 
-RENEW = "renew"
-"""Name of the benchmark on the command line."""
 KEYS_PER_LEASE = 10
 TTL_SECONDS = 3600
 STREAMS = 10
@@ -89,13 +88,9 @@ def _renewed(body: bytes) -> int:
     Raises:
         CheckFailed: a response is missing, or a lease no longer exists.
     """
-    count = position = 0
-    while position < len(body):
-        begin = position + FRAME_HEAD_BYTES
-        position = begin + int.from_bytes(body[position + 1 : begin], "big")
-        if pb.LeaseKeepAliveResponse.FromString(body[begin:position]).TTL != TTL_SECONDS:
-            raise CheckFailed("a granted lease is gone")
-        count += 1
-    if count != RENEWALS:
-        raise CheckFailed(f"{RENEWALS} renewals on a stream had {count} responses")
-    return count
+    responses, _ = unframe(body)
+    if any(pb.LeaseKeepAliveResponse.FromString(response).TTL != TTL_SECONDS for response in responses):
+        raise CheckFailed("a granted lease is gone")
+    if len(responses) != RENEWALS:
+        raise CheckFailed(f"{RENEWALS} renewals on a stream had {len(responses)} responses")
+    return RENEWALS

@@ -3,11 +3,9 @@
 from dataclasses import dataclass
 
 from benchmarks.generators.child_process import BUSY_MAX, generate
-from benchmarks.generators.h2load import Load, Sample
+from benchmarks.generators.load import Load
 from benchmarks.generators.puts_and_watches import Outcome, Watching
-
-WATCH, FAN_OUT = "watch", "fanout"
-"""Names of the benchmarks on the command line."""
+from benchmarks.scenarios.job import Sample
 
 PUNCTUAL_MIN = 0.95
 """Minimum part of the puts that the generator must send on time."""

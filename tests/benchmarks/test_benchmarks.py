@@ -1,53 +1,34 @@
 """The benchmark measures both engines, and counts only correct responses."""
 
 import dataclasses
-import json
 import os
-import time
 from pathlib import Path
 
 import pytest
 
 from benchmarks.__main__ import main
-from benchmarks.clients.grpc_channel import Connection
-from benchmarks.generators.h2load import CheckFailed
+from benchmarks.clients.grpc_protocol import PUT
+from benchmarks.generators.load import CheckFailed
 from benchmarks.machine import keep_awake, wait_idle
+from benchmarks.machine.cpu_time import process_cpu_seconds
 from benchmarks.reports import table
-from benchmarks.runner.phases import Cell
+from benchmarks.runner.cell import Cell
 from benchmarks.scenarios.lease_renewal import RENEWALS, RenewJob, grant_many
-from benchmarks.scenarios.repeated_request import PUT, WORKS, store_many
+from benchmarks.scenarios.repeated_request import WORKS
 from benchmarks.scenarios.restart import restart, store_small
-from benchmarks.servers import engines
+from benchmarks.scenarios.stored_keys import store_many
+from benchmarks.servers import contenders
+from benchmarks.servers.engines import Engine, EngineError
+from raftkv.testing import until
+from tests.benchmarks.tiny import bench, needs_h2load
 
-needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
-
-REQUESTS = 40
-TINY = [
-    "--quick",
-    "--let-sleep",
-    "--forms=plain",
-    "--tls=off",
-    "--members=1",
-    "--load",
-    "1x1,10x10",
-    "--requests",
-    str(REQUESTS),
-    "--rounds",
-    "2",
-]
-
-
-def bench(directory: Path, works: str, *flags: str) -> tuple[int, list[dict]]:
-    """Run a tiny benchmark, and return its exit code and its cells."""
-    figures = directory / "figures.json"
-    code = main([*TINY, *flags, "--work", works, "--dir", str(directory), "--json", str(figures)])
-    return code, json.loads(figures.read_text())["cells"]
+TINY = ("--load=1x1,10x10", "--requests=40", "--rounds=2")
 
 
 @needs_h2load
 @pytest.mark.etcd
 def test_both_engines_are_measured_in_every_cell(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    code, cells = bench(tmp_path, "put,txn,serializable")
+    code, cells = bench(tmp_path, "put,txn,serializable", *TINY)
     assert code == 0
     assert [(cell["work"], cell["load"]) for cell in cells] == [
         (name, load) for name in ("put", "txn", "serializable") for load in ("1x1", "10x10")
@@ -76,7 +57,7 @@ def test_wrong_responses_fail_the_cell_and_the_run(
     # get longer than the first one when the revision exceeds 127.
     monkeypatch.setitem(WORKS, "put", dataclasses.replace(WORKS["put"], path=nowhere))
     monkeypatch.setitem(WORKS, "range", dataclasses.replace(WORKS["put"], path=PUT, writes=False, title="mixed up"))
-    code, cells = bench(tmp_path, "put,range")
+    code, cells = bench(tmp_path, "put,range", *TINY)
     assert code == 1
     writes = [cell for cell in cells if cell["work"] == "put"]
     assert [cell["failure"] for cell in writes] == [
@@ -102,42 +83,42 @@ def test_calls_and_commands_are_measured_with_and_without_tls(tmp_path: Path) ->
 
 @needs_h2load
 def test_plain_python_is_not_measured_as_the_compiled_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engines, "COMPILED", engines.sources("compiled", tmp_path))
-    assert "run `make compiled`" in engines.missing([engines.COMPILED])
+    monkeypatch.setattr(contenders, "COMPILED", contenders.sources("compiled", tmp_path))
+    assert "run `make compiled`" in contenders.missing([contenders.COMPILED])
 
 
-@needs_h2load
-def test_all_keys_are_stored_before_a_benchmark(tmp_path: Path) -> None:
-    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
-        connection = Connection(engine.leader().endpoint)
-        store_many(connection, 250)
-        assert connection.revision() == 4
-        connection.close()
+def test_all_keys_are_stored_before_a_benchmark(engine: Engine) -> None:
+    channel = engine.leader().channel
+    store_many(channel, 250)
+    assert channel.revision() == 4
 
 
-@needs_h2load
-def test_stored_keys_are_counted_after_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stored_keys_are_counted_after_a_restart(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("benchmarks.scenarios.restart.SINGLE_PUTS", 250)
-    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
-        store_small(engine, 500)
-        found = restart(engine, 2)
-        assert len(found.seconds) == len(found.resident_bytes) == 2
-        assert min(found.resident_bytes) > 20 << 20
-        with pytest.raises(CheckFailed, match="stored 400 keys, but found 500"):
-            store_small(engine, 400)
+    store_small(engine, 500)
+    found = restart(engine, 2)
+    assert len(found.seconds) == len(found.resident_bytes) == 2
+    assert min(found.resident_bytes) > 20 << 20
+    with pytest.raises(CheckFailed, match="stored 400 keys, but found 500"):
+        store_small(engine, 400)
 
 
-@needs_h2load
-def test_every_lease_renewal_is_counted_and_a_missing_lease_fails(tmp_path: Path) -> None:
-    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
-        leader = engine.leader()
-        grant_many(leader.endpoint, 30)
-        job = RenewJob(30)
-        assert job.size(leader.endpoint, 1.0, 700) == RENEWALS
-        sample = job.run(leader.endpoint, 3 * RENEWALS)
-        assert (sample.operations, sample.rate > 0) == (3 * RENEWALS, True)
-        with pytest.raises(CheckFailed, match="is gone"):
-            RenewJob(31).run(leader.endpoint, RENEWALS)
+def test_a_member_that_has_exited_is_reported_at_once(engine: Engine) -> None:
+    engine.members[0].kill()
+    for ask in (engine.leader, engine.cpu_seconds):
+        with pytest.raises(EngineError, match="plain: m0 has exited"):
+            ask()
+
+
+def test_every_lease_renewal_is_counted_and_a_missing_lease_fails(engine: Engine) -> None:
+    leader = engine.leader()
+    grant_many(leader.endpoint, 30)
+    job = RenewJob(30)
+    assert job.size(leader.endpoint, 1.0, 700) == RENEWALS
+    sample = job.run(leader.endpoint, 3 * RENEWALS)
+    assert (sample.operations, sample.rate > 0) == (3 * RENEWALS, True)
+    with pytest.raises(CheckFailed, match="is gone"):
+        RenewJob(31).run(leader.endpoint, RENEWALS)
 
 
 @pytest.mark.skipif(not hasattr(os, "SCHED_IDLE"), reason="this system has no SCHED_IDLE")
@@ -145,12 +126,8 @@ def test_an_idle_priority_process_keeps_each_processor_awake() -> None:
     with keep_awake.processors() as keepers:
         assert {os.sched_getscheduler(keeper) for keeper in keepers} == {os.SCHED_IDLE}
         assert sorted(os.sched_getaffinity(keeper).pop() for keeper in keepers) == sorted(os.sched_getaffinity(0))
-        deadline = time.monotonic() + 30
-        while not keep_awake.cpu_seconds() and time.monotonic() < deadline:
-            time.sleep(0.01)
-        assert keep_awake.cpu_seconds() > 0
+        until(lambda: all(map(process_cpu_seconds, keepers)), "the loops have used CPU time")
     assert not any(Path(f"/proc/{keeper}").exists() for keeper in keepers)
-    assert keep_awake.cpu_seconds() == 0
 
 
 def test_a_missing_program_is_named(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
@@ -160,9 +137,10 @@ def test_a_missing_program_is_named(monkeypatch: pytest.MonkeyPatch, capsys: pyt
 
 
 def test_the_table_is_written_between_the_markers_in_the_readme(tmp_path: Path) -> None:
-    cell = Cell(members=3, work="put", title="Put", load="1×1", unit="/s")
-    cell.figures = {"etcd": [100.0, 300.0, 200.0], "plain": [50.0, 150.0, 100.0]}
-    cell.cpu = {"etcd": [10.0], "plain": [20.0]}
+    figures, cpu = {"etcd": [100.0, 300.0, 200.0], "plain": [50.0, 150.0, 100.0]}, {"etcd": [10.0], "plain": [20.0]}
+    cell = Cell(
+        kinds=("etcd", "plain"), members=3, work="put", title="Put", load="1×1", unit="/s", figures=figures, cpu=cpu
+    )
     text = table.markdown([cell], {"disk": "slow"}, "make bench")
     readme = tmp_path / "README.md"
     readme.write_text(f"before\n{table.BEGIN}\nold\n{table.END}\nafter\n")

@@ -1,6 +1,7 @@
 """Comparing two commits: random variation is not reported as a difference."""
 
 import json
+import os
 import random
 import re
 import subprocess
@@ -8,34 +9,64 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks import ROOT
 from benchmarks.compare import interval, main, verdict
-from benchmarks.servers import engines
+from tests.benchmarks.tiny import needs_h2load
 
-needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason="not installed: h2load")
-needs_git = pytest.mark.skipif(not (engines.ROOT / ".git").exists(), reason="not a git repository")
-
-
-def worktrees() -> set[str]:
-    """Return the directories of all worktrees."""
-    command = ["git", "worktree", "list", "--porcelain"]
-    done = subprocess.run(command, cwd=engines.ROOT, capture_output=True, text=True, check=True)
-    return set(re.findall(r"^worktree (.*)", done.stdout, re.MULTILINE))
+needs_git = pytest.mark.skipif(not (ROOT / ".git").exists(), reason="not a git repository")
+TINY = ["--load=1x1", "--requests=20", "--rounds=5"]
 
 
 @needs_h2load
 @needs_git
 def test_a_commit_is_compared_with_the_working_tree(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    before = worktrees()
     figures = tmp_path / "figures.json"
-    arguments = ["--work", "put", "--load", "1x1", "--requests", "20", "--rounds", "5", "--json", str(figures)]
-    assert main(["HEAD", ".", *arguments]) == 0
+    assert main(["HEAD", ".", *TINY, f"--json={figures}"]) == 0
     out = capsys.readouterr().out
     assert re.search(r"\| 1 \| Put 256 B \| 1×1 \| .*/s \| .*/s \| \*\*\d+\.\d+\*\* \| \d", out), out
-    [cell] = json.loads(figures.read_text())["cells"]
-    assert {kind: len(found) for kind, found in cell["figures"].items()} == {"A (HEAD)": 5, "B (.)": 5}
-    assert worktrees() == before
+    cells = json.loads(figures.read_text())["cells"]
+    assert [cell["work"] for cell in cells] == ["put", "txn", "range"]
+    for cell in cells:
+        assert {kind: len(found) for kind, found in cell["figures"].items()} == {"A (HEAD)": 5, "B (.)": 5}
 
 
+def use_repository(directory: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, str]) -> None:
+    """Let git use a new repository, whose only commit has these files in the directory `raftkv`."""
+    monkeypatch.setenv("GIT_DIR", str(directory / ".git"))
+    monkeypatch.setenv("GIT_WORK_TREE", str(directory))
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
+    (directory / "raftkv").mkdir()
+    for name, text in files.items():
+        (directory / "raftkv" / name).write_text(text)
+    for command in ("init -q", "add .", "-c user.name=A -c user.email=a@example.com commit -q -m A"):
+        subprocess.run(["git", *command.split()], cwd=directory, check=True)
+
+
+@needs_h2load
+@needs_git
+@pytest.mark.parametrize(("commits", "name"), [(["HEAD", "."], "A (HEAD)"), ([".", "HEAD"], "B (HEAD)")])
+def test_the_server_of_a_commit_runs_the_code_of_that_commit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], commits: list[str], name: str
+) -> None:
+    use_repository(tmp_path, monkeypatch, {"__init__.py": "", "__main__.py": "raise SystemExit('the committed code')"})
+    # Neither of these may take precedence over the commit.
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.chdir(ROOT)
+    assert main([*commits, *TINY]) == 1
+    assert f"{name}: m0 is not running. Its log ends with:\nthe committed code" in capsys.readouterr().err
+
+
+@needs_h2load
+@needs_git
+def test_a_commit_without_raftkv_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    use_repository(tmp_path, monkeypatch, {"README.md": "no code yet"})
+    assert main(["HEAD", ".", *TINY]) == 2
+    assert "cannot export raftkv from HEAD" in capsys.readouterr().err
+
+
+@needs_h2load
 def test_an_unknown_commit_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["no-such-branch", "."]) == 2
     assert "no-such-branch is not a commit" in capsys.readouterr().err

@@ -1,29 +1,25 @@
 """Benchmarks with mixed requests: both engines are measured, and wrong or stale responses are detected."""
 
 import dataclasses
-import json
 import time
 from pathlib import Path
 
 import pytest
 
-from benchmarks.__main__ import main
-from benchmarks.clients.grpc_channel import Connection, frame
-from benchmarks.generators import h2load
+from benchmarks.clients.grpc_channel import Channel
+from benchmarks.clients.grpc_protocol import frame
 from benchmarks.generators.child_process import BadResponse
-from benchmarks.generators.h2load import CheckFailed, Load
+from benchmarks.generators.load import CheckFailed, Load
 from benchmarks.generators.reads_and_puts import Driver, Mix, Outcome, PendingRequest, key_of
-from benchmarks.reports import plots
 from benchmarks.runner import phases
-from benchmarks.scenarios import mixed
-from benchmarks.scenarios.mixed import BACKGROUND_WORK, BackgroundJob, BackgroundWork, MixJob, store_mixed
-from benchmarks.scenarios.repeated_request import store_many
+from benchmarks.scenarios import mixed, repeated_request
+from benchmarks.scenarios.background import BACKGROUND_WORK, BackgroundJob, BackgroundWork
+from benchmarks.scenarios.mixed import MixJob
+from benchmarks.scenarios.stored_keys import store_many, store_mixed
 from benchmarks.scenarios.watch import CROWD_SIZES
-from benchmarks.servers import engines
+from benchmarks.servers.engines import Engine
 from raftkv.pb import rpc_pb2 as pb
-
-needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
-TINY = ["--quick", "--let-sleep", "--forms=plain", "--tls=off", "--members=1", "--requests", "60", "--rounds", "1"]
+from tests.benchmarks.tiny import bench, needs_h2load
 
 
 @needs_h2load
@@ -32,24 +28,20 @@ def test_the_other_benchmarks_measure_both_engines(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(phases, "KEYS", (20, 50))
     monkeypatch.setattr(phases, "VALUE_BYTES", (10, 1_000_000))
     monkeypatch.setattr(phases, "CROWD_SIZES", CROWD_SIZES[:2])
-    monkeypatch.setattr(engines, "SETTLE_SECONDS", 0.4)
     monkeypatch.setattr(phases, "POINTS", (Load(1, 1), Load(2, 5)))
-    monkeypatch.setattr(plots, "CURVE", (Load(1, 1), Load(2, 5)))
+    monkeypatch.setattr("benchmarks.__main__.CURVE", (Load(1, 1), Load(2, 5)))
     monkeypatch.setattr(phases, "OVERLOAD", Load(4, 5))
-    monkeypatch.setattr(h2load, "PEAK", Load(1, 5))
-    monkeypatch.setattr(h2load, "OVERLOAD", Load(4, 5))
-    figures = tmp_path / "figures.json"
-    works = "mixed,overload,values,keyspace,watchers"
-    pictures = tmp_path / "plots"
-    arguments = [*TINY, "--work", works, "--dir", str(tmp_path), "--json", str(figures), "--plots", str(pictures)]
-    assert main(arguments) == 0
+    monkeypatch.setattr(repeated_request, "PEAK", Load(1, 5))
+    monkeypatch.setattr(repeated_request, "OVERLOAD", Load(4, 5))
+    works, pictures = "mixed,overload,values,keyspace,watchers", tmp_path / "plots"
+    status, cells = bench(tmp_path, works, "--quick", "--requests=60", "--rounds=1", f"--plots={pictures}")
+    assert status == 0
     drawn = {path.name: path.read_text() for path in pictures.iterdir()}
     assert sorted(drawn) == [
         f"{name}-1.svg" for name in ("keyspace", "mixed", "values-put", "values-range", "watchers")
     ]
     assert ">value size (bytes)<" in drawn["values-put-1.svg"]
     assert ">requests in flight<" in drawn["mixed-1.svg"]
-    cells = json.loads(figures.read_text())["cells"]
     assert [(cell["work"], cell["load"]) for cell in cells] == [
         ("overload", "4x5"),
         ("mixed", "1x1"),
@@ -65,41 +57,37 @@ def test_the_other_benchmarks_measure_both_engines(tmp_path: Path, monkeypatch: 
             assert all(0 < p50 <= p99 for found in cell["latency_ms"].values() for p50, p99 in found)
 
 
-@needs_h2load
-def test_puts_are_measured_while_each_large_operation_runs_at_least_once(tmp_path: Path) -> None:
-    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
-        leader = engine.leader()
-        store_many(leader.connection, 100)
-        store_mixed(leader.connection, 0, 100)
-        for work in BACKGROUND_WORK:
-            job = BackgroundJob(100, work)
-            assert job.size(leader.endpoint, 1.0, 60) == 60
-            assert job.run(leader.endpoint, 60).rate > 0
-        assert leader.connection.revision() > len(BACKGROUND_WORK) * 80
+def test_puts_are_measured_while_each_large_operation_runs_at_least_once(engine: Engine) -> None:
+    leader = engine.leader()
+    store_many(leader.channel, 100)
+    store_mixed(leader.channel, 0, 100)
+    for work in BACKGROUND_WORK:
+        job = BackgroundJob(100, work)
+        assert job.size(leader.endpoint, 1.0, 60) == 60
+        assert job.run(leader.endpoint, 60).rate > 0
+    assert leader.channel.revision() > len(BACKGROUND_WORK) * 80
 
-        def refused(_: Connection) -> None:
-            raise ValueError("not today")
+    def refused(_: Channel) -> None:
+        raise ValueError("not today")
 
-        with pytest.raises(CheckFailed, match="done 0 times: not today"):
-            BackgroundJob(100, BackgroundWork("nothing", refused)).run(leader.endpoint, 20)
+    with pytest.raises(CheckFailed, match="done 0 times: not today"):
+        BackgroundJob(100, BackgroundWork("nothing", refused)).run(leader.endpoint, 20)
 
 
-@needs_h2load
-def test_puts_without_a_revision_fail_the_benchmark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with engines.running(engines.PLAIN, 1, tmp_path / "plain") as engine:
-        leader = engine.leader()
-        store_mixed(leader.connection, 0, 10)
-        with pytest.raises(RuntimeError, match="stored 5 keys, but found 10"):
-            store_mixed(leader.connection, 5, 5)
-        with pytest.raises(CheckFailed, match="was read as"):
-            MixJob(Load(1, 4), 11).run(leader.endpoint, 400)
+def test_puts_without_a_revision_fail_the_benchmark(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    leader = engine.leader()
+    store_mixed(leader.channel, 0, 10)
+    with pytest.raises(CheckFailed, match="stored 5 keys, but found 10"):
+        store_mixed(leader.channel, 5, 5)
+    with pytest.raises(CheckFailed, match="was read as"):
+        MixJob(Load(1, 4), 11).run(leader.endpoint, 400)
 
-        def generate(*_: object) -> dict[str, object]:
-            return dataclasses.asdict(Outcome(seconds=1, puts=3, p50_ms=1, p99_ms=1, busy=0))
+    def generate(*_: object) -> dict[str, object]:
+        return dataclasses.asdict(Outcome(seconds=1, puts=3, p50_ms=1, p99_ms=1, busy=0))
 
-        monkeypatch.setattr(mixed, "generate", generate)
-        with pytest.raises(CheckFailed, match="3 puts made 0 revisions"):
-            MixJob(Load(1, 4), 10).run(leader.endpoint, 4)
+    monkeypatch.setattr(mixed, "generate", generate)
+    with pytest.raises(CheckFailed, match="3 puts made 0 revisions"):
+        MixJob(Load(1, 4), 10).run(leader.endpoint, 4)
 
 
 def test_missing_wrong_and_stale_responses_are_detected() -> None:

@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from benchmarks.reports import plots
-from benchmarks.runner.phases import Cell
+from benchmarks.runner.cell import Cell
 
 SVG = "{http://www.w3.org/2000/svg}"
 
 
 def cell(load: str, etcd: float, raftkv: float, **more: object) -> Cell:
-    found = Cell(members=3, work="put", title="Put", load=load, unit="/s", **more)  # type: ignore[arg-type]
+    found = Cell(kinds=("etcd", "plain"), members=3, work="put", title="Put", load=load, unit="/s", **more)  # type: ignore[arg-type]
     found.figures = {"etcd": [etcd], "plain": [raftkv * 0.9, raftkv, raftkv * 1.2]}
     found.latency_ms = {"etcd": [(1.0, 1000 / etcd)], "plain": [(1.0, 1000 / raftkv)]}
     return found

@@ -1,25 +1,22 @@
 """The watch benchmark measures both engines, and rejects events that a watcher should not have received."""
 
 import gc
-import json
 from pathlib import Path
 
 import pytest
 
-from benchmarks.__main__ import main
-from benchmarks.clients.grpc_channel import frame
+from benchmarks.clients.grpc_protocol import frame
 from benchmarks.clients.http2 import DATA, Frame
 from benchmarks.generators.child_process import BadResponse
-from benchmarks.generators.h2load import Load
+from benchmarks.generators.load import Load
 from benchmarks.generators.puts_and_watches import MARK, Marks, Messages, Watching, judge, run
 from benchmarks.reports import table
 from benchmarks.runner import phases
-from benchmarks.runner.phases import Cell
+from benchmarks.runner.cell import Cell
 from benchmarks.scenarios.watch import Shape
-from benchmarks.servers import engines
+from benchmarks.servers.engines import Engine
 from raftkv.pb import rpc_pb2 as pb
-
-needs_h2load = pytest.mark.skipif(bool(engines.missing()), reason=engines.missing())
+from tests.benchmarks.tiny import bench, needs_h2load
 
 SMALL = (
     Shape(title="key", load=Load(2, 3), watchers=2, keys=1, window=3),
@@ -32,22 +29,8 @@ SMALL = (
 @pytest.mark.etcd
 def test_events_and_latency_of_both_engines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(phases, "SHAPES", SMALL)
-    figures = tmp_path / "figures.json"
-    tiny = [
-        "--quick",
-        "--let-sleep",
-        "--forms=plain",
-        "--tls=on",
-        "--members=1",
-        "--requests",
-        "12",
-        "--rounds",
-        "2",
-        "--work",
-        "watch",
-    ]
-    assert main([*tiny, "--dir", str(tmp_path), "--json", str(figures)]) == 0
-    cells = json.loads(figures.read_text())["cells"]
+    status, cells = bench(tmp_path, "watch", "--tls=on", "--requests=12", "--rounds=2")
+    assert status == 0
     assert [cell["load"] for cell in cells] == ["2x3", "2x3", "2x2"]
     for cell in cells:
         assert cell["failure"] is None
@@ -112,15 +95,14 @@ def test_marks_are_counted_across_pieces_of_any_size(size: int) -> None:
     assert sum(marks.count(data[begin : begin + size]) for begin in range(0, len(data), size)) == 8
 
 
-def test_events_count_even_if_their_markers_are_split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_events_count_even_if_their_markers_are_split(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Marks, "count", lambda *_: 0)
     monkeypatch.setattr("benchmarks.generators.puts_and_watches.RECOUNT_SECONDS", 0.0)
-    with engines.running(engines.PLAIN, 1, tmp_path / "data") as engine:
-        endpoint = engine.members[0].endpoint
-        plan = Watching(
-            endpoint=endpoint, connections=1, streams=2, watchers=2, keys=1, prefix=False, puts=5, rate=0, window=3
-        )
-        assert run(plan).events == 20
+    endpoint = engine.members[0].endpoint
+    plan = Watching(
+        endpoint=endpoint, connections=1, streams=2, watchers=2, keys=1, prefix=False, puts=5, rate=0, window=3
+    )
+    assert run(plan).events == 20
     assert gc.isenabled()
 
 
@@ -132,10 +114,17 @@ def test_messages_are_assembled_from_frames(size: int) -> None:
 
 
 def test_the_table_shows_latency_and_a_busy_generator() -> None:
-    cell = Cell(members=1, work="watch", title="Watch", load="10×10", unit="/s")
-    cell.figures = {"etcd": [1000.0], "plain": [2000.0]}
-    cell.latency_ms = {"etcd": [(1.0, 20.0), (3.0, 40.0)], "plain": [(2.0, 4.0)]}
-    cell.saturated = {"etcd": 0, "plain": 2}
+    cell = Cell(
+        kinds=("etcd", "plain"),
+        members=1,
+        work="watch",
+        title="Watch",
+        load="10×10",
+        unit="/s",
+        figures={"etcd": [1000.0], "plain": [2000.0]},
+        latency_ms={"etcd": [(1.0, 20.0), (3.0, 40.0)], "plain": [(2.0, 4.0)]},
+        saturated={"etcd": 0, "plain": 2},
+    )
     assert (
         "| 1,000/s | **2.00** (generator busy or late in 2 runs) |  | 2.00 / 2.00 | 30.0 / 4.00 |"
     ) in table.markdown([cell], {}, "")

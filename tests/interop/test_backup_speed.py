@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.servers.engines import process_cpu_seconds
+from benchmarks.machine.cpu_time import process_cpu_seconds
 from raftkv.client import Client
 from raftkv.pb import rpc_pb2
 from raftkv.testing.program import RAFTKV, Program

@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.clients.grpc_channel import certificates
+from benchmarks.clients.tls import certificates
 from benchmarks.servers import engines
+from benchmarks.servers.contenders import ETCD, FORMS
 from tests.interop.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 from tests.support import etcd_programs
 from tests.support.certificates import Authority
@@ -49,7 +50,7 @@ def create(server: ApiServer, namespace: str) -> float:
 @pytest.mark.parametrize("members", [1, 3])
 def test_objects_created_per_second(tmp_path: Path, members: int) -> None:
     authority = Authority(tmp_path / "pki")
-    contenders = [engines.ETCD, *(form for form in engines.FORMS.values() if form.directory.exists())]
+    contenders = [ETCD, *(form for form in FORMS.values() if form.directory.exists())]
     with contextlib.ExitStack() as stack:
         servers = {}
         for one in contenders:
