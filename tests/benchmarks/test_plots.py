@@ -1,41 +1,61 @@
-"""The plots show the measured values in the right places."""
+"""The plots show the measured values in the right places, and the same results give the same file."""
 
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 
+import matplotlib
 import pytest
 
 from benchmarks.reports import plots
 from benchmarks.runner.cell import Cell
 
-SVG = "{http://www.w3.org/2000/svg}"
+
+def cell(load: str, etcd: float, raftkv: float, failure: str | None = None) -> Cell:
+    return Cell(
+        kinds=("etcd", "plain"),
+        members=3,
+        work="put",
+        title="Put",
+        load=load,
+        unit="/s",
+        figures={"etcd": [etcd], "plain": [raftkv - 10, raftkv, raftkv + 30]},
+        latency_ms={"etcd": [(1.0, 1000 / etcd)], "plain": [(1.0, 1000 / raftkv)]},
+        failure=failure,
+    )
 
 
-def cell(load: str, etcd: float, raftkv: float, **more: object) -> Cell:
-    found = Cell(kinds=("etcd", "plain"), members=3, work="put", title="Put", load=load, unit="/s", **more)  # type: ignore[arg-type]
-    found.figures = {"etcd": [etcd], "plain": [raftkv * 0.9, raftkv, raftkv * 1.2]}
-    found.latency_ms = {"etcd": [(1.0, 1000 / etcd)], "plain": [(1.0, 1000 / raftkv)]}
-    return found
+CELLS = [cell("1×1", 100, 50), cell("10×1", 1000, 2000), cell("100×10", 4000, 8000)]
 
 
-def test_a_curve_has_a_dot_for_each_load_and_the_faster_engine_is_higher(tmp_path: Path) -> None:
-    cells = [cell("1×1", 100, 50), cell("10×1", 1000, 2000), cell("100×10", 4000, 9000)]
-    [path] = plots.write(cells, tmp_path / "plots")
+def test_each_engine_has_a_line_through_its_medians_and_the_range_of_its_runs() -> None:
+    throughput, latency = plots.draw(CELLS).axes
+    assert {line.get_label(): line.get_xydata().tolist() for line in throughput.lines} == {
+        "etcd": [[1, 100], [10, 1000], [1000, 4000]],
+        "plain": [[1, 50], [10, 2000], [1000, 8000]],
+    }
+    assert [span.tolist() for span in throughput.collections[1].get_segments()] == [
+        [[1, 40], [1, 80]],
+        [[10, 1990], [10, 2030]],
+        [[1000, 7990], [1000, 8030]],
+    ]
+    assert [list(line.get_ydata()) for line in latency.lines] == [[10, 1, 0.25], [20, 0.5, 0.125]]
+    assert {scale for axes in (throughput, latency) for scale in (axes.get_xscale(), axes.get_yscale())} == {"log"}
+
+
+def test_labels_are_text(tmp_path: Path) -> None:
+    [path] = plots.write(CELLS, tmp_path / "plots")
     assert path.name == "put-3.svg"
-    root = ElementTree.parse(path).getroot()
-    dots = [(float(dot.get("cx", "")), float(dot.get("cy", "")), dot.get("fill")) for dot in root.iter(f"{SVG}circle")]
-    first, second, _ = plots.COLOURS
-    throughput = [[(x, y) for x, y, fill in dots if fill == colour and x < plots.WIDTH] for colour in (first, second)]
-    assert [len(curve) for curve in throughput] == [3, 3]
-    for etcd, raftkv, higher in zip(*throughput, (False, True, True), strict=True):
-        assert etcd[0] == raftkv[0]
-        assert (raftkv[1] < etcd[1]) is higher, "the y axis of SVG points down"
-    one, ten, thousand = (x for x, _ in throughput[0])
-    assert (thousand - ten) / (ten - one) == pytest.approx(2, abs=0.01), "1,000 is twice as far from 10 as 10 from 1"
-    assert len([x for x, _, _ in dots if x > plots.WIDTH]) == 6, "the p99 plot has the same number of dots"
-    texts = [text.text for text in root.iter(f"{SVG}text")]
-    assert {"Put, 3 members", "per second", "p99 in ms", "etcd", "plain", "1,000", "512"} <= set(texts)
+    texts = {text.text for text in ElementTree.parse(path).iter("{http://www.w3.org/2000/svg}text")}
+    assert {"Put, 3 members", "per second", "p99 in ms", "etcd", "plain", "1,000", "0.5"} <= texts
+
+
+def test_the_file_depends_only_on_the_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    [first] = plots.write(CELLS, tmp_path / "first")
+    monkeypatch.setenv("SOURCE_DATE_EPOCH", "1")
+    with matplotlib.rc_context({"text.color": "red"}):
+        [second] = plots.write(CELLS, tmp_path / "second")
+    assert first.read_bytes() == second.read_bytes()
 
 
 def test_failed_cells_and_single_points_are_not_drawn(tmp_path: Path) -> None:
-    assert plots.write([cell("1×1", 100, 50), cell("10×1", 1, 1, failure="etcd: gone")], tmp_path) == []
+    assert plots.write([CELLS[0], cell("10×1", 100, 100, failure="etcd: gone")], tmp_path) == []
