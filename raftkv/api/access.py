@@ -11,7 +11,7 @@ from enum import Enum
 from raftkv import errors
 from raftkv.auth import Caller
 from raftkv.auth.permissions import NOBODY
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context, Response
 
 
@@ -74,14 +74,14 @@ def caller(context: Context) -> Caller:
     return NOBODY if found is None else found
 
 
-async def authenticate(replica: Replica, context: Context) -> Caller:
+async def authenticate(replica: ReplicaApi, context: Context) -> Caller:
     """Identify the caller by its token or client certificate, and record it in the context. Raises InvalidAuthToken."""
     context.caller = await replica.authenticator.identify(context.metadata, context.certificate_user)
     return caller(context)
 
 
 async def call_authorized(
-    replica: Replica,
+    replica: ReplicaApi,
     rule: Rule,
     handler: Callable[[bytes, Context], Awaitable[Response]],
     request: bytes,
@@ -99,32 +99,32 @@ async def call_authorized(
             await reauthenticate(replica, context)
 
 
-async def authorize(replica: Replica, rule: Rule, context: Context) -> None:
+async def authorize(replica: ReplicaApi, rule: Rule, context: Context) -> None:
     """Authenticate the caller, and check what can be checked before the request takes effect. Raises InvalidAuthToken,
     UserEmpty, AuthOldRevision or PermissionDenied."""
     user = await authenticate(replica, context)
-    if not replica.auth.enabled:
+    if not replica.state.auth.enabled:
         return
     if rule is Rule.ROOT:
-        replica.auth.check_root(user)
+        replica.state.auth.check_root(user)
     elif not user.user:
         raise errors.UserEmpty
     elif rule is Rule.USER:
         await check_user(replica, user)
 
 
-async def check_user(replica: Replica, user: Caller) -> None:
+async def check_user(replica: ReplicaApi, user: Caller) -> None:
     """Check that the user still exists: signed tokens and certificates remain valid after it is deleted. Raises
     UserEmpty, AuthOldRevision or PermissionDenied."""
     try:
-        replica.auth.check_user(user)
+        replica.state.auth.check_user(user)
     except errors.PermissionDenied:
         # This member may not have applied the creation of the user yet.
-        await replica.linearizable()
-        replica.auth.check_user(user)
+        await replica.consensus.linearizable()
+        replica.state.auth.check_user(user)
 
 
-async def reauthenticate(replica: Replica, context: Context) -> None:
+async def reauthenticate(replica: ReplicaApi, context: Context) -> None:
     """Authenticate the caller again, after users or roles have changed. Raises InvalidAuthToken, or AuthOldRevision if
     the token was issued for an older auth revision."""
     before = caller(context)
@@ -132,10 +132,10 @@ async def reauthenticate(replica: Replica, context: Context) -> None:
         raise errors.AuthOldRevision
 
 
-async def propose_as_caller(replica: Replica, operation: str, request: bytes, context: Context) -> list[bytes]:
+async def propose_as_caller(replica: ReplicaApi, operation: str, request: bytes, context: Context) -> list[bytes]:
     """Propose an operation for the caller. If users or roles have changed, authenticate again and retry."""
     while True:
         try:
-            return await replica.propose(operation, request, context.caller)
+            return await replica.consensus.propose(operation, request, context.caller)
         except errors.AuthOldRevision:
             await reauthenticate(replica, context)

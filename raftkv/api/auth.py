@@ -6,7 +6,7 @@ from raftkv import errors
 from raftkv.api.access import authenticate, caller
 from raftkv.api.messages import RequestLimits, decode, encode
 from raftkv.pb import rpc_pb2
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context
 
 
@@ -22,15 +22,15 @@ def _change(operation: str) -> Callable[["AuthService", bytes, Context], Awaitab
 class AuthService:
     """All methods of the service."""
 
-    def __init__(self, replica: Replica, limits: RequestLimits) -> None:
+    def __init__(self, replica: ReplicaApi, limits: RequestLimits) -> None:
         self._replica = replica
-        self._auth = replica.auth
+        self._auth = replica.state.auth
         self._max_request_bytes = limits.max_request_bytes
 
     def propose(self, operation: str, request: bytes, context: Context) -> Awaitable[list[bytes]]:
         if len(request) > self._max_request_bytes:
             raise errors.RequestTooLarge
-        return self._replica.propose(operation, request, context.caller)
+        return self._replica.consensus.propose(operation, request, context.caller)
 
     auth_enable = _change("auth_enable")
     auth_disable = _change("auth_disable")
@@ -69,12 +69,12 @@ class AuthService:
     async def _check_root_early(self, context: Context) -> None:
         """Refuse other users before hashing a password, which takes much CPU time."""
         if self._auth.enabled:
-            await self._replica.linearizable()
+            await self._replica.consensus.linearizable()
             self._auth.check_root(caller(context))
 
     async def auth_status(self, request: bytes, context: Context) -> list[bytes]:
         """Return whether authentication is enabled, and the auth revision. Any caller may ask."""
-        await self._replica.linearizable()
+        await self._replica.consensus.linearizable()
         if self._auth.enabled:
             await authenticate(self._replica, context)
         response = rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
@@ -104,7 +104,7 @@ class AuthService:
 
     async def _prepare_read(self, context: Context, is_own: Callable[[str], bool] = lambda user: False) -> None:
         """Wait until a read is linearizable, then check that the caller is root, or asks about itself."""
-        await self._replica.linearizable()
+        await self._replica.consensus.linearizable()
         if self._auth.enabled:
             user = caller(context)
             self._auth.check_user(user)

@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError
 from raftkv import errors
 from raftkv.api.access import RULES, Rule, authorize, call_authorized
 from raftkv.pb import rpc_pb2
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context, FramedMessages, Kind, Method, Response, respond_after
 
 
@@ -19,7 +19,7 @@ def requires_leader(context: Context) -> bool:
     return context.metadata.get("hasleader") == "true"
 
 
-def end_without_leader(replica: Replica, context: Context) -> None:
+def end_without_leader(replica: ReplicaApi, context: Context) -> None:
     """End this streaming call after three election timeouts without a leader, if the caller requires one."""
     if context.cancel_scope is not None and requires_leader(context):
         context.cancel_scope.join(replica.leadership.calls)
@@ -40,23 +40,23 @@ def check_learner_support(path: str, request: bytes = b"") -> None:
         raise errors.NotSupportedForLearner
 
 
-def with_call_checks(replica: Replica, path: str, method: Method) -> Method:
+def with_call_checks(replica: ReplicaApi, path: str, method: Method) -> Method:
     """Return the method with an interceptor that runs the checks common to all calls.
 
     Raises:
         RuntimeError: the access rule cannot be enforced for this kind of method.
     """
     handler = method.handler
-    node, auth = replica.node, replica.auth
+    status, auth = replica.status, replica.state.auth
     rule = RULES[path]
     # The handlers of methods with the rule EACH_REQUEST check every request themselves.
     restricted = rule not in (Rule.ANYONE, Rule.EACH_REQUEST)
 
     def unary(request: bytes, context: Context) -> Awaitable[Response]:
         # Not a coroutine, because that would add a frame to every call.
-        if replica.learner:
+        if status.learner:
             check_learner_support(path, request)
-        if not node.leader and requires_leader(context):
+        if not status.leader and requires_leader(context):
             raise errors.NoLeader
         if auth.enabled and restricted:
             return call_authorized(replica, rule, handler, request, context)
@@ -64,11 +64,11 @@ def with_call_checks(replica: Replica, path: str, method: Method) -> Method:
         return response
 
     def stream(request: Any, context: Context) -> AsyncIterator[bytes | FramedMessages]:
-        if replica.learner:
+        if status.learner:
             check_learner_support(path)
         if method.kind is Kind.BIDI:
             end_without_leader(replica, context)
-        if not node.leader and requires_leader(context):
+        if not status.leader and requires_leader(context):
             # Clients resume their watches after losing a member, that is, during an election. etcd's client would give
             # up a watch that ended with `NoLeader`, so this error is only sent after three election timeouts.
             return respond_after(partial(replica.leadership.wait, patient=False), partial(stream, request, context))

@@ -5,19 +5,19 @@ from google.protobuf.message import Message
 from raftkv.api.messages import decode
 from raftkv.pb import rpc_pb2
 from raftkv.pb.peer_pb2 import MemberChange
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context
 
 
 class ClusterService:
     """MemberAdd, MemberRemove, MemberUpdate, MemberPromote and MemberList."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaApi) -> None:
         self._replica = replica
 
     def _encode(self, response: Message) -> list[bytes]:
         # As in etcd, the headers of this service have no revision.
-        return [self._replica.header(revision=0), response.SerializeToString()]
+        return [self._replica.status.header(revision=0), response.SerializeToString()]
 
     async def member_add(self, request: bytes, context: Context) -> list[bytes]:
         """Add a voter or a learner, with a new ID."""
@@ -46,5 +46,5 @@ class ClusterService:
     async def member_list(self, request: bytes, context: Context) -> list[bytes]:
         """Return the members known to this member or, if the client asks for it, a linearizable list."""
         if decode(rpc_pb2.MemberListRequest, request).linearizable:
-            await self._replica.linearizable()
-        return self._encode(rpc_pb2.MemberListResponse(members=self._replica.membership.members))
+            await self._replica.consensus.linearizable()
+        return self._encode(rpc_pb2.MemberListResponse(members=self._replica.state.membership.members))

@@ -10,7 +10,7 @@ from raftkv.api.messages import RequestLimits, decode
 from raftkv.pb import kv_pb2
 from raftkv.pb import v3election_pb2 as pb
 from raftkv.prefix import prefix_end
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context
 
 NO_LEADER = "election: no leader"
@@ -21,7 +21,7 @@ NO_KEY = '"leader" field must be provided'
 class ElectionService:
     """Campaign, Proclaim, Leader, Observe and Resign."""
 
-    def __init__(self, replica: Replica, limits: RequestLimits) -> None:
+    def __init__(self, replica: ReplicaApi, limits: RequestLimits) -> None:
         self._replica = replica
         self._limits = limits
 
@@ -65,7 +65,7 @@ class ElectionService:
         """Return the current leader."""
         prefix = decode(pb.LeaderRequest, request).name + b"/"
         replica = self._replica
-        await replica.linearizable()
+        await replica.consensus.linearizable()
         with lock_queue.without_codes():
             await lock_queue.check_read(replica, prefix, context)
         kv, revision = await lock_queue.oldest_key(replica, prefix)
@@ -81,7 +81,7 @@ class ElectionService:
         prefix = decode(pb.LeaderRequest, request).name + b"/"
         replica = self._replica
         end_without_leader(replica, context)
-        await replica.linearizable()
+        await replica.consensus.linearizable()
         with lock_queue.without_codes():
             await lock_queue.check_read(replica, prefix, context)
         sent = (b"", 0)
@@ -100,7 +100,9 @@ class ElectionService:
                 while (event := await events.next()) is not None and event.type != kv_pb2.Event.DELETE:
                     sent = event.kv.key, event.kv.mod_revision
                     lock_queue.recheck_read(replica, prefix, context)
-                    yield lock_queue.encode_response(replica, pb.LeaderResponse(kv=event.kv), replica.store.revision)
+                    yield lock_queue.encode_response(
+                        replica, pb.LeaderResponse(kv=event.kv), replica.state.store.revision
+                    )
 
 
 def _leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:

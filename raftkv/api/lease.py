@@ -12,7 +12,7 @@ from raftkv.api.messages import decode
 from raftkv.lease import MAX_TTL_SECONDS
 from raftkv.mvcc import validate
 from raftkv.pb import rpc_pb2
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context, Incoming
 from raftkv.status import Code, StatusError
 from raftkv.steps import OPERATION_COST, Steps, slices
@@ -31,10 +31,10 @@ afterwards."""
 class LeaseService:
     """LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaApi) -> None:
         self._replica = replica
         self._leases = replica.leases
-        self._auth = replica.auth
+        self._auth = replica.state.auth
 
     async def lease_grant(self, request: bytes, context: Context) -> list[bytes]:
         """Create a lease.
@@ -45,20 +45,14 @@ class LeaseService:
         wanted = decode(rpc_pb2.LeaseGrantRequest, request)
         if wanted.TTL > MAX_TTL_SECONDS:
             raise errors.LeaseTTLTooLarge
-        await self._replica.admit(validate.LEASE_BYTES)
+        await self._replica.quota.admit(validate.LEASE_BYTES)
         wanted.TTL = max(wanted.TTL, self._leases.min_ttl_seconds)
-        wanted.ID = wanted.ID or self._unused_id()
-        return await self._replica.propose("lease_grant", wanted.SerializeToString(), context.caller)
-
-    def _unused_id(self) -> int:
-        while True:
-            lease_id = self._replica.ports.rng.getrandbits(63)
-            if lease_id and not self._leases.store.exists(lease_id):
-                return lease_id
+        wanted.ID = wanted.ID or self._leases.unused_id()
+        return await self._replica.consensus.propose("lease_grant", wanted.SerializeToString(), context.caller)
 
     async def lease_revoke(self, request: bytes, context: Context) -> list[bytes]:
         """Revoke a lease and delete its keys."""
-        return await self._replica.propose("lease_revoke", request, context.caller)
+        return await self._replica.consensus.propose("lease_revoke", request, context.caller)
 
     async def lease_keep_alive(self, requests: Incoming, context: Context) -> AsyncIterator[bytes]:
         """Renew leases. Responses are in the order of the requests; requests that have already arrived are batched.
@@ -98,13 +92,13 @@ class LeaseService:
         lease_id = wanted.ID
         if self._auth.enabled:
             try:
-                self._replica.authorizer.check_renewal(await authenticate(self._replica, context), lease_id)
+                self._replica.state.authorizer.check_renewal(await authenticate(self._replica, context), lease_id)
             except errors.EtcdError as error:
                 context.report_request(wanted, error.code)
                 raise
         context.report_request(wanted, Code.OK)
         # The header is encoded before the renewal, at a revision at which the lease existed.
-        start = self._replica.header() + int_field(_KEEP_ALIVE_ID, lease_id)
+        start = self._replica.status.header() + int_field(_KEEP_ALIVE_ID, lease_id)
         return start, self._leases.renew(lease_id)
 
     async def lease_time_to_live(self, request: bytes, context: Context) -> list[bytes]:
@@ -112,15 +106,15 @@ class LeaseService:
         body = await self._leases.time_to_live(decode(rpc_pb2.LeaseTimeToLiveRequest, request))
         if self._auth.enabled:
             keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(body).keys
-            await self._replica.linearizable()
+            await self._replica.consensus.linearizable()
             await self._replica.scheduler.run(partial(self._check_keys, context, keys))
-        return [self._replica.header(), body]
+        return [self._replica.status.header(), body]
 
     def _check_keys(self, context: Context, keys: Sequence[bytes]) -> Steps[None]:
         self._auth.check_user(caller(context))
         yield OPERATION_COST
         for some in slices(keys):
-            self._replica.authorizer.check_keys_read(caller(context), some)
+            self._replica.state.authorizer.check_keys_read(caller(context), some)
             yield 2 * len(some)
 
     async def lease_leases(self, request: bytes, context: Context) -> list[bytes]:
@@ -135,10 +129,10 @@ class LeaseService:
     def _list_leases(self, context: Context) -> Steps[list[bytes]]:
         yield OPERATION_COST
         if self._auth.enabled:
-            for lease in list(self._leases.store.leases.values()):
+            for lease in list(self._replica.state.leases.leases.values()):
                 yield from self._check_keys(context, list(lease.keys or ()))
-        pieces = [self._replica.header()]
-        ranking = yield from self._leases.lessor.soonest_first(self._leases.store.leases)
+        pieces = [self._replica.status.header()]
+        ranking = yield from self._leases.soonest_first()
         while some := ranking.take():
             statuses = [bytes_field(_LEASES_LEASES, int_field(_STATUS_ID, lease_id)) for _, lease_id in some]
             pieces.append(b"".join(statuses))

@@ -10,7 +10,7 @@ from raftkv.api import access, lock_queue
 from raftkv.api.messages import RequestLimits
 from raftkv.mvcc import validate
 from raftkv.pb import rpc_pb2, v3lock_pb2
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context
 
 EXPIRED = "mutex: session is expired"
@@ -19,7 +19,7 @@ EXPIRED = "mutex: session is expired"
 class LockService:
     """Lock and Unlock."""
 
-    def __init__(self, replica: Replica, limits: RequestLimits) -> None:
+    def __init__(self, replica: ReplicaApi, limits: RequestLimits) -> None:
         self._replica = replica
         self._limits = limits
 

@@ -30,7 +30,7 @@ from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.interval import Interval, interval
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.prefix import prefix_end
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import ChunkedMessage, Context
 from raftkv.rpc.framing import Deframer
 from raftkv.status import Code, StatusError
@@ -50,7 +50,9 @@ class KeyEvents:
     This is no asynchronous generator, because Python cannot close one whose reader is closed while it waits.
     """
 
-    def __init__(self, replica: Replica, key: bytes, range_end: bytes = b"", *, after: int, puts: bool = True) -> None:
+    def __init__(
+        self, replica: ReplicaApi, key: bytes, range_end: bytes = b"", *, after: int, puts: bool = True
+    ) -> None:
         """Start after a revision; with `puts=False`, only deletions are returned."""
         self._changed = asyncio.Event()
         self._stream = replica.hub.open(self._changed.set)
@@ -89,7 +91,7 @@ class KeyEvents:
 class QueuePlace:
     """A key in the queue under a prefix."""
 
-    def __init__(self, replica: Replica, name: bytes, lease_id: int, context: Context) -> None:
+    def __init__(self, replica: ReplicaApi, name: bytes, lease_id: int, context: Context) -> None:
         self._replica = replica
         self._context = context
         self._prefix = name + b"/"
@@ -115,7 +117,7 @@ class QueuePlace:
         put.key, put.value, put.lease = self.key, value, self.lease_id
         request.failure.add().request_range.key = self.key
         with without_codes():
-            await self._replica.admit(validate.put_cost(request))
+            await self._replica.quota.admit(validate.put_cost(request))
             await check_read(self._replica, self._prefix, self._context)
         entering = access.propose_as_caller(self._replica, "txn", request.SerializeToString(), self._context)
         future = asyncio.ensure_future(entering)
@@ -158,16 +160,16 @@ class QueuePlace:
         waited = False
         while (older := await self._predecessor()) is not None:
             waited = True
-            revision = self._replica.store.revision
+            revision = self._replica.state.store.revision
             kv = read_key(self._replica, older)
             # It may have been deleted while we searched, and even been created again after our key.
             if kv is not None and kv.create_revision < self.create_revision:
                 with KeyEvents(self._replica, older, after=revision, puts=False) as deletions:
                     await deletions.next()
         if waited:
-            await self._replica.linearizable()
+            await self._replica.consensus.linearizable()
         # Not the revision of `enter`, even without waiting: an older key may have been deleted after it.
-        self.revision = self._replica.store.revision
+        self.revision = self._replica.state.store.revision
         kv = read_key(self._replica, self.key)
         return kv is not None and kv.create_revision == self.create_revision
 
@@ -185,7 +187,7 @@ class QueuePlace:
         request.success.add().request_delete_range.key = self.key
         try:
             # Not as the caller, whose permissions may have been revoked since it created the key.
-            future = self._replica.propose("txn", request.SerializeToString(), MEMBER)
+            future = self._replica.consensus.propose("txn", request.SerializeToString(), MEMBER)
         except StatusError as error:
             logger.info("a key in the queue under %r remains until its lease ends: %s", self._prefix, error.message)
         else:
@@ -204,32 +206,32 @@ def owner_txn(key: bytes, create_revision: int) -> rpc_pb2.TxnRequest:
     return rpc_pb2.TxnRequest(compare=[compare])
 
 
-async def check_read(replica: Replica, prefix: bytes, context: Context) -> None:
+async def check_read(replica: ReplicaApi, prefix: bytes, context: Context) -> None:
     """Check that the caller may read all keys under a prefix that ends in a slash. Raises UserEmpty, AuthOldRevision or
     PermissionDenied."""
-    if replica.auth.enabled:
-        await replica.linearizable()
-        replica.auth.check_read(access.caller(context), _below(prefix))
+    if replica.state.auth.enabled:
+        await replica.consensus.linearizable()
+        replica.state.auth.check_read(access.caller(context), _below(prefix))
 
 
-def recheck_read(replica: Replica, prefix: bytes, context: Context) -> None:
+def recheck_read(replica: ReplicaApi, prefix: bytes, context: Context) -> None:
     """Check, before another response of a stream, that the caller still has the permission. Errors have no codes."""
-    if replica.auth.enabled:
+    if replica.state.auth.enabled:
         with without_codes():
-            replica.auth.recheck_read(access.caller(context).user, _below(prefix))
+            replica.state.auth.recheck_read(access.caller(context).user, _below(prefix))
 
 
-async def run_txn(replica: Replica, request: rpc_pb2.TxnRequest, context: Context) -> rpc_pb2.TxnResponse:
+async def run_txn(replica: ReplicaApi, request: rpc_pb2.TxnRequest, context: Context) -> rpc_pb2.TxnResponse:
     """Propose a transaction for the caller."""
     with without_codes():
-        await replica.admit(validate.put_cost(request))
+        await replica.quota.admit(validate.put_cost(request))
         pieces = await access.propose_as_caller(replica, "txn", request.SerializeToString(), context)
     return rpc_pb2.TxnResponse.FromString(b"".join(pieces))
 
 
-def read_key(replica: Replica, key: bytes) -> kv_pb2.KeyValue | None:
+def read_key(replica: ReplicaApi, key: bytes) -> kv_pb2.KeyValue | None:
     """Read a key from the local store."""
-    encoded_kv = replica.store.newest(key)
+    encoded_kv = replica.state.store.newest(key)
     return None if encoded_kv is None else enc.decode_kv(encoded_kv)
 
 
@@ -237,18 +239,18 @@ def _below(prefix: bytes) -> Interval:
     return interval(prefix, prefix_end(prefix))
 
 
-async def oldest_key(replica: Replica, prefix: bytes) -> tuple[kv_pb2.KeyValue | None, int]:
+async def oldest_key(replica: ReplicaApi, prefix: bytes) -> tuple[kv_pb2.KeyValue | None, int]:
     """Return the key that holds the lock or leads, and the revision at which it was read."""
     return await _first_key(replica, prefix, rpc_pb2.RangeRequest(sort_order="ASCEND"))
 
 
 async def _first_key(
-    replica: Replica, prefix: bytes, request: rpc_pb2.RangeRequest
+    replica: ReplicaApi, prefix: bytes, request: rpc_pb2.RangeRequest
 ) -> tuple[kv_pb2.KeyValue | None, int]:
     """Return the first key under a prefix by create revision, with the order and filters of `request`, and the revision
     of the local store. The name of a lock may also be the prefix of a million other keys."""
     request.MergeFrom(rpc_pb2.RangeRequest(key=prefix, range_end=prefix_end(prefix), sort_target="CREATE", limit=1))
-    return await replica.scheduler.run(partial(_read_first, replica.store, request))
+    return await replica.scheduler.run(partial(_read_first, replica.state.store, request))
 
 
 def _read_first(store: Store, request: rpc_pb2.RangeRequest) -> Steps[tuple[kv_pb2.KeyValue | None, int]]:
@@ -258,9 +260,9 @@ def _read_first(store: Store, request: rpc_pb2.RangeRequest) -> Steps[tuple[kv_p
     return kvs[0] if kvs else None, revision
 
 
-def encode_response(replica: Replica, response: Message, revision: int) -> bytes:
+def encode_response(replica: ReplicaApi, response: Message, revision: int) -> bytes:
     """Encode a response with a header for this revision."""
-    return replica.header(revision) + response.SerializeToString()
+    return replica.status.header(revision) + response.SerializeToString()
 
 
 def decode_bounded(kind: type[M], request: bytes, limits: RequestLimits) -> M:

@@ -6,7 +6,6 @@ import os
 import re
 import time
 from collections.abc import AsyncIterator
-from contextlib import closing
 from functools import partial
 
 import google_crc32c
@@ -15,11 +14,8 @@ import lmdb
 from raftkv import ETCD_API_VERSION, errors
 from raftkv.api.messages import decode, encode
 from raftkv.backup.etcd_writer import back_up
-from raftkv.mvcc import EtcdHash, hash_as_etcd
 from raftkv.pb import rpc_pb2
-from raftkv.replica.corruption import hash_kv
-from raftkv.replica.replica import Replica
-from raftkv.replica.snapshot_files import SENDING
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context
 from raftkv.status import Code, StatusError
 
@@ -41,28 +37,28 @@ def _snapshot_response(remaining_bytes: int, blob: bytes) -> bytes:
 class MaintenanceService:
     """Alarm, Status, Defragment, Hash, HashKV, Snapshot, MoveLeader and Downgrade."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: ReplicaApi) -> None:
         self._replica = replica
 
     async def alarm(self, request: bytes, context: Context) -> list[bytes]:
         """List, raise or disarm alarms. All of these go through the log."""
-        return await self._replica.propose("alarm", request, context.caller)
+        return await self._replica.consensus.propose("alarm", request, context.caller)
 
     async def status(self, request: bytes, context: Context) -> list[bytes]:
         """Return the state of this member, without contacting others."""
         replica = self._replica
-        node = replica.node
-        backend = replica.store.backend
+        status = replica.status
+        backend = replica.state.store.backend
         response = rpc_pb2.StatusResponse(
             version=ETCD_API_VERSION,
             dbSize=backend.size_bytes,
-            leader=node.leader,
-            raftIndex=node.log.commit,
-            raftTerm=node.term,
-            raftAppliedIndex=replica.applier.index,
-            errors=[*([] if node.leader else [errors.NoLeader.TEXT]), *replica.alarms.texts()],
+            leader=status.leader,
+            raftIndex=status.commit_index,
+            raftTerm=status.term,
+            raftAppliedIndex=replica.state.index,
+            errors=[*([] if status.leader else [errors.NoLeader.TEXT]), *replica.state.alarms.texts()],
             dbSizeInUse=backend.size_in_use_bytes,
-            isLearner=node.id not in node.conf_state.voters,
+            isLearner=status.learner,
             dbSizeQuota=replica.quota.bytes,
             storageVersion=ETCD_API_VERSION,
             downgradeInfo=rpc_pb2.DowngradeInfo(),
@@ -72,7 +68,7 @@ class MaintenanceService:
     async def defragment(self, request: bytes, context: Context) -> bytes:
         """Release unused space of the store to the file system. As in etcd, the response has no header."""
         try:
-            await self._replica.flusher.defragment()
+            await self._replica.maintenance.defragment()
         except (OSError, lmdb.Error) as error:
             raise StatusError(Code.UNKNOWN, f"raftkv: cannot defragment the store: {error}") from error
         return b""
@@ -89,47 +85,25 @@ class MaintenanceService:
     async def hash(self, request: bytes, context: Context) -> list[bytes]:
         """Return the hash of the whole history. As in etcd, it covers the name of the table, so it is not 0 for an
         empty store."""
-        _, crc = await hash_kv(self._replica, 0)
+        _, crc = await self._replica.maintenance.hash(0)
         crc = google_crc32c.extend(crc, b"key")
         return encode(self._replica, rpc_pb2.HashResponse(hash=crc))
 
     async def hash_kv(self, request: bytes, context: Context) -> list[bytes]:
         """Return the hash of the history up to a revision, as etcd computes it."""
         replica = self._replica
-        revision = decode(rpc_pb2.HashKVRequest, request).revision
-        replica.store.check_revision(revision)
-        started = time.perf_counter()
-        await self._settled()
-        view = replica.store.backend.view()
-
-        def compute() -> EtcdHash:
-            with closing(view):
-                return hash_as_etcd(view, revision)
-
-        found = await replica.aside(compute)
-        replica.timings.hash_kv.observe(time.perf_counter() - started)
+        found = await replica.maintenance.etcd_hash(decode(rpc_pb2.HashKVRequest, request).revision)
         response = rpc_pb2.HashKVResponse(
             hash=found.crc, compact_revision=found.compacted_revision, hash_revision=found.revision
         )
         return encode(replica, response)
-
-    async def _settled(self) -> None:
-        """Wait until everything applied so far is flushed and no compaction is in progress."""
-        replica = self._replica
-        while True:
-            while replica.store.compacting:
-                await replica.compaction.wait()
-            compacted = replica.store.compacted_revision
-            await replica.flusher.flushed()
-            if replica.store.compacted_revision == compacted:
-                return
 
     async def _catch_up(self) -> bool:
         """Wait until every write that was acknowledged so far has been applied here. Return False if no quorum confirms
         that in time."""
         try:
             await self._replica.leadership.wait(patient=False)
-            await self._replica.linearizable()
+            await self._replica.consensus.linearizable()
         except (errors.NoLeader, errors.Timeout) as error:
             logger.warning("sending a backup that may lack acknowledged writes: %s", error.message)
             return False
@@ -142,13 +116,12 @@ class MaintenanceService:
         responses have a header, which lets raftctl warn.
         """
         replica = self._replica
-        scratch = os.path.join(replica.options.data_dir, SENDING)
+        maintenance = replica.maintenance
         started = time.perf_counter()
-        header = b"" if await self._catch_up() else replica.header()
-        await self._settled()
-        view = replica.store.backend.view()
+        header = b"" if await self._catch_up() else replica.status.header()
+        view = await maintenance.settled_view()
         try:
-            file = await replica.aside(partial(back_up, view, scratch))
+            file = await maintenance.in_thread(partial(back_up, view, maintenance.scratch_dir))
         except (OSError, lmdb.Error) as error:
             raise StatusError(Code.UNKNOWN, f"raftkv: cannot copy the store: {error}") from error
         digest = hashlib.sha256()
@@ -160,13 +133,13 @@ class MaintenanceService:
 
         with file:
             left = os.fstat(file.fileno()).st_size
-            while data := await replica.aside(read):
+            while data := await maintenance.in_thread(read):
                 for start in range(0, len(data), BLOB_BYTES):
                     blob = data[start : start + BLOB_BYTES]
                     left -= len(blob)
                     yield header + _snapshot_response(left, blob)
             yield header + _snapshot_response(0, digest.digest())
-        replica.timings.backup.observe(time.perf_counter() - started)
+        maintenance.backed_up(time.perf_counter() - started)
 
     async def move_leader(self, request: bytes, context: Context) -> bytes:
         """Transfer leadership to another member. As in etcd, the response has no header."""

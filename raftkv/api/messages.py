@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from google.protobuf.message import Message
 
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc.framing import decode as decode
 
 
@@ -16,6 +16,6 @@ class RequestLimits:
     max_txn_ops: int = 128
 
 
-def encode(replica: Replica, response: Message) -> list[bytes]:
+def encode(replica: ReplicaApi, response: Message) -> list[bytes]:
     """Encode a response, preceded by a header with the current revision."""
-    return [replica.header(), response.SerializeToString()]
+    return [replica.status.header(), response.SerializeToString()]

@@ -6,18 +6,18 @@ from raftkv import errors
 from raftkv.api.messages import decode
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.peer import PeerAuthenticator
-from raftkv.replica.corruption import PEER_HASH_KV, hash_kv_once_applied
+from raftkv.replica.api import ReplicaApi
+from raftkv.replica.corruption import PEER_HASH_KV
 from raftkv.replica.leases import PEER_RENEW, PEER_TIME_TO_LIVE
 from raftkv.replica.member_changes import PEER_CHANGE
-from raftkv.replica.replica import Replica
 from raftkv.rpc import Context, Method
 
 
-def peer_methods(cluster_id: int, member_id: int, replica: Callable[[], Replica | None]) -> dict[str, Method]:
+def peer_methods(cluster_id: int, member_id: int, replica: Callable[[], ReplicaApi | None]) -> dict[str, Method]:
     """Return the methods by path. `replica` returns None until this member has started."""
     authenticator = PeerAuthenticator(cluster_id, member_id)
 
-    def authenticated(context: Context) -> Replica:
+    def authenticated(context: Context) -> ReplicaApi:
         authenticator.sender(context)
         started = replica()
         if started is None:
@@ -35,7 +35,7 @@ def peer_methods(cluster_id: int, member_id: int, replica: Callable[[], Replica 
 
     async def hash_kv(request: bytes, context: Context) -> bytes:
         revision = decode(rpc_pb2.HashKVRequest, request).revision
-        hashed, crc = await hash_kv_once_applied(authenticated(context), revision)
+        hashed, crc = await authenticated(context).maintenance.hash_once_applied(revision)
         return rpc_pb2.HashKVResponse(hash=crc, compact_revision=hashed.compacted_revision).SerializeToString()
 
     async def change_members(request: bytes, context: Context) -> bytes:

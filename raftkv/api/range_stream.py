@@ -6,7 +6,7 @@ from typing import Final
 from raftkv.api.access import caller
 from raftkv.mvcc import RangeStream
 from raftkv.pb import rpc_pb2
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context
 from raftkv.wire import bytes_field, field_tag
 
@@ -14,18 +14,18 @@ _STREAM_RANGE_RESPONSE: Final = field_tag(rpc_pb2.RangeStreamResponse, "range_re
 
 
 async def range_stream(
-    replica: Replica, wanted: rpc_pb2.RangeRequest, context: Context, *, max_bytes: int
+    replica: ReplicaApi, wanted: rpc_pb2.RangeRequest, context: Context, *, max_bytes: int
 ) -> AsyncIterator[bytes]:
     """Yield the encoded RangeStreamResponses for a range, all at the same revision.
 
     Each response has up to `max_bytes` of keys and values.
     """
     if not wanted.serializable:
-        await replica.linearizable()
-    if replica.auth.enabled:
-        replica.authorizer.check_range(caller(context), wanted)
-    header = replica.header()
-    stream = RangeStream(replica.store, wanted, max_bytes)
+        await replica.consensus.linearizable()
+    if replica.state.auth.enabled:
+        replica.state.authorizer.check_range(caller(context), wanted)
+    header = replica.status.header()
+    stream = RangeStream(replica.state.store, wanted, max_bytes)
     while not (part := await replica.scheduler.run(stream.next_part)).last:
         yield bytes_field(_STREAM_RANGE_RESPONSE, part.body)
     yield bytes_field(_STREAM_RANGE_RESPONSE, header + part.body)

@@ -7,7 +7,7 @@ from typing import Any, Self
 from raftkv import errors
 from raftkv.api.access import RULES, authenticate, caller
 from raftkv.config import ConfigError
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context, FramedMessages, Incoming, Method, respond_after
 from raftkv.rpc.rate_limits import EVERY, Rate, RateExceeded, RateLimiter
 from raftkv.status import Code, StatusError
@@ -33,7 +33,7 @@ def check_rate_limits(rates: Iterable[Rate]) -> None:
             raise ConfigError(f"--rate-limit: there is no method {rate.method}; {names}")
 
 
-def with_rate_limit(replica: Replica, path: str, method: Method, rates: RateLimiter) -> Method:
+def with_rate_limit(replica: ReplicaApi, path: str, method: Method, rates: RateLimiter) -> Method:
     """Return the method with an interceptor that refuses calls over the rate limit, if a limit applies to the method.
 
     Limits apply to users, so the access checks must run first. In a bidirectional stream, each request counts as a
@@ -69,10 +69,10 @@ def count(rates: RateLimiter, method: str, context: Context) -> None:
         raise StatusError(Code.RESOURCE_EXHAUSTED, f"{text}; try again in {error.seconds:.3f}s") from None
 
 
-async def _authenticate(replica: Replica, context: Context) -> None:
+async def _authenticate(replica: ReplicaApi, context: Context) -> None:
     """Authenticate the caller of a stream if possible. The handler refuses unauthenticated callers, request by
     request."""
-    if replica.auth.enabled:
+    if replica.state.auth.enabled:
         try:
             await authenticate(replica, context)
         except errors.EtcdError:

@@ -21,13 +21,13 @@ from raftkv.api.messages import RequestLimits
 from raftkv.api.rate_limits import EXCLUDED_FROM_TOTAL, with_rate_limit
 from raftkv.api.watch import WatchService
 from raftkv.config import Config
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Method, health, reflection
 from raftkv.rpc.rate_limits import RateLimiter
 from raftkv.rpc.timing import with_timing
 
 
-def client_methods(config: Config, replica: Replica, *, audit: AuditLog | None = None) -> dict[str, Method]:
+def client_methods(config: Config, replica: ReplicaApi, *, audit: AuditLog | None = None) -> dict[str, Method]:
     """Return the methods by path, with all interceptors that the settings ask for. Raises RuntimeError if a method
     cannot be served safely, for example because it has no access rule."""
     limits = RequestLimits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
@@ -42,7 +42,7 @@ def client_methods(config: Config, replica: Replica, *, audit: AuditLog | None =
         "etcdserverpb.Auth": AuthService(replica, limits),
     }
     methods = {path: one for name, service in services.items() for path, one in _methods(name, service).items()}
-    public = health.methods(lambda: not replica.failed.done())
+    public = health.methods(lambda: not replica.status.failed)
     public |= reflection.methods({path.split("/")[1] for path in (*methods, *public)})
     check_access_rules((*methods, *public))
     if config.rate_limit:
@@ -51,7 +51,8 @@ def client_methods(config: Config, replica: Replica, *, audit: AuditLog | None =
     methods = {path: with_call_checks(replica, path, method) for path, method in methods.items()} | public
     if audit is not None:
         methods = {
-            path: with_audit(path, method, audit, lambda: replica.store.revision) for path, method in methods.items()
+            path: with_audit(path, method, audit, lambda: replica.state.store.revision)
+            for path, method in methods.items()
         }
     if config.metrics == "extensive":
         methods = {path: with_timing(method) for path, method in methods.items()}

@@ -17,7 +17,7 @@ from raftkv.api.messages import decode
 from raftkv.http.frames import FRAME_BYTES
 from raftkv.http.limits import IterationBudget
 from raftkv.pb import rpc_pb2
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context, FramedMessages, Incoming
 from raftkv.status import GO_NAMES, Code
 from raftkv.watch import SEND_BYTES, WatchStream, watched_interval
@@ -32,7 +32,7 @@ _GOLDEN_RATIO = 0.618034
 class WatchService:
     """Watch."""
 
-    def __init__(self, replica: Replica, *, progress_seconds: float) -> None:
+    def __init__(self, replica: ReplicaApi, *, progress_seconds: float) -> None:
         """`progress_seconds` is the interval of progress notifications."""
         self._replica = replica
         self._progress_seconds = progress_seconds
@@ -84,7 +84,7 @@ class _Stream:
 
     def __init__(
         self,
-        replica: Replica,
+        replica: ReplicaApi,
         requests: AsyncIterator[bytes],
         context: Context,
         progress_seconds: float,
@@ -98,7 +98,7 @@ class _Stream:
         self._context = context
         self._user = ""
         """The user that created the latest watcher."""
-        replica.auth.subscribe(self._recheck)
+        replica.state.auth.subscribe(self._recheck)
         self._progress_seconds = progress_seconds
         self._sent = 0
         """Number of responses sent."""
@@ -178,7 +178,7 @@ class _Stream:
             self._reader.cancel()
             # Break the reference cycle with the exception of the task, so that both are freed immediately.
             self._reader = None
-        self._replica.auth.unsubscribe(self._recheck)
+        self._replica.state.auth.unsubscribe(self._recheck)
         self._watches.close()
 
     async def _read(self, requests: AsyncIterator[bytes]) -> None:
@@ -189,7 +189,7 @@ class _Stream:
                 await self._has_space.wait()
             kind = request.WhichOneof("request_union")
             if kind == "create_request":
-                refusal = await self._refusal(request.create_request) if self._replica.auth.enabled else None
+                refusal = await self._refusal(request.create_request) if self._replica.state.auth.enabled else None
                 if refusal is None:
                     code = self._watches.create(request.create_request)
                 else:
@@ -213,7 +213,7 @@ class _Stream:
                 await self._check(request)
             except errors.PermissionDenied:
                 # Another member may have granted the permission just before. `_recheck` handles revoked ones.
-                await self._replica.linearizable()
+                await self._replica.consensus.linearizable()
                 await self._check(request)
         except errors.EtcdError as error:
             return error
@@ -222,11 +222,11 @@ class _Stream:
     async def _check(self, request: rpc_pb2.WatchCreateRequest) -> None:
         caller = await authenticate(self._replica, self._context)
         self._user = caller.user
-        self._replica.auth.check_read(caller, watched_interval(request))
+        self._replica.state.auth.check_read(caller, watched_interval(request))
 
     def _recheck(self) -> None:
         """Cancel watchers that are no longer allowed, after a change of users or roles."""
-        auth = self._replica.auth
+        auth = self._replica.state.auth
         if not auth.enabled:
             return
         for watcher in list(self._watches.watchers.values()):

@@ -26,8 +26,8 @@ from raftkv.mvcc import Tables, View, etcd_history, stored_compaction
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState
 from raftkv.replica.alarms import stored_alarms
-from raftkv.replica.apply import applied_position
 from raftkv.replica.membership import stored_conf_state, stored_members
+from raftkv.replica.state import applied_position
 from raftkv.wire import VARINT, int_field, tag
 
 Items = Iterator[tuple[bytes, bytes]]

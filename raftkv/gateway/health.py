@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 
 from raftkv.pb import rpc_pb2
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.status import Code, StatusError
 
 logger = logging.getLogger(__name__)
@@ -23,9 +23,12 @@ _FIRST_KEY = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", limit=1, keys_only
 class HealthChecks:
     """Runs the checks of one member and counts the results."""
 
-    def __init__(self, replica: Replica | None = None) -> None:
-        self.replica = replica
-        """None while the member starts. It is then alive, because a restart would not help, but not ready."""
+    def __init__(self, replica: Callable[[], ReplicaApi | None]) -> None:
+        """`replica` returns None while the member starts.
+
+        The member is then alive, because a restart would not help, but not ready.
+        """
+        self._started = replica
         ready = (self.data_corruption, self.serializable_read, self.linearizable_read, self.non_learner)
         self.by_kind: dict[str, dict[str, Check]] = {
             "livez": {"serializable_read": self.serializable_read},
@@ -39,10 +42,11 @@ class HealthChecks:
         """Whether the last run of a check succeeded, by (livez or readyz, name of the check)."""
 
     @property
-    def _replica(self) -> Replica:
-        if self.replica is None:
+    def _replica(self) -> ReplicaApi:
+        replica = self._started()
+        if replica is None:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not started yet")
-        return self.replica
+        return replica
 
     async def health(self, excluded_alarms: Collection[str], *, serializable: bool) -> str:
         """Run the checks of /health, in etcd's order. Return why the member is unhealthy, or an empty string."""
@@ -55,13 +59,13 @@ class HealthChecks:
         return reason
 
     async def _health(self, excluded_alarms: Collection[str], *, serializable: bool) -> str:
-        if self.replica is None:
+        if self._started() is None:
             return "" if serializable else "RAFT NO LEADER"
-        for alarm in self._replica.alarms.names():
+        for alarm in self._replica.state.alarms.names():
             if alarm not in excluded_alarms:
                 # The name of an alarm type is a number if this version does not know it.
                 return "ALARM UNKNOWN" if alarm.isdecimal() else f"ALARM {alarm}"
-        if not serializable and not self._replica.node.leader:
+        if not serializable and not self._replica.status.leader:
             return "RAFT NO LEADER"
         try:
             await (self.serializable_read() if serializable else self.linearizable_read())
@@ -86,23 +90,23 @@ class HealthChecks:
 
     async def data_corruption(self) -> None:
         """Fail if the CORRUPT alarm is active."""
-        if "CORRUPT" in self._replica.alarms.names():
+        if "CORRUPT" in self._replica.state.alarms.names():
             raise StatusError(Code.DATA_LOSS, "alarm activated: CORRUPT")
 
     async def serializable_read(self) -> None:
         """Read from the local store, if there is one."""
-        if self.replica is not None:
-            self.replica.store.range(_FIRST_KEY)
+        if self._started() is not None:
+            self._replica.state.store.range(_FIRST_KEY)
 
     async def linearizable_read(self) -> None:
         """Read from the local store after confirming that it is up to date. Without a leader, this fails after the read
         timeout. It fails immediately while the disk is stalled, because no further write could be applied."""
-        if self._replica.disk.problem:
-            raise StatusError(Code.UNAVAILABLE, f"raftkv: {self._replica.disk.problem}")
-        await self._replica.linearizable()
-        self._replica.store.range(_FIRST_KEY)
+        if self._replica.status.disk_problem:
+            raise StatusError(Code.UNAVAILABLE, f"raftkv: {self._replica.status.disk_problem}")
+        await self._replica.consensus.linearizable()
+        self._replica.state.store.range(_FIRST_KEY)
 
     async def non_learner(self) -> None:
         """Fail while this member is a learner, because learners do not serve clients."""
-        if self._replica.node.id not in self._replica.node.conf_state.voters:
+        if self._replica.status.learner:
             raise StatusError(Code.UNAVAILABLE, "not supported for learner")

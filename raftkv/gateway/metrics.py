@@ -29,8 +29,8 @@ from raftkv.observe.histogram import Histogram
 from raftkv.pb import rpc_pb2
 from raftkv.peer import PeerTransport
 from raftkv.raft import Role
-from raftkv.replica.replica import Replica
 from raftkv.replica.timings import TransferTimings
+from raftkv.replica.wiring import Parts
 from raftkv.rpc import ClientVersionCounter, Method
 from raftkv.rpc.counters import MethodCounters
 from raftkv.status import GO_NAMES
@@ -80,7 +80,8 @@ class Metrics:
     """The metrics of one member."""
 
     _config: Config
-    _replica: Replica
+    _parts: Parts
+    """The parts of the replica, whose counters are read."""
     _transport: PeerTransport
     _checks: HealthChecks
     _methods: Mapping[str, Method]
@@ -101,35 +102,35 @@ class Metrics:
         own = chain(
             *(self._raft(), self._health(), self._storage(), self._keyspace(), self._compaction()),
             *(self._watches_and_leases(), self._membership_and_auth(), self._calls(), self._limits(), self._peers()),
-            _snapshots("send", "To", self._replica.transfers.sent),
-            _snapshots("receive", "From", self._replica.transfers.received),
+            _snapshots("send", "To", self._parts.outgoing.sent),
+            _snapshots("receive", "From", self._parts.incoming.received),
             self._process(),
         )
         return "".join(chain(map(_library_metric, self._registry.collect()), own)).encode()
 
     def _raft(self) -> Iterator[str]:
-        replica, node = self._replica, self._replica.node
+        parts, node = self._parts, self._parts.node
         learner = node.id not in node.conf_state.voters
         version = ETCD_API_VERSION
         yield gauge("etcd_server_has_leader", "1 if a leader is known.", bool(node.leader))
         yield gauge("etcd_server_is_leader", "1 if this member leads.", node.role is Role.LEADER)
         yield gauge("etcd_server_is_learner", "1 if this member is a learner.", learner)
-        yield counter("etcd_server_leader_changes_seen_total", "Leader changes.", replica.leadership.changes)
+        yield counter("etcd_server_leader_changes_seen_total", "Leader changes.", parts.api.leadership.changes)
         yield gauge("etcd_server_proposals_committed_total", "Commit index.", node.log.commit)
-        yield gauge("etcd_server_proposals_applied_total", "Applied index.", replica.applier.index)
-        yield gauge("etcd_server_proposals_pending", "Proposals in progress.", len(replica.proposals))
-        yield counter("etcd_server_proposals_failed_total", "Proposals that timed out.", replica.proposals.failed)
-        yield counter("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", replica.late_heartbeats)
-        yield gauge("raftkv_disk_stalled", "Whether the disk is stalled.", int(replica.node.disk.stalled))
-        yield counter("etcd_server_slow_apply_total", "Slow batches of proposals.", replica.slow_requests.applies)
-        yield counter("etcd_server_slow_read_indexes_total", "Repeated ReadIndex rounds.", replica.reads.slow_rounds)
-        yield counter("etcd_server_read_indexes_failed_total", "Reads that timed out.", replica.reads.failed)
+        yield gauge("etcd_server_proposals_applied_total", "Applied index.", parts.state.index)
+        yield gauge("etcd_server_proposals_pending", "Proposals in progress.", len(parts.proposals))
+        yield counter("etcd_server_proposals_failed_total", "Proposals that timed out.", parts.proposals.failed)
+        yield counter("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", parts.ticker.late_heartbeats)
+        yield gauge("raftkv_disk_stalled", "Whether the disk is stalled.", int(parts.node.disk.stalled))
+        yield counter("etcd_server_slow_apply_total", "Slow batches of proposals.", parts.slow_requests.applies)
+        yield counter("etcd_server_slow_read_indexes_total", "Repeated ReadIndex rounds.", parts.reads.slow_rounds)
+        yield counter("etcd_server_read_indexes_failed_total", "Reads that timed out.", parts.reads.failed)
         yield gauge("etcd_server_id", "Always 1.", [({"server_id": f"{node.id:x}"}, 1)])
         yield gauge("etcd_server_version", "Always 1.", [({"server_version": version}, 1)])
         yield gauge("etcd_cluster_version", "Always 1.", [({"cluster_version": version.rpartition(".")[0]}, 1)])
-        applied = _by_operation(replica.timings.applied, "op", version="v3")
+        applied = _by_operation(parts.timings.applied, "op", version="v3")
         yield histogram("etcd_server_apply_duration_seconds", "Time to apply an operation.", applied)
-        requests = _by_operation(replica.timings.requests, "type")
+        requests = _by_operation(parts.timings.requests, "type")
         yield histogram("etcd_server_request_duration_seconds", "Time to serve a request.", requests)
         given = dict(self._config.feature_gates) | {"InitialCorruptCheck": self._config.initial_corrupt_check}
         gates = (
@@ -151,8 +152,8 @@ class Metrics:
         yield counter("etcd_server_healthchecks_total", "Health checks by result.", results)
 
     def _storage(self) -> Iterator[str]:
-        replica, disk, timings = self._replica, self._disk, self._replica.timings
-        backend = replica.store.backend
+        parts, disk, timings = self._parts, self._disk, self._parts.timings
+        backend = parts.state.store.backend
         yield histogram("etcd_disk_wal_fsync_duration_seconds", "Fsyncs of the write-ahead log.", disk.syncs)
         yield histogram("etcd_disk_wal_write_duration_seconds", "Writes to the write-ahead log.", disk.writes)
         yield gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log, including zeros.", disk.written_bytes)
@@ -161,21 +162,21 @@ class Metrics:
         yield histogram("etcd_disk_backend_snapshot_duration_seconds", "Snapshots for clients.", timings.backup)
         yield histogram("etcd_mvcc_hash_duration_seconds", "Hashes of the whole history.", timings.hash)
         yield histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes up to a revision.", timings.hash_kv)
-        yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", replica.flusher.defragmenting)
-        installing = replica.installing
+        yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", parts.flusher.defragmenting)
+        installing = parts.node.installing
         yield gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a snapshot is installed.", installing)
         for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):
             yield gauge(f"{prefix}_db_total_size_in_bytes", "Size of the store's file.", backend.size_bytes)
         yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Part of the file in use.", backend.size_in_use_bytes)
-        yield gauge("etcd_server_quota_backend_bytes", "Quota of the store.", replica.quota.bytes)
+        yield gauge("etcd_server_quota_backend_bytes", "Quota of the store.", parts.api.quota.bytes)
         alarms = (
             ({"server_id": f"{one.memberID:x}", "alarm_type": enum_name(rpc_pb2.AlarmType.DESCRIPTOR, one.alarm)}, 1)
-            for one in replica.alarms.get()
+            for one in parts.state.alarms.get()
         )
         yield gauge("etcd_debugging_server_alarms", "1 for each active alarm.", alarms)
 
     def _keyspace(self) -> Iterator[str]:
-        store, counts = self._replica.store, self._replica.store.counts
+        store, counts = self._parts.state.store, self._parts.state.store.counts
         operations = {"put": counts.puts, "delete": counts.delete_ranges, "range": counts.ranges, "txn": counts.txns}
         for name, count in operations.items():
             for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):
@@ -185,39 +186,41 @@ class Metrics:
         yield gauge("etcd_debugging_mvcc_current_revision", "Current revision.", store.revision)
         compacted = max(store.compacted_revision, 0)
         yield gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.", compacted)
-        ranges = (({"success": str(ok).lower()}, seconds) for ok, seconds in self._replica.timings.ranges.items())
+        ranges = (({"success": str(ok).lower()}, seconds) for ok, seconds in self._parts.timings.ranges.items())
         yield histogram("etcd_server_range_duration_seconds", "Time to read a range.", ranges)
 
     def _compaction(self) -> Iterator[str]:
-        timings, prefix = self._replica.timings, "etcd_debugging_mvcc_db_compaction"
+        timings, prefix = self._parts.timings, "etcd_debugging_mvcc_db_compaction"
         ended = 0.0
         if timings.compacted_at is not None:
-            ended = round(time.time() - (self._replica.slow_requests.clock() - timings.compacted_at))
+            ended = round(time.time() - (self._parts.slow_requests.clock() - timings.compacted_at))
         pauses, totals = timings.compaction_pause_ms, timings.compaction_ms
-        yield counter(f"{prefix}_keys_total", "Versions removed by compactions.", self._replica.store.counts.compacted)
+        yield counter(
+            f"{prefix}_keys_total", "Versions removed by compactions.", self._parts.state.store.counts.compacted
+        )
         yield gauge(f"{prefix}_last", "Unix time of the end of the last compaction.", ended)
         yield histogram(f"{prefix}_pause_duration_milliseconds", "Pauses caused by a compaction.", pauses)
         yield histogram(f"{prefix}_total_duration_milliseconds", "Durations of whole compactions.", totals)
 
     def _watches_and_leases(self) -> Iterator[str]:
-        watches, leases = self._replica.hub.count(), self._replica.leases
+        watches, leases, stored = self._parts.api.hub.count(), self._parts.api.leases, self._parts.state.leases
         yield gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", watches.streams)
         yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watches.watchers)
         yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Unsynced watchers.", watches.unsynced)
         yield counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", watches.events)
-        ttls = self._replica.timings.lease_ttl
+        ttls = self._parts.timings.lease_ttl
         yield histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.", ttls)
-        yield counter("etcd_debugging_lease_granted_total", "Granted leases.", leases.store.granted_here)
-        yield counter("etcd_debugging_lease_revoked_total", "Revoked leases.", leases.store.revoked_here)
+        yield counter("etcd_debugging_lease_granted_total", "Granted leases.", stored.granted_here)
+        yield counter("etcd_debugging_lease_revoked_total", "Revoked leases.", stored.revoked_here)
         yield counter("etcd_debugging_lease_renewed_total", "Renewals granted as the leader.", leases.renewed)
-        yield counter("etcd_debugging_server_lease_expired_total", "Expired leases.", leases.store.expired_here)
+        yield counter("etcd_debugging_server_lease_expired_total", "Expired leases.", stored.expired_here)
 
     def _membership_and_auth(self) -> Iterator[str]:
-        changes = self._replica.member_changes
+        changes = self._parts.api.member_changes
         refused = (({"Reason": reason}, count) for reason, count in changes.not_promoted.items())
         yield counter("etcd_server_learner_promote_successes", "Promotions as the leader.", changes.promoted)
         yield counter("etcd_server_learner_promote_failures", "Promotions refused as the leader.", refused)
-        yield gauge("etcd_debugging_auth_revision", "Auth revision.", self._replica.auth.revision)
+        yield gauge("etcd_debugging_auth_revision", "Auth revision.", self._parts.state.auth.revision)
 
     def _calls(self) -> Iterator[str]:
         versions = (
@@ -248,7 +251,7 @@ class Metrics:
         yield counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", sent_bytes)
 
     def _limits(self) -> Iterator[str]:
-        load, hub = self._load, self._replica.hub
+        load, hub = self._load, self._parts.api.hub
         refused_calls = load.refused_calls + hub.rejected
         yield gauge("raftkv_client_connections", "Client connections.", load.connections)
         yield gauge("raftkv_inflight_bytes", "Bytes of requests in progress and unread responses.", load.bytes)
@@ -259,7 +262,7 @@ class Metrics:
         yield counter("raftkv_refused_connections_total", "Connections refused by limits.", load.refused_connections)
 
     def _peers(self) -> Iterator[str]:
-        transport, own = self._transport, f"{self._replica.node.id:x}"
+        transport, own = self._transport, f"{self._parts.node.id:x}"
         peers = {peer: f"{peer:x}" for peer in transport.connected}
 
         def by_pair(values: Mapping[int, float]) -> list[tuple[dict[str, str], float]]:

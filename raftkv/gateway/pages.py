@@ -16,7 +16,7 @@ from raftkv.gateway.health import HealthChecks
 from raftkv.gateway.router import Page, PageResponse, Query
 from raftkv.http.asgi import ONLY_TEXT
 from raftkv.pb import rpc_pb2
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 
 _METRICS = ((b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores"),)
 
@@ -56,17 +56,17 @@ def peer_pages(cluster_id: int, members: Callable[[], Sequence[rpc_pb2.Member]])
     return {"/members": members_page, "/version": _version}
 
 
-async def variables_page(replica: Replica, query: Query) -> PageResponse:
+async def variables_page(replica: ReplicaApi, query: Query) -> PageResponse:
     """Return /debug/vars: etcd's variables, without those of the Go runtime and the progress of followers."""
-    node = replica.node
+    node = replica.status
     status = {
         "id": f"{node.id:x}",
         "term": node.term,
         "vote": f"{node.voted_for:x}",
-        "commit": node.log.commit,
+        "commit": node.commit_index,
         "lead": f"{node.leader:x}",
         "raftState": "State" + node.role.name.title().replace("_", ""),
-        "applied": replica.applier.index,
+        "applied": replica.state.index,
     }
     variables = {"file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0], "raft.status": status}
     return PageResponse(200, json.dumps(variables).encode(), ((b"content-type", b"application/json; charset=utf-8"),))

@@ -13,10 +13,11 @@ from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, peer_pb2
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import Entry, EntryKind, HardState, RaftNode
-from raftkv.replica.apply import HeaderEncoder, applied_position
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports, ReplicaOptions
 from raftkv.replica.replica import Replica
+from raftkv.replica.state import applied_position
 from raftkv.status import StatusError
 from raftkv.wal import Log, WalContents
 
@@ -90,8 +91,8 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
     return peer_pb2.KnownMembers(
         cluster_id=identity.cluster_id,
         cluster_token=identity.cluster_token,
-        members=replica.membership.members,
-        founders=replica.membership.founders,
+        members=replica.state.membership.members,
+        founders=replica.state.membership.founders,
     )
 
 
@@ -101,9 +102,9 @@ async def publish(config: Config, replica: Replica) -> None:
         member_id=replica.node.id, name=config.name, client_urls=config.advertise_client_urls
     )
     while True:
-        await replica.leadership.wait()
+        await replica.api.leadership.wait()
         try:
-            await replica.propose("member_attributes", attributes.SerializeToString())
+            await replica.api.consensus.propose("member_attributes", attributes.SerializeToString())
         except StatusError as error:
             logger.warning("could not publish this member's name yet: %s", error.message)
             await asyncio.sleep(PUBLISH_RETRY_SECONDS)

@@ -18,8 +18,8 @@ from raftkv.member.identity import Identity
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
-from raftkv.replica.apply import applied_position
 from raftkv.replica.membership import Membership
+from raftkv.replica.state import applied_position
 from raftkv.wal import Wal, WalContents
 from raftkv.wal.disk import Disk
 from raftkv.wal.log import SEGMENT_BYTES

@@ -71,9 +71,10 @@ from raftkv.peer import snapshot as peer_snapshot
 from raftkv.peer.authentication import call_metadata
 from raftkv.peer.connection import Dialer
 from raftkv.raft import InstallSnapshot
+from raftkv.replica.api import ReplicaApi
 from raftkv.replica.background import Blocking, WorkerThread
-from raftkv.replica.compaction import compact_automatically
-from raftkv.replica.corruption import check_corruption
+from raftkv.replica.compaction import AutoCompactor
+from raftkv.replica.corruption import CorruptionCheck
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
 from raftkv.replica.replica import Replica
@@ -106,7 +107,9 @@ class Member:
         self._exit = contextlib.AsyncExitStack()
         self._dialer = Dialer(dial_tls(config))
         self._ready = asyncio.Event()
-        self._checks = HealthChecks()
+        self._checks = HealthChecks(lambda: self._serving)
+        self._serving: ReplicaApi | None = None
+        """The replica's interface, once the client port is about to be served."""
         self._render_metrics: Callable[[], bytes] = starting_metrics
         self._identity: Identity | None = None
         self._replica: Replica | None = None
@@ -188,7 +191,7 @@ class Member:
         options = replace(replica_options(config), tokens=tokens)
         replica = self._replica = assemble(identity, wal, contents, store, membership, ports, options)
         self._exit.push_async_callback(replica.close)
-        self._exit.push_async_callback(replica.transfers.close)
+        self._exit.push_async_callback(replica.parts.outgoing.close)
         if not self.peer_addresses:
             await self._serve_peers()
         self._exit.push_async_callback(peer_client.close)
@@ -199,24 +202,26 @@ class Member:
         # From now on these pages read the store, so they must end before it closes.
         self._exit.push_async_callback(monitors.stop)
         await self._serve_clients(replica, transport, audit)
-        self._run(hold_first_election(replica.node, transport.is_connected, replica.wake))
-        self._run_tasks(replica)
+        self._run(hold_first_election(replica.node, transport.is_connected, replica.parts.wakeup.set))
+        self._run_tasks(replica, peer_client)
 
-    def _run_tasks(self, replica: Replica) -> None:
+    def _run_tasks(self, replica: Replica, peer_client: PeerClient) -> None:
         config = self.config
         self._run(self._publish(replica))
-        self._run(
-            compact_automatically(replica, config.auto_compaction_mode, config.auto_compaction_retention),
+        api = replica.api
+        compactor = AutoCompactor(replica.node, replica.state.store, api.consensus.propose)
+        self._run(compactor.run(config.auto_compaction_mode, config.auto_compaction_retention))
+        check = CorruptionCheck(
+            replica.node,
+            replica.state.alarms,
+            hash_history=api.maintenance.hash,
+            wait_for_leader=api.leadership.wait,
+            call_peer=peer_client.call,
+            propose=api.consensus.propose,
         )
-        self._run(
-            check_corruption(
-                replica,
-                at_start=config.initial_corrupt_check,
-                interval_seconds=config.corrupt_check_time_seconds,
-            )
-        )
+        self._run(check.run(at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds))
         if config.auto_promote_learners:
-            self._run(replica.member_changes.promote_learners())
+            self._run(api.member_changes.promote_learners())
 
     async def _publish(self, replica: Replica) -> None:
         await publish(self.config, replica)
@@ -228,8 +233,8 @@ class Member:
 
     async def stop(self) -> None:
         """Transfer leadership, finish the calls in progress, flush and close. Safe to call twice."""
-        if self._replica is not None and not self._replica.failed.done():
-            await self._replica.leadership.hand_over()
+        if self._replica is not None and not self._replica.lifecycle.failed.done():
+            await self._replica.api.leadership.hand_over()
         await self._exit.aclose()
 
     async def wait_ready(self) -> None:
@@ -239,11 +244,11 @@ class Member:
 
     async def wait_removed(self) -> None:
         """Wait until this member has been removed from its cluster; it should be stopped then."""
-        await asyncio.shield(self.replica.removed)
+        await asyncio.shield(self.replica.lifecycle.removed)
 
     async def wait_failed(self) -> BaseException:
         """Wait until the member fails by itself, and return the reason."""
-        return await asyncio.shield(self.replica.failed)
+        return await asyncio.shield(self.replica.lifecycle.failed)
 
     def _open_audit_log(self) -> AuditLog | None:
         """Raises StartError if the file cannot be written."""
@@ -335,12 +340,14 @@ class Member:
             join.MEMBERS: Method.unary(self._answer_members),
             MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
             SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
-            **peer_methods(identity.cluster_id, identity.member_id, lambda: self._replica),
+            **peer_methods(
+                identity.cluster_id, identity.member_id, lambda: self._replica.api if self._replica else None
+            ),
         }
         load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
         app = App(methods, load=load, urgent=methods)
         http = Router(
-            peer_pages(identity.cluster_id, lambda: self._replica.membership.members if self._replica else ())
+            peer_pages(identity.cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
         )
         assert self._peers is not None
         await self._peers.serve(Multiplexer(app, http), load)
@@ -351,7 +358,7 @@ class Member:
     async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
         sender = await self._started_transport().admit(context)
         return await peer_snapshot.receive_snapshot(
-            parts, sender, self.identity.member_id, self.replica.transfers.begin
+            parts, sender, self.identity.member_id, self.replica.parts.incoming.begin
         )
 
     def _started_transport(self) -> PeerTransport:
@@ -377,20 +384,20 @@ class Member:
         try:
             await self._known_peers.remember(member)
         except OSError as error:
-            self.replica.fail(error)
+            self.replica.lifecycle.fail(error)
             raise errors.Stopped from error
 
     def _make_transport(self, membership: Membership) -> PeerTransport:
         return PeerTransport(
             self.identity.cluster_id,
             self.identity.member_id,
-            on_messages=lambda *messages: self.replica.receive(*messages),
-            on_unreachable=lambda peer: self.replica.unreachable(peer),
+            on_messages=lambda *messages: self.replica.inbox.receive(*messages),
+            on_unreachable=lambda peer: self.replica.inbox.unreachable(peer),
             admit=self._remember_peer,
             rng=self._rng,
-            on_snapshot=lambda message: self.replica.transfers.send(message),
+            on_snapshot=lambda message: self.replica.parts.outgoing.send(message),
             is_removed=membership.is_removed,
-            on_removed=lambda: self.replica.set_removed(),
+            on_removed=lambda: self.replica.lifecycle.set_removed(),
             dial=self._dialer,
         )
 
@@ -434,15 +441,15 @@ class Member:
 
     async def _serve_clients(self, replica: Replica, transport: PeerTransport, audit: AuditLog | None) -> None:
         config = self.config
-        methods = client_methods(config, replica, audit=audit)
+        methods = client_methods(config, replica.api, audit=audit)
         checks = self._checks
-        checks.replica = replica
+        self._serving = replica.api
         versions = ClientVersionCounter(b"client-api-version")
         load = ServerLoad(
             config.max_inflight_bytes, config.max_connections or connections_allowed(), config.max_streams
         )
         metrics = Metrics(
-            config, replica, transport, checks, methods, versions, self._disk.times, self._flush_seconds, load
+            config, replica.parts, transport, checks, methods, versions, self._disk.times, self._flush_seconds, load
         )
         self._render_metrics = metrics.render
         max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
@@ -451,10 +458,10 @@ class Member:
         gateway = Gateway(app, max_receive_bytes=max_receive_bytes, load=load) if config.enable_grpc_gateway else None
         pages = client_pages(checks, metrics.render, debug=config.enable_pprof)
         http = Router(
-            pages | {"/debug/vars": partial(variables_page, replica)},
+            pages | {"/debug/vars": partial(variables_page, replica.api)},
             gateway=gateway,
             origins=config.cors,
-            auth_enabled=lambda: replica.auth.enabled,
+            auth_enabled=lambda: replica.state.auth.enabled,
         )
         assert self._clients is not None
         await self._clients.serve(Multiplexer(app, http), load, ping_seconds=config.grpc_keepalive_min_time_seconds)

@@ -33,8 +33,8 @@ from raftkv.mvcc import LmdbBackend, Store, load_bump
 from raftkv.mvcc import encoding as enc
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, NodeId
-from raftkv.replica.apply import set_applied_position
 from raftkv.replica.membership import Membership, encode_conf_state
+from raftkv.replica.state import set_applied_position
 from raftkv.wal import Wal, WalError
 from raftkv.wal.disk import OsDisk
 

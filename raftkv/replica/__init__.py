@@ -1,0 +1,55 @@
+"""One member's replicated state machine: Raft, the log and the stores, connected on the event loop.
+
+Each module is one part. A part receives what it uses through its constructor and reaches nothing else, so it can be
+read and tested alone. `wiring` builds the parts in the order of their dependencies. docs/architecture.md has a picture.
+
+From the outside:
+    replica             `Replica`: start and close
+    api                 `ReplicaApi`: the twelve names that the services see
+    ports               network, threads, clock and randomness, which the caller provides; options
+    inbox               messages from other members
+    wiring              who receives what
+
+The path of a write:
+    consensus           `propose` and `linearizable`
+    proposals           calls that wait for their entry
+    pump                takes what Raft has ready, and passes it to the network, the log writer and the applier
+    log_writer          makes entries and votes durable, and then acknowledges them
+    applier             applies committed entries, a few milliseconds at a time
+    state               `ReplicatedState`: keys, leases, users, members and alarms; apply, snapshot and restore
+    alarms, membership  the two parts of that state without a package of their own
+    headers             the header of a response
+
+Reads:
+    reads               ReadIndex rounds
+    key_reader          waits, authorizes, reads and times a range or a read-only transaction
+    read_scheduler      runs large reads in steps
+    watches             lets watchers catch up
+    status              a read-only view of this member
+
+Other requests:
+    authentication      passwords and tokens
+    leases              renewals, and expiry on the leader
+    member_changes      checks and proposes a membership change
+    conf_changes        puts an applied one into force
+    leadership          waits for a leader, and transfers leadership
+    quota               the space quota
+    maintenance         hashes, backups and defragmentation
+
+The disk:
+    flush               writes snapshots of the state to the store's file
+    log_retention       decides how much of the log stays
+    compaction          removes compacted history, and compacts automatically
+    snapshot_transfer   sends and receives the store; `snapshot_files` has the steps on disk
+    installer           switches to a received store
+    disk_monitor        detects a stalled disk; `stalled_leader` then transfers leadership
+    corruption          compares the history with other members
+
+Shared by the parts:
+    ticker              Raft's ticks, and periodic work
+    wakeup              asks for a run of the pump
+    lifecycle           whether the member has stopped; `failures` explains why
+    background          jobs in other threads
+    protocols           the narrow types through which parts call each other
+    timings             histograms, and the log of slow requests
+"""

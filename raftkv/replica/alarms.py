@@ -4,14 +4,20 @@ While NOSPACE is active, every member refuses requests that need space; while CO
 all writes. An alarm stays active until it is disarmed.
 """
 
+import asyncio
+import logging
 from collections.abc import Sequence
 
 from raftkv import errors
+from raftkv.auth import MEMBER
 from raftkv.mvcc import META, Store, Tables
 from raftkv.mvcc.validate import has_put
 from raftkv.observe.enum_names import enum_name
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.replica.protocols import Proposer
 from raftkv.steps import Steps, finish
+
+logger = logging.getLogger(__name__)
 
 _ALARMS = b"alarms"
 
@@ -26,6 +32,13 @@ _WRITES = ("put", "delete_range", "txn", "compaction", "lease_grant", "lease_rev
 def stored_alarms(tables: Tables) -> Sequence[rpc_pb2.AlarmMember]:
     """The alarms that a store holds."""
     return rpc_pb2.AlarmResponse.FromString(tables.get(META, _ALARMS) or b"").alarms
+
+
+def raise_alarm(propose: Proposer, kind: "rpc_pb2.AlarmType", member: int) -> asyncio.Future[list[bytes]]:
+    """Raise an alarm for a member through the log, with the result and the errors of `propose`."""
+    logger.warning("alarm %s of member %x is raised", enum_name(rpc_pb2.AlarmType.DESCRIPTOR, kind), member)
+    request = rpc_pb2.AlarmRequest(action=ACTIVATE, memberID=member, alarm=kind)
+    return propose("alarm", request.SerializeToString(), MEMBER)
 
 
 class Alarms:

@@ -7,17 +7,15 @@ applied, no token is created, and the password is checked again.
 import logging
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from raftkv import errors
 from raftkv.auth import AuthStore, Caller, passwords
 from raftkv.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.pb import log_pb2
-from raftkv.replica.background import Done, Work, in_thread
+from raftkv.replica.background import Blocking, Done, Work, in_thread
+from raftkv.replica.protocols import Linearizable, Proposer
 from raftkv.status import Code, StatusError
-
-if TYPE_CHECKING:
-    from raftkv.replica.replica import Replica
 
 T = TypeVar("T")
 
@@ -31,11 +29,23 @@ second."""
 class Authenticator:
     """Checks passwords, issues tokens and identifies callers."""
 
-    def __init__(self, replica: "Replica", store: AuthStore, tokens: SimpleTokens | JwtTokens) -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        store: AuthStore,
+        tokens: SimpleTokens | JwtTokens,
+        *,
+        propose: Proposer,
+        linearizable: Linearizable,
+        threads: Blocking,
+        bcrypt_cost: int,
+    ) -> None:
+        """`store` is only read. `threads` hash and compare passwords."""
         self._store = store
         self._tokens = tokens
-        self._cost = replica.options.bcrypt_cost
+        self._propose = propose
+        self._linearizable = linearizable
+        self._threads = threads
+        self._bcrypt_cost = bcrypt_cost
         self._checks = 0
         self._nobodys_hash: bytes | None = None
 
@@ -62,7 +72,7 @@ class Authenticator:
         user = self._tokens.user(token)
         if user is None and self._tokens.index(token):
             # Another member created it, and the entry may not have been applied here yet.
-            await self._replica.linearizable()
+            await self._linearizable()
             user = self._tokens.user(token)
         if user is None:
             raise errors.InvalidAuthToken
@@ -73,7 +83,7 @@ class Authenticator:
         if caller is None:
             raise errors.InvalidAuthToken
         if caller.revision > self._store.revision:
-            await self._replica.linearizable()
+            await self._linearizable()
             if caller.revision > self._store.revision:
                 raise errors.InvalidAuthToken
         return caller
@@ -89,7 +99,7 @@ class Authenticator:
             NoPasswordUser: the user can only authenticate with a certificate.
             RequestTooManyRequests: too many checks are waiting.
         """
-        await self._replica.linearizable()
+        await self._linearizable()
         while True:
             if not self._store.enabled:
                 raise errors.AuthNotEnabled
@@ -102,7 +112,7 @@ class Authenticator:
                 return await self._blocking(partial(tokens.sign, name, revision))
             request = log_pb2.LogIn(name=name, token_prefix=tokens.new_prefix(), revision=revision)
             try:
-                _, token = await self._replica.propose("log_in", request.SerializeToString())
+                _, token = await self._propose("log_in", request.SerializeToString())
             except errors.AuthOldRevision:
                 continue
             return token.decode()
@@ -127,7 +137,7 @@ class Authenticator:
             RequestTooManyRequests: too many checks are waiting.
             StatusError: the password is too long.
         """
-        return await self._blocking(lambda: passwords.hash_password(password, self._cost))
+        return await self._blocking(lambda: passwords.hash_password(password, self._bcrypt_cost))
 
     async def _blocking(self, work: Callable[[], T]) -> T:
         if self._checks >= MAX_CHECKS:
@@ -140,22 +150,21 @@ class Authenticator:
             done(error)
 
         self._checks += 1
-        self._replica.ports.auth_threads(work, ended)
+        self._threads(work, ended)
 
-    # The log
 
-    def logged_in(self, request: log_pb2.LogIn, index: int) -> str:
-        """Create the token of a login that is being applied.
+def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.LogIn, index: int) -> str:
+    """Create the token of the login in the entry at `index`, and add it to `tokens` if this member uses simple ones.
 
-        Raises:
-            AuthNotEnabled: authentication is disabled.
-            AuthOldRevision: users have changed since the password was checked.
-        """
-        if not self._store.enabled:
-            raise errors.AuthNotEnabled
-        if request.revision != self._store.revision:
-            raise errors.AuthOldRevision
-        token = SimpleTokens.token(request.token_prefix, index)
-        if isinstance(self._tokens, SimpleTokens):
-            self._tokens.assign(token, request.name)
-        return token
+    Raises:
+        AuthNotEnabled: authentication is disabled.
+        AuthOldRevision: users have changed since the password was checked.
+    """
+    if not store.enabled:
+        raise errors.AuthNotEnabled
+    if request.revision != store.revision:
+        raise errors.AuthOldRevision
+    token = SimpleTokens.token(request.token_prefix, index)
+    if tokens is not None:
+        tokens.assign(token, request.name)
+    return token

@@ -11,6 +11,9 @@ from functools import partial
 from queue import SimpleQueue
 from typing import TypeVar
 
+from raftkv import errors
+from raftkv.replica.lifecycle import Lifecycle
+
 T = TypeVar("T")
 
 Done = Callable[[BaseException | None], None]
@@ -72,8 +75,8 @@ def in_thread(run: Blocking, work: Callable[[], T]) -> "asyncio.Future[T]":
 class BackgroundJobs:
     """The jobs of one member that are in progress."""
 
-    def __init__(self, fail: Callable[[BaseException], None]) -> None:
-        self._fail = fail
+    def __init__(self, lifecycle: Lifecycle) -> None:
+        self._lifecycle = lifecycle
         self._count = 0
         self._idle: asyncio.Future[None] | None = None
 
@@ -86,12 +89,18 @@ class BackgroundJobs:
                     raise error
                 then()
             except Exception as failure:
-                self._fail(failure)
+                self._lifecycle.fail(failure)
 
         self._run_counted(run, work, done)
 
     def in_thread(self, run: Blocking, work: Callable[[], T]) -> "asyncio.Future[T]":
-        """Run work in another thread. The future returns its result or raises its error."""
+        """Run work in another thread. The future returns its result or raises its error.
+
+        Raises:
+            Stopped: this member has failed or is closed.
+        """
+        if self._lifecycle.stopped:
+            raise errors.Stopped
         return in_thread(partial(self._run_counted, run), work)
 
     def _run_counted(self, run: Blocking, work: Work, done: Done) -> None:

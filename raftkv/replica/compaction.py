@@ -8,17 +8,17 @@ compacts.
 import asyncio
 import logging
 from collections import deque
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from raftkv import errors
 from raftkv.auth import MEMBER
 from raftkv.duration import parse_duration
+from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Role
+from raftkv.replica.protocols import Proposer, RaftView
+from raftkv.replica.timings import Timings
 from raftkv.status import StatusError
-
-if TYPE_CHECKING:
-    from raftkv.replica.replica import Replica
 
 logger = logging.getLogger(__name__)
 
@@ -37,13 +37,19 @@ two periods between compactions, and must end before the next one begins."""
 class CompactionTask:
     """Removes compacted history. At most one task runs, until nothing is left to remove."""
 
-    def __init__(self, replica: "Replica") -> None:
-        self._replica = replica
+    def __init__(
+        self, store: Store, timings: Timings, *, clock: Callable[[], float], fail: Callable[[BaseException], None]
+    ) -> None:
+        """`fail` gets the error of a step, and stops the member."""
+        self._store = store
+        self._timings = timings
+        self._clock = clock
+        self._fail = fail
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
         """Start if there is something to remove, unless a task is running."""
-        if self._replica.store.compacting and (self._task is None or self._task.done()):
+        if self._store.compacting and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(self._remove())
             self._task.add_done_callback(self._finished)
 
@@ -58,7 +64,7 @@ class CompactionTask:
             self._task.cancel()
 
     async def _remove(self) -> None:
-        store, times, clock = self._replica.store, self._replica.timings, self._replica.ports.clock
+        store, times, clock = self._store, self._timings, self._clock
         started, puts = clock(), store.counts.puts
         # Another compaction may start during a pause, and belongs to this task as well.
         while store.compacting:
@@ -69,13 +75,12 @@ class CompactionTask:
             times.compaction_pause_ms.observe(took * 1000)
             # On a busy machine steps take longer, and so do the pauses.
             await asyncio.sleep(min(took * PAUSE, PAUSE_SECONDS_MAX))
-        times.compaction_ms.observe((clock() - started) * 1000)
-        times.compacted_at = clock()
+        times.compacted(started, clock())
 
     def _finished(self, task: "asyncio.Future[None]") -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
-            self._replica.fail(error)
+            self._fail(error)
 
 
 HOUR_SECONDS = 3600.0
@@ -83,68 +88,74 @@ SAMPLES_PER_INTERVAL = 10
 REVISION_INTERVAL_SECONDS = 300.0
 
 
-async def compact_automatically(replica: "Replica", mode: str, retention: str) -> None:
-    """Compact the keyspace while this member leads, as `--auto-compaction-mode` and `--auto-compaction-retention` say.
+class AutoCompactor:
+    """Compacts the keyspace periodically while this member leads."""
 
-    Runs until cancelled. Returns immediately if automatic compaction is disabled.
-    """
-    if mode == "revision":
-        if int(retention):
-            await _keep_revisions(replica, int(retention))
-        return
-    in_hours = retention.isascii() and retention.isdigit()
-    period_seconds = int(retention) * HOUR_SECONDS if in_hours else parse_duration(retention)
-    if period_seconds:
-        await _keep_period(replica, period_seconds)
+    def __init__(self, node: RaftView, store: Store, propose: Proposer) -> None:
+        """`store` is only read."""
+        self._node = node
+        self._store = store
+        self._propose = propose
 
+    async def run(self, mode: str, retention: str) -> None:
+        """Compact as `--auto-compaction-mode` and `--auto-compaction-retention` say.
 
-async def _keep_revisions(replica: "Replica", count: int) -> None:
-    """Keep the newest `count` revisions, and compact every five minutes."""
-    compacted = 0
-    while True:
-        await asyncio.sleep(REVISION_INTERVAL_SECONDS)
-        revision = replica.store.revision - count
-        if revision > compacted and await _compact(replica, "revision", revision):
-            compacted = revision
+        Runs until cancelled. Returns immediately if automatic compaction is disabled.
+        """
+        if mode == "revision":
+            if int(retention):
+                await self._keep_revisions(int(retention))
+            return
+        in_hours = retention.isascii() and retention.isdigit()
+        period_seconds = int(retention) * HOUR_SECONDS if in_hours else parse_duration(retention)
+        if period_seconds:
+            await self._keep_period(period_seconds)
 
+    async def _keep_revisions(self, count: int) -> None:
+        """Keep the newest `count` revisions, and compact every five minutes."""
+        compacted = 0
+        while True:
+            await asyncio.sleep(REVISION_INTERVAL_SECONDS)
+            revision = self._store.revision - count
+            if revision > compacted and await self._compact("revision", revision):
+                compacted = revision
 
-async def _keep_period(replica: "Replica", period_seconds: float) -> None:
-    """Keep the history of the last `period_seconds`.
+    async def _keep_period(self, period_seconds: float) -> None:
+        """Keep the history of the last `period_seconds`.
 
-    Samples are a tenth of the period apart, or a tenth of an hour for longer periods. The first compaction comes after
-    a whole period and later ones after every period (at most an hour), each to the revision of one period before the
-    last sample.
-    """
-    now = asyncio.get_running_loop().time
-    interval = min(period_seconds, HOUR_SECONDS)
-    pause = interval / SAMPLES_PER_INTERVAL
-    samples: deque[int] = deque(maxlen=int(period_seconds / pause + 1e-9) + 1)
-    due = now() + period_seconds
-    compacted = 0
-    while True:
-        samples.append(replica.store.revision)
-        await asyncio.sleep(pause)
-        # Timers may fire slightly early.
-        if now() >= due - pause / 10 and samples[0] > compacted and await _compact(replica, "periodic", samples[0]):
-            compacted = samples[0]
-            due = now() + interval
+        Samples are a tenth of the period apart, or a tenth of an hour for longer periods. The first compaction comes
+        after a whole period and later ones after every period (at most an hour), each to the revision of one period
+        before the last sample.
+        """
+        now = asyncio.get_running_loop().time
+        interval = min(period_seconds, HOUR_SECONDS)
+        pause = interval / SAMPLES_PER_INTERVAL
+        samples: deque[int] = deque(maxlen=int(period_seconds / pause + 1e-9) + 1)
+        due = now() + period_seconds
+        compacted = 0
+        while True:
+            samples.append(self._store.revision)
+            await asyncio.sleep(pause)
+            # Timers may fire slightly early.
+            if now() >= due - pause / 10 and samples[0] > compacted and await self._compact("periodic", samples[0]):
+                compacted = samples[0]
+                due = now() + interval
 
-
-async def _compact(replica: "Replica", mode: str, revision: int) -> bool:
-    """Compact to a revision if this member leads. Return whether that was successful."""
-    if replica.node.role is not Role.LEADER:
-        return False
-    started = asyncio.get_running_loop().time()
-    logger.info("starting auto %s compaction at revision %d", mode, revision)
-    request = rpc_pb2.CompactionRequest(revision=revision)
-    try:
-        await replica.propose("compaction", request.SerializeToString(), MEMBER)
-    except errors.Compacted:
-        # Another client has compacted further.
-        logger.debug("revision %d is already compacted", revision)
-    except StatusError as error:
-        logger.warning("failed auto %s compaction at revision %d: %s", mode, revision, error)
-        return False
-    seconds = asyncio.get_running_loop().time() - started
-    logger.info("completed auto %s compaction at revision %d in %.3f s", mode, revision, seconds)
-    return True
+    async def _compact(self, mode: str, revision: int) -> bool:
+        """Compact to a revision if this member leads. Return whether that was successful."""
+        if self._node.role is not Role.LEADER:
+            return False
+        started = asyncio.get_running_loop().time()
+        logger.info("starting auto %s compaction at revision %d", mode, revision)
+        request = rpc_pb2.CompactionRequest(revision=revision)
+        try:
+            await self._propose("compaction", request.SerializeToString(), MEMBER)
+        except errors.Compacted:
+            # Another client has compacted further.
+            logger.debug("revision %d is already compacted", revision)
+        except StatusError as error:
+            logger.warning("failed auto %s compaction at revision %d: %s", mode, revision, error)
+            return False
+        seconds = asyncio.get_running_loop().time() - started
+        logger.info("completed auto %s compaction at revision %d in %.3f s", mode, revision, seconds)
+        return True

@@ -8,7 +8,6 @@ through its regular flush of the store.
 import logging
 
 from raftkv.raft import DiskStatus
-from raftkv.replica.ports import ReplicaOptions
 
 logger = logging.getLogger(__name__)
 
@@ -62,9 +61,9 @@ class DiskMonitor:
     The disk is stalled when a write is late by an election timeout.
     """
 
-    def __init__(self, options: ReplicaOptions) -> None:
-        self._election_ticks = options.election_ticks
-        self._tick_seconds = options.tick_seconds
+    def __init__(self, *, election_ticks: int, tick_seconds: float) -> None:
+        self._election_ticks = election_ticks
+        self._tick_seconds = tick_seconds
         self.log = WriteTimer()
         self.store = WriteTimer()
         self.problem = ""

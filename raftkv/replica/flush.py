@@ -8,18 +8,20 @@ import asyncio
 import errno
 import logging
 import os
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TypeVar
 
 from raftkv import errors
 from raftkv.mvcc import Backend
-from raftkv.raft import RaftNode, SnapshotMetadata
-from raftkv.replica.background import Work
-from raftkv.replica.ports import ReplicaOptions
+from raftkv.replica.background import BackgroundJobs, Blocking, Work
+from raftkv.replica.disk_monitor import DiskMonitor
+from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.snapshot_files import SENDING
+from raftkv.replica.state import ReplicatedState
+from raftkv.replica.timings import Timings
 
-if TYPE_CHECKING:
-    from raftkv.replica.replica import Replica
+T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -30,7 +32,7 @@ FULL_SECONDS = 0.5
 
 
 class Flusher:
-    """Writes the store of a member to disk.
+    """Writes snapshots of the replicated state to the store's file.
 
     Invariants:
     1. At most one flush or defragmentation is in progress. No flush starts until the defragmented copy has replaced the
@@ -38,8 +40,32 @@ class Flusher:
     2. A flush belongs to the store that was current when it started.
     """
 
-    def __init__(self, replica: "Replica") -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        state: ReplicatedState,
+        *,
+        installing: Callable[[], bool],
+        on_flushed: Callable[[int], None],
+        jobs: BackgroundJobs,
+        flush_thread: Blocking,
+        background_thread: Blocking,
+        lifecycle: Lifecycle,
+        disk: DiskMonitor,
+        timings: Timings,
+        data_dir: str,
+    ) -> None:
+        """`installing` returns whether a received snapshot is replacing the store. `on_flushed` gets the index up to
+        which the store is durable."""
+        self._state = state
+        self._installing = installing
+        self._on_flushed = on_flushed
+        self._jobs = jobs
+        self._flush_thread = flush_thread
+        self._background_thread = background_thread
+        self._lifecycle = lifecycle
+        self._disk = disk
+        self._timings = timings
+        self._data_dir = data_dir
         self._loop = asyncio.get_running_loop()
         self.busy = False
         """Whether a flush or a defragmentation is in progress."""
@@ -49,7 +75,7 @@ class Flusher:
 
     def tick(self) -> None:
         """Start the next flush when it is due."""
-        pending = self._replica.store.backend.pending_bytes
+        pending = self._state.store.backend.pending_bytes
         if pending > FLUSH_BYTES or self._loop.time() - self._began_at > FLUSH_SECONDS:
             self.begin()
 
@@ -58,11 +84,10 @@ class Flusher:
         if self.busy:
             return
         self._began_at = self._loop.time()
-        replica = self._replica
-        flush = replica.store.begin_flush()
-        if flush is None:
+        snapshot = self._state.snapshot()
+        if snapshot is None:
             return
-        applied, backend = replica.applier.index, replica.store.backend
+        applied, backend, flush = snapshot
         full: list[OSError] = []
 
         def write() -> None:
@@ -74,7 +99,7 @@ class Flusher:
                 full.append(error)
 
         def written() -> None:
-            replica.disk.store.end()
+            self._disk.store.end()
             if full:
                 logger.error("cannot write the store, retrying in %g s: %s", FULL_SECONDS, full.pop())
                 self._wake(errors.NoSpace)
@@ -82,16 +107,16 @@ class Flusher:
                 return
             backend.end_flush(flush)
             self._end(backend)
-            if backend is replica.store.backend:
-                replica.store_flushed(applied)
+            if backend is self._state.store.backend:
+                self._on_flushed(applied)
 
         def again() -> None:
-            if not replica.stopped:
+            if not self._lifecycle.stopped:
                 attempt()
 
         def attempt() -> None:
-            replica.disk.flush_began(flush.size_bytes)
-            replica.jobs.run(replica.ports.flush_thread, write, written)
+            self._disk.flush_began(flush.size_bytes)
+            self._jobs.run(self._flush_thread, write, written)
 
         self.busy = True
         attempt()
@@ -100,12 +125,20 @@ class Flusher:
         """End the flush or defragmentation of a store. If a snapshot has replaced the store, close it."""
         self.busy = False
         self._wake()
-        if backend is not self._replica.store.backend:
-            self.close_replaced(backend)
+        if backend is not self._state.store.backend:
+            self._close(backend)
 
-    def close_replaced(self, backend: Backend) -> None:
+    def release(self, backend: Backend) -> None:
+        """Close a store that a snapshot has replaced: now, or after the flush or defragmentation in progress."""
+        if not self.busy:
+            self._close(backend)
+
+    def _close(self, backend: Backend) -> None:
         """Close a store once the background thread no longer uses it."""
-        self._replica.jobs.run(self._replica.ports.background_thread, backend.close, lambda: None)
+        self._jobs.run(self._background_thread, backend.close, lambda: None)
+
+    def _aside(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        return self._jobs.in_thread(self._background_thread, work)
 
     def _wake(self, error: type[errors.EtcdError] | None = None) -> None:
         """End every wait for a flush."""
@@ -130,7 +163,7 @@ class Flusher:
         """
         # A flush in progress started before the latest changes, so wait for the next one as well.
         for _ in range(2 if self.busy else 1):
-            if self._replica.stopped:
+            if self._lifecycle.stopped:
                 raise errors.Stopped
             self.begin()
             if self.busy:
@@ -169,16 +202,16 @@ class Flusher:
             await self.flushed()
         # No flush starts during the copy: changes stay in memory and in the log.
         self.busy = True
-        replica, backend, data_dir = self._replica, self._replica.store.backend, self._replica.options.data_dir
+        backend, data_dir = self._state.store.backend, self._data_dir
         before, started = backend.size_bytes, self._loop.time()
         try:
-            copied = await replica.aside(partial(backend.copy_compacted, os.path.join(data_dir, SENDING)))
-            if replica.installing or backend is not replica.store.backend:
+            copied = await self._aside(partial(backend.copy_compacted, os.path.join(data_dir, SENDING)))
+            if self._installing() or backend is not self._state.store.backend:
                 # A snapshot from the leader is replacing the store.
-                await replica.aside(partial(backend.discard_copy, copied))
+                await self._aside(partial(backend.discard_copy, copied))
                 raise errors.Stopped
             await self._settle(backend.switch_to(copied, os.path.join(data_dir, "store")))
-            replica.timings.defragment.observe(self._loop.time() - started)
+            self._timings.defragment.observe(self._loop.time() - started)
         finally:
             self._end(backend)
         logger.info("defragmented the store: %d bytes before, %d now", before, backend.size_bytes)
@@ -187,52 +220,7 @@ class Flusher:
     async def _settle(self, settle: Work) -> None:
         """Make the new file durable. The member already uses it, and must stop if this fails."""
         try:
-            await self._replica.aside(settle)
+            await self._aside(settle)
         except Exception as error:
-            self._replica.fail(error)
+            self._lifecycle.fail(error)
             raise
-
-
-LOG_BYTES = 128 << 20
-"""Growth of the log after which it is compacted, however few entries it holds."""
-KEPT_BYTES = 32 << 20
-HELD_BYTES = 512 << 20
-
-
-class LogRetention:
-    """Decides when the log is compacted and how much of it stays.
-
-    Entries that the store holds durably can be dropped. This happens in large steps, because each one is expensive, and
-    some entries always stay: sending them to a follower that was briefly unreachable is cheaper than sending the whole
-    store.
-    """
-
-    def __init__(self, node: RaftNode, options: ReplicaOptions) -> None:
-        self._node = node
-        self._snapshot_count = options.snapshot_count
-        self._catch_up_entries = options.catch_up_entries
-        self._grown_bytes = 0
-
-    def logged(self, size_bytes: int) -> None:
-        """Record that the log has grown."""
-        self._grown_bytes += size_bytes
-
-    def point(self, durable_index: int, *, disk_full: bool, sending: bool) -> SnapshotMetadata | None:
-        """Return the point to compact to, given that the store is durable up to `durable_index`; None: not yet.
-
-        The log is compacted when it holds `snapshot_count` entries more than the `catch_up_entries` that always stay.
-        On a nearly full disk, only these stay. While a follower is being sent a snapshot, the log is kept up to
-        `HELD_BYTES`.
-        """
-        node = self._node
-        entries = durable_index - node.log.snapshot_index
-        few = entries < self._snapshot_count + self._catch_up_entries and self._grown_bytes < LOG_BYTES
-        if entries <= 0 or (few and not (disk_full and entries > self._catch_up_entries)):
-            return None
-        if sending and self._grown_bytes < HELD_BYTES:
-            return None
-        point = node.snapshot_point(durable_index, max_entries=self._catch_up_entries, max_bytes=KEPT_BYTES)
-        if point.index <= node.log.snapshot_index:
-            return None
-        self._grown_bytes = 0
-        return point

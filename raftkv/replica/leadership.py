@@ -7,7 +7,6 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.raft import NodeId, RaftNode, Role
-from raftkv.replica.ports import ReplicaOptions
 
 logger = logging.getLogger(__name__)
 
@@ -19,19 +18,22 @@ HAND_OVER_SECONDS = 1.0
 class Leadership:
     """Tracks the current leader."""
 
-    def __init__(self, node: RaftNode, options: ReplicaOptions, wake: Callable[[], None]) -> None:
+    def __init__(
+        self, node: RaftNode, wake: Callable[[], None], *, timeout_seconds: float, election_ticks: int
+    ) -> None:
+        """`wake` schedules the pump. `timeout_seconds` is the timeout of a request."""
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._wake = wake
-        self._timeout_seconds = options.request_seconds
+        self._timeout_seconds = timeout_seconds
         # etcd ends streams that require a leader after three election timeouts without one.
-        self._max_leaderless_ticks = 3 * options.election_ticks
+        self._max_leaderless_ticks = 3 * election_ticks
         self.changes = 0
         """Leaders seen, for metrics."""
         # A dict, not a set: calls end in the order in which they started, which makes runs reproducible.
         self.calls: dict[Any, None] = {}
         """Callbacks that end the streams of clients that require a leader; each takes the error."""
-        self.silent: set[NodeId] = set()
+        self._silent: set[NodeId] = set()
         """Peers to which messages are being lost."""
         self._led_by = 0
         self._lost_at = float("-inf")
@@ -65,6 +67,14 @@ class Leadership:
             self._lost_at = self._loop.time()
             logger.info("member %x has no leader in term %d", self._node.id, self._node.term)
         self._led_by = leader
+
+    def lost_contact(self, peer: NodeId) -> None:
+        """Record that messages to a peer are being lost, so that it is not chosen as a successor."""
+        self._silent.add(peer)
+
+    def heard_from(self, peer: NodeId) -> None:
+        """Record that a message from a peer has arrived."""
+        self._silent.discard(peer)
 
     def _wake_waiters(self) -> None:
         for future in self._waiters:
@@ -124,7 +134,7 @@ class Leadership:
         node = self._node
         followers, limit = node.followers(), node.config.election_ticks
         # A member that has just become unreachable may have as complete a log as any other, but cannot take over.
-        candidates = sorted({*node.conf_state.voters} - {node.id, *self.silent})
+        candidates = sorted({*node.conf_state.voters} - {node.id, *self._silent})
         if node.role is Role.LEADER and candidates:
             target = max(candidates, key=lambda voter: (followers[voter].disk_ticks < limit, followers[voter].match))
             logger.info("transferring leadership to member %x", target)

@@ -10,23 +10,24 @@ the log in batches, one at a time, so a hundred thousand that expire together do
 
 import asyncio
 import logging
+import random
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftkv import errors
 from raftkv.lease import LeaseStore, Lessor
+from raftkv.mvcc.keyspace import StoreCounters
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import NodeId, Role
+from raftkv.replica.protocols import CallPeer, Linearizable, Proposer, RaftView
+from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.status import StatusError
 from raftkv.steps import SORT_COST, Ranking, Steps, slices
 from raftkv.wire import bytes_field, field_tag
 
 _TIME_TO_LIVE_KEYS: Final = field_tag(rpc_pb2.LeaseTimeToLiveResponse, "keys")
-
-if TYPE_CHECKING:
-    from raftkv.replica.replica import Replica
 
 logger = logging.getLogger(__name__)
 
@@ -54,13 +55,34 @@ class LeaseManager:
     2. At most one batch of expired leases and one entry of checkpoints are in progress.
     """
 
-    def __init__(self, replica: "Replica", store: LeaseStore, lessor: Lessor) -> None:
+    def __init__(
+        self,
+        node: RaftView,
+        store: LeaseStore,
+        lessor: Lessor,
+        *,
+        propose: Proposer,
+        linearizable: Linearizable,
+        call_peer: CallPeer,
+        scheduler: ReadScheduler,
+        counts: StoreCounters,
+        rng: random.Random,
+        election_seconds: float,
+        timeout_seconds: float,
+    ) -> None:
+        """`lessor` observes `store`, which is only read here. `counts` shows how fast clients write."""
+        self._node = node
+        self._store = store
+        self._lessor = lessor
+        self._propose = propose
+        self._linearizable = linearizable
+        self._call_peer = call_peer
+        self._scheduler = scheduler
+        self._counts = counts
+        self._rng = rng
+        self._election_seconds = election_seconds
+        self._timeout_seconds = timeout_seconds
         self._loop = asyncio.get_running_loop()
-        self._replica = replica
-        self._node = replica.node
-        self.store = store
-        self._election_seconds = replica.options.election_seconds
-        self.lessor = lessor
         # etcd's minimum: one and a half election timeouts, rounded up to whole seconds.
         self.min_ttl_seconds = -int(-1.5 * self._election_seconds // 1)
         self._waiting: list[tuple[int, asyncio.Future[int]]] = []
@@ -74,7 +96,7 @@ class LeaseManager:
         self._attempts: dict[asyncio.Timeout, NodeId] = {}
         """Calls in progress, each as the timeout that ends it, and the leader that was called."""
 
-    # Called by the replica
+    # Called by the applier, the ticker and the replica
 
     def observe(self, applied_term: int) -> None:
         """Become primary once an entry of our own term is applied while we lead; stop being primary otherwise. Redirect
@@ -83,25 +105,25 @@ class LeaseManager:
         if self._attempts and node.leader:
             self._redirect()
         leading = node.role is Role.LEADER and applied_term == node.term
-        if leading and self.lessor.term != node.term:
-            self.lessor.promote(node.term, self.store.leases)
+        if leading and self._lessor.term != node.term:
+            self._lessor.promote(node.term, self._store.leases)
             self._take_up()
-        elif not leading and self.lessor.term:
-            self.lessor.demote()
+        elif not leading and self._lessor.term:
+            self._lessor.demote()
             self._settle()
 
     def _take_up(self) -> None:
-        if self.lessor.start_timers(LEASES_TAKEN_UP):
+        if self._lessor.start_timers(LEASES_TAKEN_UP):
             self._loop.call_later(SLICE_PAUSE_SECONDS, self._take_up)
 
     def tick(self) -> None:
         """Expire leases that are due, and checkpoint those not renewed for a while."""
-        if (self._expiry is None or self._expiry.done()) and self.lessor.has_due():
+        if (self._expiry is None or self._expiry.done()) and self._lessor.has_due():
             self._expiry = self._loop.create_task(self._process_due())
 
     def close(self) -> None:
         """End every waiting renewal with `Stopped`."""
-        self.lessor.demote()
+        self._lessor.demote()
         for task in self._batches:
             task.cancel()
         waiting, self._waiting = self._waiting, []
@@ -110,6 +132,17 @@ class LeaseManager:
                 future.set_exception(errors.Stopped())
 
     # Requests of clients
+
+    def unused_id(self) -> int:
+        """Return a random ID that no lease has."""
+        while True:
+            lease_id = self._rng.getrandbits(63)
+            if lease_id and not self._store.exists(lease_id):
+                return lease_id
+
+    def soonest_first(self) -> Steps[Ranking[tuple[float, int]]]:
+        """Sort all leases, as `Lessor.soonest_first` does."""
+        return self._lessor.soonest_first(self._store.leases)
 
     def renew(self, lease_id: int) -> "asyncio.Future[int]":
         """Renew a lease at the leader, whichever member that is. The future returns its TTL (seconds), 0 if it does not
@@ -140,13 +173,13 @@ class LeaseManager:
         """
         term = await self._primary_term()
         # According to the log, these leases have less time left.
-        checkpointed = [(lease_id, 0) for lease_id in lease_ids if self.lessor.renew(lease_id)]
+        checkpointed = [(lease_id, 0) for lease_id in lease_ids if self._lessor.renew(lease_id)]
         resets = [self._propose_checkpoints(checkpointed)] if checkpointed else []
-        await asyncio.gather(self._replica.linearizable(), *resets)
-        while self.lessor.term == term and any(map(self.lessor.is_expiring, lease_ids)):
+        await asyncio.gather(self._linearizable(), *resets)
+        while self._lessor.term == term and any(map(self._lessor.is_expiring, lease_ids)):
             await asyncio.shield(self._settled)
         self._check_still_primary(term)
-        leases = [self.store.get(lease_id) for lease_id in lease_ids]
+        leases = [self._store.get(lease_id) for lease_id in lease_ids]
         self.renewed += sum(lease is not None for lease in leases)
         return [0 if lease is None else lease.ttl for lease in leases]
 
@@ -157,30 +190,30 @@ class LeaseManager:
             NotLeader: this member does not lead.
         """
         term = await self._primary_term()
-        await self._replica.linearizable()
+        await self._linearizable()
         self._check_still_primary(term)
         response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
-        lease = self.store.get(request.ID)
+        lease = self._store.get(request.ID)
         if lease is not None:
-            response.TTL = int(self.lessor.remaining(lease))
+            response.TTL = int(self._lessor.remaining(lease))
             response.grantedTTL = lease.ttl
         if lease is None or not request.keys:
             return response.SerializeToString()
-        return await self._replica.scheduler.run(partial(_with_keys, response, list(lease.keys or ())))
+        return await self._scheduler.run(partial(_with_keys, response, list(lease.keys or ())))
 
     async def _primary_term(self) -> int:
-        if not self.lessor.term and self._node.role is Role.LEADER:
+        if not self._lessor.term and self._node.role is Role.LEADER:
             # A new leader becomes primary with its first entry, which this read waits for.
-            await self._replica.linearizable()
+            await self._linearizable()
         if not self._is_primary():
             raise errors.NotLeader
-        return self.lessor.term
+        return self._lessor.term
 
     def _is_primary(self) -> bool:
-        return self._node.role is Role.LEADER and self._node.term == self.lessor.term
+        return self._node.role is Role.LEADER and self._node.term == self._lessor.term
 
     def _check_still_primary(self, term: int) -> None:
-        if not self._is_primary() or self.lessor.term != term:
+        if not self._is_primary() or self._lessor.term != term:
             raise errors.NotLeader
 
     # Routing to the leader
@@ -225,7 +258,7 @@ class LeaseManager:
             NoLeader, Timeout: no leader has answered in time.
         """
         try:
-            async with asyncio.timeout(self._replica.options.request_seconds):
+            async with asyncio.timeout(self._timeout_seconds):
                 while True:
                     if self._node.leader:
                         with suppress(errors.NotLeader, errors.Timeout, ConnectionError, TimeoutError):
@@ -241,7 +274,7 @@ class LeaseManager:
             try:
                 if leader == self._node.id:
                     return await here()
-                return await self._replica.ports.call_peer(leader, path, request, 2 * self._election_seconds)
+                return await self._call_peer(leader, path, request, 2 * self._election_seconds)
             finally:
                 self._attempts.pop(attempt, None)
 
@@ -256,29 +289,29 @@ class LeaseManager:
     async def _process_due(self) -> None:
         """Propose expiries and checkpoints, one entry at a time, until nothing is due."""
         created = self._created()
-        while self._is_primary() and self.lessor.has_due():
+        while self._is_primary() and self._lessor.has_due():
             before, created = created, self._created()
             size = min(SLICE_KEYS + 2 * (created - before), MAX_SLICE_KEYS)
-            lease_ids = self.lessor.take_expired(size, looks=size)
+            lease_ids = self._lessor.take_expired(size, looks=size)
             if lease_ids and not await self._expire(lease_ids):
                 return
-            marks = self.lessor.take_checkpoints(size, looks=size)
+            marks = self._lessor.take_checkpoints(size, looks=size)
             if marks and not await self._checkpoint(marks):
                 return
             await asyncio.sleep(SLICE_PAUSE_SECONDS)
 
     def _created(self) -> int:
         """Return the number of puts and grants that were applied here."""
-        return self._replica.store.counts.puts + self.store.granted_here
+        return self._counts.puts + self._store.granted_here
 
     async def _expire(self, lease_ids: list[int]) -> bool:
         """Expire leases, and return whether that succeeded."""
-        expiry = log_pb2.LeaseExpiry(term=self.lessor.term, grants=self.store.grants, ids=lease_ids)
+        expiry = log_pb2.LeaseExpiry(term=self._lessor.term, grants=self._store.grants, ids=lease_ids)
         try:
-            await self._replica.propose("lease_expiry", expiry.SerializeToString())
+            await self._propose("lease_expiry", expiry.SerializeToString())
         except StatusError as error:
             logger.warning("could not expire %d leases, will retry: %s", len(lease_ids), error)
-            self.lessor.revocations_failed(lease_ids)
+            self._lessor.revocations_failed(lease_ids)
             return False
         finally:
             self._settle()
@@ -295,21 +328,21 @@ class LeaseManager:
         try:
             proposed = self._propose_checkpoints(marks)
         except StatusError:
-            self.lessor.checkpoints_refused(lease_ids)
+            self._lessor.checkpoints_refused(lease_ids)
             return False
         try:
             await proposed
         except StatusError as error:
             logger.warning("could not checkpoint %d leases, will retry: %s", len(marks), error)
-            self.lessor.checkpoints_failed(lease_ids)
+            self._lessor.checkpoints_failed(lease_ids)
             return False
         return True
 
     def _propose_checkpoints(self, marks: Iterable[tuple[int, int]]) -> "asyncio.Future[list[bytes]]":
         """Log the remaining seconds of leases; 0: their full TTL."""
         checkpoints = [rpc_pb2.LeaseCheckpoint(ID=lease_id, remaining_TTL=left) for lease_id, left in marks]
-        message = log_pb2.LeaseCheckpoints(term=self.lessor.term, grants=self.store.grants, checkpoints=checkpoints)
-        return self._replica.propose("lease_checkpoints", message.SerializeToString())
+        message = log_pb2.LeaseCheckpoints(term=self._lessor.term, grants=self._store.grants, checkpoints=checkpoints)
+        return self._propose("lease_checkpoints", message.SerializeToString())
 
 
 def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, keys: list[bytes]) -> Steps[bytes]:

@@ -10,18 +10,18 @@ A leader that is being removed or moved first transfers leadership, and its succ
 
 import asyncio
 import logging
+import random
 from collections import Counter
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Sequence
 
 from raftkv import errors
 from raftkv.config.flag_types import url_problem
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
-from raftkv.raft import NodeId, ProposalDropped, Role
+from raftkv.raft import NodeId, ProposalDropped, RaftNode, Role
+from raftkv.replica.conf_changes import ConfChanges
+from raftkv.replica.membership import Membership
+from raftkv.replica.protocols import CallPeer, Linearizable
 from raftkv.status import Code, StatusError
-
-if TYPE_CHECKING:
-    from raftkv.replica.replica import Replica
 
 logger = logging.getLogger(__name__)
 
@@ -43,15 +43,37 @@ class MemberChanges:
     Invariant: at most one change proposed by this leader has not been applied yet.
     """
 
-    def __init__(self, replica: "Replica") -> None:
-        self._replica = replica
-        self._node = replica.node
-        self._membership = replica.membership
-        self._rng = replica.ports.rng
-        self._timeout_seconds = replica.options.request_seconds
-        self._strict = replica.options.strict_reconfig_check
+    def __init__(
+        self,
+        node: RaftNode,
+        membership: Membership,
+        conf_changes: ConfChanges,
+        *,
+        linearizable: Linearizable,
+        hand_over: Callable[[], Awaitable[None]],
+        wake: Callable[[], None],
+        call_peer: CallPeer,
+        is_connected: Callable[[NodeId], bool],
+        rng: random.Random,
+        timeout_seconds: float,
+        strict: bool,
+        max_learners: int,
+    ) -> None:
+        """`membership` is only read. `hand_over` transfers leadership, and `wake` schedules the pump. With `strict`,
+        changes that could cost the quorum are refused."""
+        self._node = node
+        self._membership = membership
+        self._conf_changes = conf_changes
+        self._linearizable = linearizable
+        self._hand_over = hand_over
+        self._wake = wake
+        self._call_peer = call_peer
+        self._is_connected = is_connected
+        self._rng = rng
+        self._timeout_seconds = timeout_seconds
+        self._strict = strict
+        self._max_learners = max_learners
         self._lock = asyncio.Lock()
-        self._waiting: dict[int, asyncio.Future[None]] = {}
         self.promoted = 0
         """Number of learners promoted while this member led."""
         self.not_promoted: Counter[str] = Counter()
@@ -84,14 +106,14 @@ class MemberChanges:
     async def _ask(self, leader: NodeId, wanted: peer_pb2.MemberChange, timeout: float) -> peer_pb2.MemberChanged:
         cut_off = self._cuts_off(wanted)
         try:
-            answer = await self._replica.ports.call_peer(leader, PEER_CHANGE, wanted.SerializeToString(), timeout)
+            answer = await self._call_peer(leader, PEER_CHANGE, wanted.SerializeToString(), timeout)
         except ConnectionError as error:
             raise errors.TimeoutDueToConnectionLost from error
         changed = peer_pb2.MemberChanged.FromString(answer)
         if changed.code:
             raise StatusError(Code(changed.code), changed.error)
         if not cut_off:
-            await self._replica.linearizable()
+            await self._linearizable()
         return changed
 
     def _cuts_off(self, wanted: peer_pb2.MemberChange) -> bool:
@@ -128,7 +150,7 @@ class MemberChanges:
             async with self._lock:
                 change = await self._decided(wanted)
                 if self._cuts_off(wanted):
-                    await self._replica.leadership.hand_over()
+                    await self._hand_over()
                     change = await self._decided(wanted)
                     if wanted.HasField("remove"):
                         # The transfer failed, so the caller tries again. If this member committed its own removal and
@@ -161,10 +183,10 @@ class MemberChanges:
 
     async def _through_the_log(self, change: log_pb2.ConfChange) -> None:
         change.id = self._rng.getrandbits(63) | 1
-        applied = self._waiting[change.id] = asyncio.get_running_loop().create_future()
+        applied = self._conf_changes.expect(change.id)
         try:
             self._node.propose_conf_change(change.SerializeToString())
-            self._replica.wake()
+            self._wake()
             async with asyncio.timeout(self._timeout_seconds):
                 await applied
         except ProposalDropped as error:
@@ -172,16 +194,7 @@ class MemberChanges:
         except TimeoutError as error:
             raise errors.Timeout from error
         finally:
-            del self._waiting[change.id]
-
-    def applied(self, change: log_pb2.ConfChange, error: StatusError | None) -> None:
-        """Complete the call that waits for a change that was applied or refused."""
-        waiting = self._waiting.get(change.id)
-        if waiting is not None and not waiting.done():
-            if error is None:
-                waiting.set_result(None)
-            else:
-                waiting.set_exception(error)
+            self._conf_changes.forget(change.id)
 
     # Checks
 
@@ -209,7 +222,7 @@ class MemberChanges:
             if after != 2:
                 self._check_reached(voters, after)
         self._membership.check_urls(urls)
-        if request.isLearner and len(conf_state.learners) >= self._replica.options.max_learners:
+        if request.isLearner and len(conf_state.learners) >= self._max_learners:
             raise errors.TooManyLearners
         used = {0, *conf_state.members(), *self._membership.removed}
         while (chosen := self._rng.getrandbits(64)) in used:
@@ -261,7 +274,7 @@ class MemberChanges:
             raise errors.Unhealthy
 
     def _reached(self, member: NodeId) -> bool:
-        return member == self._node.id or self._replica.ports.is_connected(member)
+        return member == self._node.id or self._is_connected(member)
 
     def _matched(self, member: NodeId) -> int:
         return self._node.match_indexes().get(member, 0)

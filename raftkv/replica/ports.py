@@ -5,16 +5,17 @@ time. The replica cannot tell the difference, so every simulated run tests the p
 """
 
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from raftkv.auth.passwords import DEFAULT_COST
 from raftkv.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.peer.addresses import AddressBook
-from raftkv.raft import InstallSnapshot, Message, NodeId
+from raftkv.raft import Message, NodeId
 from raftkv.replica.background import Blocking
+from raftkv.replica.protocols import CallPeer
 from raftkv.replica.read_scheduler import READ_BUDGET
-from raftkv.replica.snapshot_files import StoreCopy
+from raftkv.replica.snapshot_transfer import SendSnapshot
 
 APPLY_BUDGET = 500
 """Operations and changed keys applied in one event loop iteration: a few milliseconds. A busy follower may find
@@ -27,9 +28,9 @@ class Ports:
 
     send: Callable[[Sequence[Message]], None]
     """Send Raft messages to other members; they may be lost, and are never duplicated."""
-    call_peer: Callable[[NodeId, str, bytes, float], Awaitable[bytes]]
+    call_peer: CallPeer
     """Call a unary method of another member: member ID, path, request, timeout (seconds)."""
-    send_snapshot: Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaitable[bytes]]], Awaitable[None]]
+    send_snapshot: SendSnapshot
     """Send a copy of the store with its message, and return when the follower has installed it. The function reads
     bytes of the copy at an offset, up to a length. Raises ConnectionError."""
     wal_thread: Blocking

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from raftkv import errors
 from raftkv.auth import Caller
+from raftkv.mvcc.validate import CompareAndPut, as_compare_and_put
 from raftkv.pb import log_pb2
 from raftkv.raft import ProposalDropped
 from raftkv.replica.failures import UnknownEntry
@@ -48,7 +49,7 @@ def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Ca
 class Proposal:
     """A decoded operation of a log entry."""
 
-    __slots__ = ("framed", "id", "long_checks", "message", "operation", "request")
+    __slots__ = ("compare_and_put", "framed", "id", "message", "operation", "request")
 
     def __init__(self, id: int, operation: str, message: log_pb2.Proposal, framed: bytes = b"") -> None:
         self.id = id
@@ -56,11 +57,12 @@ class Proposal:
         """Name of the field of `message` that holds the request."""
         self.message = message
         self.request: Any = getattr(message, operation)
-        """The request, or an equivalent form of it that the store accepts."""
+        """The message in that field, whose type depends on the operation."""
+        simple = as_compare_and_put(self.request) if operation == "txn" else None
+        self.compare_and_put: CompareAndPut | None = simple if simple is not None and simple.is_plain() else None
+        """The parts of the request if it is a transaction like those of Kubernetes, which have a faster path."""
         self.framed = framed
         """The encoded proposal, if this member made it."""
-        self.long_checks = False
-        """Whether it must be the first one of its entry: only there can applying pause (`Applier.apply`)."""
 
 
 def decode_proposals(data: bytes) -> list[Proposal]:
@@ -78,10 +80,13 @@ def decode_proposals(data: bytes) -> list[Proposal]:
 class _Call:
     """A call that waits for its proposal."""
 
-    __slots__ = ("deadline", "future", "handed_over", "proposal", "term")
+    __slots__ = ("deadline", "future", "handed_over", "long_checks", "proposal", "term")
 
-    def __init__(self, proposal: Proposal, future: asyncio.Future[list[bytes]], deadline: float) -> None:
+    def __init__(
+        self, proposal: Proposal, future: asyncio.Future[list[bytes]], deadline: float, long_checks: bool
+    ) -> None:
         self.proposal = proposal
+        self.long_checks = long_checks
         self.future = future
         self.deadline = deadline
         self.term = 0
@@ -143,8 +148,11 @@ class Proposals:
         framed = encode_proposal(self._next_id, operation, request, caller)
         return Proposal(self._next_id, operation, decode(log_pb2.Batch, framed).proposals[0], framed)
 
-    def add(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
+    def add(self, proposal: Proposal, long_checks: bool = False) -> asyncio.Future[list[bytes]]:
         """Queue a prepared proposal. The future returns the pieces of the encoded response once it is applied.
+
+        A proposal with `long_checks` becomes the first of its entry, because only there can `ReplicatedState.apply`
+        pause.
 
         Raises:
             RequestTooManyRequests: `max_pending_bytes` are waiting already.
@@ -154,7 +162,9 @@ class Proposals:
             raise errors.RequestTooManyRequests
         self.pending_bytes = pending_bytes
         future: asyncio.Future[list[bytes]] = self._loop.create_future()
-        call = self._waiting[proposal.id] = _Call(proposal, future, self._loop.time() + self.timeout_seconds)
+        call = self._waiting[proposal.id] = _Call(
+            proposal, future, self._loop.time() + self.timeout_seconds, long_checks
+        )
         self._queued.append(call)
         return future
 
@@ -198,7 +208,7 @@ class Proposals:
                 self._remove(call.proposal.id, answered=False)
             else:
                 size += len(call.proposal.framed)
-                if batch and (size > max_bytes or call.proposal.long_checks):
+                if batch and (size > max_bytes or call.long_checks):
                     break
                 batch.append(call)
             self._queued.popleft()

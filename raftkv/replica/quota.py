@@ -2,13 +2,14 @@
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from raftkv import errors
-from raftkv.replica.alarms import NOSPACE
-
-if TYPE_CHECKING:
-    from raftkv.replica.replica import Replica
+from raftkv.mvcc import Store
+from raftkv.replica.alarms import NOSPACE, Alarms, raise_alarm
+from raftkv.replica.background import BackgroundJobs, Blocking
+from raftkv.replica.lifecycle import Lifecycle
+from raftkv.replica.protocols import Proposer, RaftView
 
 DEFAULT_BYTES = 2 << 30
 RESERVE_BYTES = 64 << 20
@@ -25,36 +26,57 @@ class Quota:
     if that is larger. A nearly full disk counts as an exceeded quota.
     """
 
-    def __init__(self, replica: "Replica") -> None:
-        self._replica = replica
-        self._store = replica.store
-        self._free_bytes: int | None = None
+    def __init__(
+        self,
+        node: RaftView,
+        store: Store,
+        alarms: Alarms,
+        *,
+        propose: Proposer,
+        max_bytes: int,
+        free_bytes: Callable[[], int] | None,
+        jobs: BackgroundJobs,
+        thread: Blocking,
+        lifecycle: Lifecycle,
+    ) -> None:
+        """`store` and `alarms` are only read. A `max_bytes` of 0 stands for etcd's default. `free_bytes` measures the
+        disk, in the log's `thread`."""
+        self._node = node
+        self._store = store
+        self._alarms = alarms
+        self._propose = propose
+        self._free_bytes = free_bytes
+        self._jobs = jobs
+        self._lifecycle = lifecycle
+        self._wal_thread = thread
+        self._loop = asyncio.get_running_loop()
+        self._measured_bytes: int | None = None
         """Result of the last measurement, which any thread may replace."""
         self._measured_at = float("-inf")
         self._measuring = False
         self._alarm: asyncio.Future[list[bytes]] | None = None
-        self.bytes = replica.options.quota_bytes or DEFAULT_BYTES
+        self.bytes = max_bytes or DEFAULT_BYTES
         """Maximum size of the store; less than 0: no limit."""
 
-    def tick(self, now: float) -> None:
+    def tick(self) -> None:
         """Measure the free disk space periodically, and raise the alarm if the disk is nearly full.
 
         The log's thread measures it. On a stalled network file system the query blocks, and it then delays the next
         write of the log instead of the event loop.
         """
-        replica = self._replica
-        if replica.ports.free_bytes is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
+        now = self._loop.time()
+        if self._free_bytes is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
-            replica.jobs.run(replica.ports.wal_thread, self._measure, self._measured)
+            self._jobs.run(self._wal_thread, self._measure, self._measured)
 
     def _measured(self) -> None:
         self._measuring = False
-        if self.disk_full and not self._replica.stopped:
+        if self.disk_full and not self._lifecycle.stopped:
             self.raise_alarm()
 
     def _measure(self) -> None:
-        if self._replica.ports.free_bytes is not None:
-            self._free_bytes = self._replica.ports.free_bytes()
+        if self._free_bytes is not None:
+            self._measured_bytes = self._free_bytes()
 
     @property
     def disk_full(self) -> bool:
@@ -78,19 +100,29 @@ class Quota:
         self._measure()
         return self._fits(cost_bytes)
 
+    async def admit(self, cost_bytes: int) -> None:
+        """Check that a request fits, and otherwise wait until the NOSPACE alarm is active.
+
+        Raises:
+            NoSpace: the store or the disk is full.
+        """
+        if not self.admits(cost_bytes):
+            if not self._alarms.is_on(NOSPACE, self._node.id):
+                await raise_alarm(self._propose, NOSPACE, self._node.id)
+            raise errors.NoSpace
+
     def _fits(self, cost_bytes: int) -> bool:
-        free = self._free_bytes
+        free = self._measured_bytes
         return free is None or free - self._store.backend.pending_bytes - cost_bytes > RESERVE_BYTES
 
     def raise_alarm(self) -> None:
         """Raise NOSPACE for this member unless it is active: the other members accept puts that must also be stored
         here."""
-        replica = self._replica
-        if replica.alarms.is_on(NOSPACE, replica.node.id) or not replica.node.leader:
+        if self._alarms.is_on(NOSPACE, self._node.id) or not self._node.leader:
             return
         if self._alarm is None or self._alarm.done():
             # Refused while too many proposals are waiting: the next put or measurement tries again.
             with contextlib.suppress(errors.RequestTooManyRequests):
-                self._alarm = replica.raise_alarm(NOSPACE, replica.node.id)
+                self._alarm = raise_alarm(self._propose, NOSPACE, self._node.id)
                 # Ignore its outcome.
                 self._alarm.add_done_callback(lambda alarm: alarm.cancelled() or alarm.exception())

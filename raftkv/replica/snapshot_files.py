@@ -19,8 +19,8 @@ from raftkv.lease import LeaseStore
 from raftkv.mvcc import Backend, LmdbBackend, Store
 from raftkv.observe.failpoints import failpoint
 from raftkv.raft import InstallSnapshot, NodeId, SnapshotMetadata
-from raftkv.replica.apply import applied_position
 from raftkv.replica.membership import stored_conf_state
+from raftkv.replica.state import applied_position
 from raftkv.wal.disk import OsDisk
 
 SENDING = "snapshot.sending"

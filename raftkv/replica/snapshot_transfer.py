@@ -11,20 +11,18 @@ import logging
 import os
 import shutil
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import lmdb
 
+from raftkv.mvcc import Store
 from raftkv.raft import InstallSnapshot, NodeId
-from raftkv.replica.background import in_thread
+from raftkv.replica.background import Blocking, in_thread
 from raftkv.replica.snapshot_files import ASIDE, LoadedStore, SnapshotReceiver, StoreCopy, copy_store
 from raftkv.replica.timings import TransferTimings
 from raftkv.status import Code, StatusError
-
-if TYPE_CHECKING:
-    from raftkv.replica.replica import Replica
 
 logger = logging.getLogger(__name__)
 
@@ -35,25 +33,44 @@ HOLD_SECONDS = 30.0
 """Time for a follower to fetch the entries after its snapshot, before the log may be compacted."""
 
 
-class SnapshotTransfers:
-    """The snapshots that one member sends and receives. Files are accessed by one thread, in order."""
+SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaitable[bytes]]], Awaitable[None]]
+"""The type of `Ports.send_snapshot`."""
+Install = Callable[[InstallSnapshot, LoadedStore], Awaitable[bool]]
+"""The type of `SnapshotInstaller.install`."""
 
-    def __init__(self, replica: "Replica") -> None:
+
+class OutgoingSnapshots:
+    """The snapshots that one member sends. Files are accessed by one thread, in order."""
+
+    def __init__(
+        self,
+        store: Store,
+        *,
+        match_indexes: Callable[[], Mapping[NodeId, int]],
+        send: SendSnapshot,
+        report: Callable[[NodeId, bool], None],
+        thread: Blocking,
+        data_dir: str,
+    ) -> None:
+        """`store` is only copied. `match_indexes` is that of the Raft node, and `report` tells it whether a peer has
+        installed its snapshot."""
+        self._store = store
+        self._match_indexes = match_indexes
+        self._send = send
+        self._report = report
+        self._thread = thread
+        self._data_dir = data_dir
         self._loop = asyncio.get_running_loop()
-        self._replica = replica
         self._sending: dict[NodeId, asyncio.Task[None]] = {}
         self._failures: Counter[NodeId] = Counter()
         self._sent: dict[NodeId, tuple[int, float]] = {}
         """Index of the last snapshot sent to a peer, and the time until which the log is kept for it."""
-        self.receiving = False
-        """Whether a snapshot is being received or installed."""
         self.sent: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
-        self.received: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
 
     @property
     def holding(self) -> bool:
         """Whether the log must be kept for followers that are receiving a snapshot."""
-        now, matched = self._loop.time(), self._replica.node.match_indexes()
+        now, matched = self._loop.time(), self._match_indexes()
         self._sent = {
             peer: (index, until)
             for peer, (index, until) in self._sent.items()
@@ -67,20 +84,17 @@ class SnapshotTransfers:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await self.in_thread(lambda: None)
+        await self._in_thread(lambda: None)
 
-    def in_thread(self, work: Callable[[], T]) -> "asyncio.Future[T]":
-        """Run blocking work in the background thread. The future returns its result or raises its error."""
-        return in_thread(self._replica.ports.background_thread, work)
-
-    # Sending
+    def _in_thread(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+        return in_thread(self._thread, work)
 
     def send(self, message: InstallSnapshot) -> None:
         """Send the store to a peer, unless a transfer is in progress. The outcome is reported to Raft."""
         if message.to not in self._sending:
             self._sending[message.to] = self._loop.create_task(self._transfer(message))
 
-    def stop_sending(self) -> None:
+    def stop(self) -> None:
         """Cancel all transfers to peers, because this member no longer leads.
 
         A peer receives one snapshot at a time. Ours would be refused in the end, and until then it keeps out that of
@@ -93,7 +107,7 @@ class SnapshotTransfers:
     async def _transfer(self, message: InstallSnapshot) -> None:
         peer, started, ok = message.to, self._loop.time(), False
         pause = min(RETRY_SECONDS[0] * 2.0 ** min(self._failures[peer], 10), RETRY_SECONDS[1])
-        self.sent[peer].under_way += 1
+        self.sent[peer].began()
         try:
             try:
                 index = await self._copy_and_send(message)
@@ -110,12 +124,12 @@ class SnapshotTransfers:
                 await asyncio.sleep(pause)
         finally:
             del self._sending[peer]
-        self._replica.report_snapshot(peer, ok)
+        self._report(peer, ok)
 
     async def _copy_and_send(self, message: InstallSnapshot) -> int:
         """Send the store and return the index that it corresponds to."""
-        replica, peer = self._replica, message.to
-        copying = self.in_thread(partial(copy_store, replica.store.backend, replica.options.data_dir, peer))
+        peer = message.to
+        copying = self._in_thread(partial(copy_store, self._store.backend, self._data_dir, peer))
         try:
             copy = await asyncio.shield(copying)
         except asyncio.CancelledError:
@@ -126,15 +140,23 @@ class SnapshotTransfers:
                 raise OSError(f"the store holds {copy.metadata.index}, less than {message.metadata.index}")
             message = InstallSnapshot(message.sender, peer, message.term, copy.metadata)
             logger.info("sending member %x a snapshot of %d bytes: %s", peer, copy.size_bytes, copy.metadata)
-            await replica.ports.send_snapshot(
-                message, copy, lambda offset, length: self.in_thread(partial(copy.read, offset, length))
-            )
+            await self._send(message, copy, lambda offset, length: self._in_thread(partial(copy.read, offset, length)))
         finally:
             # In the same thread as the reads, because one may be in progress.
-            self.in_thread(copy.close)
+            self._in_thread(copy.close)
         return copy.metadata.index
 
-    # Receiving
+
+class IncomingSnapshots:
+    """The snapshots that one member receives, one at a time."""
+
+    def __init__(self, *, install: Install, thread: Blocking, data_dir: str) -> None:
+        self._install = install
+        self._thread = thread
+        self._data_dir = data_dir
+        self._receiving = False
+        """Whether a snapshot is being received or installed."""
+        self.received: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
 
     def begin(self, message: InstallSnapshot) -> "IncomingSnapshot":
         """Prepare to receive a snapshot.
@@ -142,25 +164,39 @@ class SnapshotTransfers:
         Raises:
             StatusError: another one is being received.
         """
-        if self.receiving:
+        if self._receiving:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is already receiving a snapshot")
         logger.info("receiving a snapshot from member %x: %s", message.sender, message.metadata)
-        self.receiving = True
-        return IncomingSnapshot(self._replica, self, message)
+        self._receiving = True
+        receiver = SnapshotReceiver(self._data_dir, message)
+        times = self.received[message.sender]
+        return IncomingSnapshot(receiver, times, install=self._install, thread=self._thread, on_end=self._ended)
+
+    def _ended(self) -> None:
+        self._receiving = False
 
 
 class IncomingSnapshot:
     """A snapshot that is being received."""
 
-    def __init__(self, replica: "Replica", transfers: SnapshotTransfers, message: InstallSnapshot) -> None:
+    def __init__(
+        self,
+        receiver: SnapshotReceiver,
+        times: TransferTimings,
+        *,
+        install: Install,
+        thread: Blocking,
+        on_end: Callable[[], None],
+    ) -> None:
+        """`on_end` is called once the snapshot has been installed or discarded."""
+        self._receiver = receiver
+        self._times = times
+        self._install = install
+        self._thread = thread
+        self._on_end = on_end
         self._loop = asyncio.get_running_loop()
-        self._replica = replica
-        self._transfers = transfers
-        self._message = message
-        self._receiver = SnapshotReceiver(replica.options.data_dir, message)
         self._started = self._loop.time()
-        self._times = transfers.received[message.sender]
-        self._times.under_way += 1
+        times.began()
         self._ending: asyncio.Task[None] | None = None
 
     async def write(self, data: bytes) -> None:
@@ -177,19 +213,19 @@ class IncomingSnapshot:
         Raises:
             StatusError: the snapshot cannot be used.
         """
-        self._ending = self._loop.create_task(self._install())
+        self._ending = self._loop.create_task(self._complete())
         # It has been logged, and the caller may be gone.
         self._ending.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
         await asyncio.shield(self._ending)
 
-    async def _install(self) -> None:
+    async def _complete(self) -> None:
         ok = False
         try:
             loaded = await self._in_thread(self._receiver.keep)
             # If this raises, the log may have recorded the snapshot already. The next start will complete or undo the
             # installation.
-            if not await self._replica.install(self._message, loaded):
-                await self._transfers.in_thread(partial(_drop, loaded))
+            if not await self._install(self._receiver.message, loaded):
+                await in_thread(self._thread, partial(_drop, loaded))
                 raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member does not need the snapshot")
             ok = True
         finally:
@@ -203,13 +239,13 @@ class IncomingSnapshot:
     async def _end(self, *, ok: bool) -> None:
         self._times.ended(self._loop.time() - self._started, ok=ok)
         try:
-            await self._transfers.in_thread(self._receiver.discard)
+            await in_thread(self._thread, self._receiver.discard)
         finally:
-            self._transfers.receiving = False
+            self._on_end()
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         try:
-            return await self._transfers.in_thread(work)
+            return await in_thread(self._thread, work)
         except (OSError, ValueError, lmdb.Error) as error:
             logger.error("cannot install a snapshot: %s", error)
             raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot install the snapshot: {error}") from error

@@ -30,7 +30,11 @@ class SlowRequestLog:
         self.threshold_seconds = threshold_seconds
         self.applies = 0
         """Number of batches with at least one slow request."""
-        self.last_fsync_seconds = 0.0
+        self._last_fsync_seconds = 0.0
+
+    def synced(self, seconds: float) -> None:
+        """Record how long the last write of the log took."""
+        self._last_fsync_seconds = seconds
 
     def applied(self, framed: bytes, *, added: float, handed_over: float, started: float) -> None:
         """Check a batch that has just been applied, by its oldest proposal (a `raftkvpb.Batch` of one)."""
@@ -45,7 +49,7 @@ class SlowRequestLog:
                 "queue": _ms(handed_over - added),
                 "commit": _ms(started - handed_over),
                 "apply": _ms(now - started),
-                "last-fsync": _ms(self.last_fsync_seconds),
+                "last-fsync": _ms(self._last_fsync_seconds),
                 **describe(log_pb2.Batch.FromString(framed).proposals[0]),
             },
         )
@@ -97,6 +101,10 @@ class TransferTimings:
         self.under_way = self.successes = self.failures = 0
         self.seconds = Histogram(doubling(0.1, 10))
 
+    def began(self) -> None:
+        """Record the start of a transfer."""
+        self.under_way += 1
+
     def ended(self, seconds: float, *, ok: bool) -> None:
         """Record a finished transfer. Only successful ones are timed, as in etcd."""
         self.under_way -= 1
@@ -129,3 +137,8 @@ class Timings:
         """Duration of whole compactions."""
         self.compacted_at: float | None = None
         """End of the last compaction, on the clock that times requests; None: none since the start."""
+
+    def compacted(self, started: float, ended: float) -> None:
+        """Record a whole compaction, by its start and its end (seconds)."""
+        self.compaction_ms.observe((ended - started) * 1000)
+        self.compacted_at = ended

@@ -106,9 +106,9 @@ class Invariants:
         replica = process.replica
         node = replica.node
         log = node.log
-        now = Progress(node.term, log.last_index, log.commit, replica.applier.index, node.role)
+        now = Progress(node.term, log.last_index, log.commit, replica.state.index, node.role)
         before = self._progress.get(node.id, _UNKNOWN)
-        if now == before or replica.failed.done():
+        if now == before or replica.lifecycle.failed.done():
             return
         self._progress[node.id] = now
         if now.term < self._terms.get(node.id, 0):
@@ -204,24 +204,28 @@ class Invariants:
             self.committed_at.append(self._scheduler.now)
         if new:
             for leader in self._leading.values():
-                if leader.node.role is Role.LEADER and leader.node.term > new[-1].term and not leader.failed.done():
+                if (
+                    leader.node.role is Role.LEADER
+                    and leader.node.term > new[-1].term
+                    and not leader.lifecycle.failed.done()
+                ):
                     self._check_complete(leader)
 
     def _check_applied(self, process: Process) -> None:
         """Check that applied entries are durable, and that members with equal applied indexes have equal states."""
         replica = process.replica
-        node, applier, store, leases = replica.node, replica.applier, replica.store, replica.leases.store
-        index = applier.index
-        if index > node.log.snapshot_index and not process.wal.holds(index, applier.term):
+        node, applied, store, leases = replica.node, replica.state, replica.state.store, replica.state.leases
+        index = applied.index
+        if index > node.log.snapshot_index and not process.wal.holds(index, applied.term):
             raise Violation(
-                f"I9: {node.id:x} has applied entry {index} of term {applier.term}, which is not on its disk"
+                f"I9: {node.id:x} has applied entry {index} of term {applied.term}, which is not on its disk"
             )
-        conf_state = replica.membership.conf_state
+        conf_state = replica.state.membership.conf_state
         # Raft uses the configuration of a snapshot before the store is installed.
         if node.conf_state != conf_state and not node.installing:
             raise Violation(f"I10: {node.id:x} uses {node.conf_state}, but has applied {conf_state}")
-        self.removed.update(replica.membership.removed)
-        auth_revision = applier.auth.revision
+        self.removed.update(replica.state.membership.removed)
+        auth_revision = applied.auth.revision
         state = (store.revision, store.compacted_revision, len(leases), leases.grants, auth_revision, conf_state)
         known = self._states.setdefault(index, state)
         if known != state:

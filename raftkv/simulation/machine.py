@@ -407,11 +407,11 @@ class Process:
         replica = self.replica = assemble(
             identity, self.wal, contents, store, Membership(store), self._ports(), options, raft_config
         )
-        self.server.apps["client"] = App(client_methods(config, replica))
-        calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica)
+        self.server.apps["client"] = App(client_methods(config, replica.api))
+        calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica.api)
         self.server.apps["peer"] = App({SNAPSHOT: Method.client_stream(self._receive_snapshot), **calls})
-        replica.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result())))
-        replica.removed.add_done_callback(lambda _: self.stopped("it was removed"))
+        replica.lifecycle.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result())))
+        replica.lifecycle.removed.add_done_callback(lambda _: self.stopped("it was removed"))
         replica.start()
         if MEMBER_CHANGES in drawn.faults:
             self._connect()
@@ -461,7 +461,7 @@ class Process:
         for message in messages:
             supervisor.message_sent(message)
             if type(message) is InstallSnapshot:
-                self.replica.transfers.send(message)
+                self.replica.parts.outgoing.send(message)
                 continue
             target = supervisor.members.get(message.to)
             if target is None:
@@ -480,18 +480,18 @@ class Process:
         process = self._supervisor.process(target)
         if process is None:
             self._lost(target, message)
-        elif process.replica.membership.is_removed(message.sender):
+        elif process.replica.state.membership.is_removed(message.sender):
             self._lost(target, message)
             self._refuse(target)
         else:
             self._disconnected.discard(target)
             process._announced[message.sender] = announced
-            process.loop.run_in(process.replica.receive, message)
+            process.loop.run_in(process.replica.inbox.receive, message)
 
     def _lost(self, target: int, message: Message) -> None:
         if target not in self._disconnected:
             self._disconnected.add(target)
-            self.machine.scheduler.after(LOST_SECONDS, self.loop.run_in, self.replica.unreachable, message.to)
+            self.machine.scheduler.after(LOST_SECONDS, self.loop.run_in, self.replica.inbox.unreachable, message.to)
 
     def _connect(self) -> None:
         """Open a stream to every peer periodically, as the transport does even if there is nothing to send."""
@@ -503,12 +503,12 @@ class Process:
 
     def _connected(self, target: int) -> None:
         process = self._supervisor.process(target)
-        if process is not None and process.replica.membership.is_removed(self._identity.member_id):
+        if process is not None and process.replica.state.membership.is_removed(self._identity.member_id):
             self._refuse(target)
 
     def _refuse(self, target: int) -> None:
         """Tell this member, as the member at `target` does when it refuses a stream, that it was removed."""
-        told = partial(self.loop.run_in, self.replica.set_removed)
+        told = partial(self.loop.run_in, self.replica.lifecycle.set_removed)
         self._network.post((target, self.number), told)
 
     # Calls between members
@@ -548,9 +548,9 @@ class Process:
     async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
         replica, member_id = self.replica, self._identity.member_id
         sender = PeerAuthenticator(self._identity.cluster_id, member_id).sender(context)
-        if replica.membership.is_removed(sender):
+        if replica.state.membership.is_removed(sender):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
-        return await peer_snapshot.receive_snapshot(parts, sender, member_id, replica.transfers.begin)
+        return await peer_snapshot.receive_snapshot(parts, sender, member_id, replica.parts.incoming.begin)
 
 
 _environments: list[tuple[str, lmdb.Environment]] = []

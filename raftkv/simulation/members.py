@@ -140,7 +140,7 @@ class Operator:
         """Give every machine its listed address. Some restart for that, and others keep running, as when a name in DNS
         changes."""
         cluster = self._cluster
-        for membership in (process.replica.membership for process in cluster.processes()):
+        for membership in (process.replica.state.membership for process in cluster.processes()):
             if membership.changed_at > self._newest[0]:
                 self._newest = membership.changed_at, {one.ID: one.peerURLs[0] for one in membership.members}
         for member, number in cluster.members.items():

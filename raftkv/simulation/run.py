@@ -136,7 +136,7 @@ class Simulation:
         if not cluster.run_until(lambda: self.lease_count() == 0, DRAIN_SECONDS / min(self.options.rates)):
             raise Violation(f"I17: {self.lease_count()} leases have not expired {DRAIN_SECONDS} s after the last fault")
         self._await_agreement()
-        clients.final_revision = max(replica.store.revision for replica in self._replicas())
+        clients.final_revision = max(replica.state.store.revision for replica in self._replicas())
         watching = clients.watchers.values()
         if not cluster.run_until(lambda: all(task.done() for task in watching), DRAIN_SECONDS):
             late = [watcher.number for watcher in clients.watchers if not watcher.drained()]
@@ -150,14 +150,14 @@ class Simulation:
 
     def lease_count(self) -> int:
         """Return the maximum number of leases on any member."""
-        return max((len(replica.leases.store) for replica in self._replicas()), default=0)
+        return max((len(replica.state.leases) for replica in self._replicas()), default=0)
 
     def _await_agreement(self) -> None:
         if not self.cluster.run_until(self._converged, CONVERGE_SECONDS):
             raise Violation(f"I23 liveness: members do not agree: {self._positions()}")
 
     def _positions(self) -> list[tuple[int, int, int]]:
-        return [(replica.node.term, replica.node.log.last_index, replica.applier.index) for replica in self._replicas()]
+        return [(replica.node.term, replica.node.log.last_index, replica.state.index) for replica in self._replicas()]
 
     def _converged(self) -> bool:
         positions = self._positions()
@@ -165,14 +165,14 @@ class Simulation:
             self._all_members_run()
             and len(set(positions)) == 1
             and positions[0][1] == positions[0][2]
-            and not any(len(replica.proposals) for replica in self._replicas())
+            and not any(len(replica.parts.proposals) for replica in self._replicas())
         )
 
     def _all_members_run(self) -> bool:
         """Whether all current members run, and no others except removed ones that cannot learn of their removal."""
         replicas = self._replicas()
         running = sorted(replica.node.id for replica in replicas)
-        if any(running != [member.ID for member in replica.membership.members] for replica in replicas):
+        if any(running != [member.ID for member in replica.state.membership.members] for replica in replicas):
             return False
         removed = [process for process in self.cluster.processes() if process.replica not in replicas]
         # A removed member that finds none of the current ones cannot disturb them either.
@@ -206,14 +206,14 @@ class Simulation:
         expected_leases = {lease_id: sorted(lease.keys) for lease_id, lease in model.leases.items()}
         hashes = set()
         for process in self.cluster.serving():
-            store, number = process.replica.store, process.number
+            store, number = process.replica.state.store, process.number
             found = [enc.decode_kv(encoded) for encoded in store.select((b"", None))]
             if (store.revision, store.compacted_revision) != (model.revision, model.compacted) or found != expected:
                 raise Violation(
                     f"I5: member {number} holds revision {store.revision}, compacted {store.compacted_revision} and "
                     f"{len(found)} keys; the log says {model.revision}, {model.compacted} and {len(expected)} keys"
                 )
-            leases = {lease.id: sorted(lease.keys or ()) for lease in process.replica.leases.store.leases.values()}
+            leases = {lease.id: sorted(lease.keys or ()) for lease in process.replica.state.leases.leases.values()}
             if leases != expected_leases:
                 raise Violation(f"I5: member {number} has the leases {leases} instead of {expected_leases}")
             while store.compaction_step():
@@ -232,13 +232,13 @@ class Simulation:
         for entry in cluster.invariants.committed:
             model.apply(entry)
         for process in cluster.serving():
-            found = process.replica.membership.conf_state
+            found = process.replica.state.membership.conf_state
             if (set(found.voters), set(found.learners)) != (model.voters, model.learners):
                 raise Violation(
                     f"I10: member {process.number} has {found}; the log says voters {sorted(model.voters)} and "
                     f"learners {sorted(model.learners)}"
                 )
-            urls = {member.ID: frozenset(member.peerURLs) for member in process.replica.membership.members}
+            urls = {member.ID: frozenset(member.peerURLs) for member in process.replica.state.membership.members}
             if urls != model.urls:
                 raise Violation(f"I22: member {process.number} has the peer URLs {urls}; the log says {model.urls}")
 

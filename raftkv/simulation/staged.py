@@ -46,7 +46,7 @@ class StagedFaults:
         """End all faults for good."""
         self._healed = True
         for replica in self._not_applying:
-            replica.apply_budget = self._cluster.options.apply_budget
+            replica.parts.applier.resume()
 
     def _later(self, seconds: float, callback: Callable[..., object], *args: object) -> None:
         """Call `callback` after a delay, unless the cluster has been healed by then."""
@@ -74,9 +74,9 @@ class StagedFaults:
     def _transfer_leadership(self, leader: Process, target: NodeId) -> None:
         def transfer() -> None:
             replica = leader.replica
-            if replica.node.role is Role.LEADER and not replica.failed.done():
+            if replica.node.role is Role.LEADER and not replica.lifecycle.failed.done():
                 replica.node.transfer_leader(target)
-                replica.wake()
+                replica.parts.wakeup.set()
 
         leader.loop.run_in(transfer)
 
@@ -251,15 +251,15 @@ class StagedFaults:
         """Make a member apply nothing until `heal`, as if it had a large backlog."""
         process = self._cluster.process(number)
         if process is not None:
-            process.replica.apply_budget = 0
+            process.replica.parts.applier.suspend()
             self._not_applying.append(process.replica)
 
 
 def _request_changes(process: Process, changes: list[peer_pb2.MemberChange]) -> None:
     """Make member changes at the same time, ignoring the outcome."""
-    if not process.replica.failed.done():
+    if not process.replica.lifecycle.failed.done():
         for change in changes:
-            task = process.loop.create_task(process.replica.member_changes.change(change))
+            task = process.loop.create_task(process.replica.api.member_changes.change(change))
             task.add_done_callback(lambda done: done.cancelled() or done.exception())
 
 

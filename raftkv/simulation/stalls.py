@@ -101,7 +101,7 @@ class StallTrial:
         grant = rpc_pb2.LeaseGrantRequest(ID=LEASE_ID, TTL=lease_seconds).SerializeToString()
         granting = Probe(cluster, self.leader().number, GRANT, grant, self._election)
         self._await(
-            lambda: all(one.replica.leases.store.exists(LEASE_ID) for one in cluster.serving()), "grant a lease"
+            lambda: all(one.replica.state.leases.exists(LEASE_ID) for one in cluster.serving()), "grant a lease"
         )
         granting.stop()
         # Until every member has flushed: it reports its last flush to the leader.

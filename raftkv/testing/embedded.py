@@ -46,5 +46,5 @@ async def _start(member: Member) -> None:
     async with asyncio.timeout(PATIENCE_SECONDS):
         await member.start()
         # Some clients replace their endpoints with those of the member list, so these must have been published.
-        while not all(one.clientURLs for one in member.replica.membership.members):
+        while not all(one.clientURLs for one in member.replica.state.membership.members):
             await asyncio.sleep(0.001)

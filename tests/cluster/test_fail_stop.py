@@ -32,16 +32,16 @@ def test_a_message_that_breaks_an_invariant_stops_the_member(tmp_path: Path) -> 
         member = Member(parse(settings(tmp_path), {}))
         await member.start()
         server = replica_of(member)
-        await server.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-        waiting = server.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-        server.receive(AppendEntries(99, member.identity.member_id, server.node.term, 0, 0, [], 0))
+        await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+        waiting = server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+        server.inbox.receive(AppendEntries(99, member.identity.member_id, server.node.term, 0, 0, [], 0))
         assert isinstance(await asyncio.wait_for(member.wait_failed(), 60), InvariantViolation)
         with pytest.raises(errors.Stopped):
             await waiting
         with pytest.raises(errors.Stopped):
-            await server.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+            await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
         with pytest.raises(errors.Stopped):
-            await server.linearizable()
+            await server.api.consensus.linearizable()
         await member.stop()
 
     asyncio.run(scenario())
@@ -52,9 +52,9 @@ def test_an_entry_that_cannot_be_applied_stops_the_member(tmp_path: Path) -> Non
         member = Member(parse(settings(tmp_path), {}))
         await member.start()
         server = replica_of(member)
-        await server.leadership.wait()
+        await server.api.leadership.wait()
         server.node.propose([b"\xff\xff not a batch"])
-        server.wake()
+        server.parts.wakeup.set()
         assert await asyncio.wait_for(member.wait_failed(), 60)
         await member.stop()
 
@@ -73,12 +73,12 @@ def test_a_failed_background_task_stops_the_member(
         member = Member(parse(settings(tmp_path), {}))
         await member.start()
         server = replica_of(member)
-        await server.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+        await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
         if broken == "compaction":
-            monkeypatch.setattr(type(server.store), "compaction_step", fail)
-            await server.propose("compaction", rpc_pb2.CompactionRequest(revision=2).SerializeToString())
+            monkeypatch.setattr(type(server.state.store), "compaction_step", fail)
+            await server.api.consensus.propose("compaction", rpc_pb2.CompactionRequest(revision=2).SerializeToString())
         else:
-            monkeypatch.setattr(type(server.reads), "tick", fail)
+            monkeypatch.setattr(type(server.parts.reads), "tick", fail)
         assert "on purpose" in str(await asyncio.wait_for(member.wait_failed(), 60))
         await member.stop()
 
@@ -92,9 +92,9 @@ def test_a_stopped_member_rejects_requests(tmp_path: Path) -> None:
         server = replica_of(member)
         await member.stop()
         with pytest.raises(errors.Stopped):
-            await server.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+            await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
         with pytest.raises(errors.Stopped):
-            await server.linearizable()
+            await server.api.consensus.linearizable()
 
     asyncio.run(scenario())
 

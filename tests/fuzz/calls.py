@@ -82,8 +82,8 @@ def requests(data: bytes) -> None:
         proposal = log_pb2.Proposal(id=1, **{field: request})
         proposal.caller.user, proposal.caller.revision = user, world.auth.revision
         batch = log_pb2.Batch(proposals=[proposal]).SerializeToString()
-        index = world.applier.index
-        assert world.applier.apply([Entry(1, index + 1, EntryKind.NORMAL, batch)]) == 1
+        index = world.state.index
+        assert world.state.apply([Entry(1, index + 1, EntryKind.NORMAL, batch)]) == 1
     with contextlib.suppress(StatusError):
         world.authorizer.check_range(world.caller(user), request if field == "range" else pb.RangeRequest(key=b"own"))
     with contextlib.suppress(StatusError):

@@ -23,7 +23,7 @@ from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, RaftNode
-from raftkv.replica.apply import HeaderEncoder
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.leases import MAX_SLICE_KEYS
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
@@ -89,7 +89,7 @@ class Member:
             options=ReplicaOptions(tick_seconds=0.1, election_ticks=10, quota_bytes=-1),
         )
         self.server_load = ServerLoad()
-        service = WatchService(self.replica, progress_seconds=1e6)
+        service = WatchService(self.replica.api, progress_seconds=1e6)
         self.app = App({WATCH: Method.bidi(service.watch)}, load=self.server_load)
         self.readers: list[Reader] = []
         self.new_keys = count()
@@ -103,7 +103,7 @@ class Member:
                 numbers = [next(self.new_keys) if lease else (first + n) % KEYS for n in range(self.load.puts)]
                 puts = [pb.PutRequest(key=b"k%04d" % number, value=value, lease=lease) for number in numbers]
                 self.store.txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts]))
-            self.replica.hub.notify()
+            self.replica.api.hub.notify()
             self.iterations += 1
             await asyncio.sleep(0)
             for reader in self.readers:
@@ -195,8 +195,8 @@ async def test_a_prompt_watcher_stays_synced_beside_clients_that_do_not_read(mem
     for _ in range(15):
         await member.iterate()
         assert prompt.lag <= 2
-    assert member.replica.hub.count().unsynced == len(stuck)
-    assert member.replica.hub.memory.queued_bytes <= 6 * (2 * QUEUE_BYTES + 2 * member.load.value_bytes)
+    assert member.replica.api.hub.count().unsynced == len(stuck)
+    assert member.replica.api.hub.memory.queued_bytes <= 6 * (2 * QUEUE_BYTES + 2 * member.load.value_bytes)
     assert member.server_load.bytes <= len(stuck) * 2 * frames.FRAME_BYTES
 
 
@@ -208,7 +208,7 @@ async def test_a_watcher_catches_up_after_a_pause(member: Member) -> None:
     reader.paused = False
     await member.iterate(16)
     assert reader.lag <= 2
-    assert not member.replica.hub.count().unsynced
+    assert not member.replica.api.hub.count().unsynced
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -230,7 +230,7 @@ def test_watchers_at_any_positions_catch_up_in_bounded_steps(seed: int, tmp_path
             for _ in range(watchers):
                 start = rng.randrange(2, member.store.revision)
                 rng.choice(readers).watch(start, narrow=rng.random() < 0.4, prev_kv=rng.random() < 0.7)
-            hub, sent = member.replica.hub, [0]
+            hub, sent = member.replica.api.hub, [0]
             await member.iterate(4)
             while hub.count().unsynced or max(reader.lag for reader in readers) > 2:
                 assert member.iterations < 70, f"{load} starves {hub.count()}"
@@ -250,9 +250,9 @@ def test_watchers_far_apart_do_not_starve_each_other(tmp_path: Path) -> None:
             for number in range(8):
                 Reader(member).watch(2 + number * 160, narrow=True)
             await member.iterate(30)
-            assert member.replica.hub.count().unsynced < 8
+            assert member.replica.api.hub.count().unsynced < 8
             await member.iterate(70)
-            assert not member.replica.hub.count().unsynced
+            assert not member.replica.api.hub.count().unsynced
 
     asyncio.run(scenario())
 
@@ -263,7 +263,7 @@ def test_a_prompt_watcher_catches_up_between_slow_ones(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with running(tmp_path, LOADS["kubernetes"]) as member:
             await member.iterate(30)
-            slow = [member.replica.hub.open(lambda: None) for _ in range(3)]
+            slow = [member.replica.api.hub.open(lambda: None) for _ in range(3)]
             for stream, start in zip(slow, (2, 1400, 1800), strict=True):
                 stream.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", prev_kv=True, start_revision=start))
             prompt = Reader(member)
@@ -328,7 +328,7 @@ def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_path: P
             await member.iterate(20)
             for _ in range(3):
                 store.compact(store.revision - 10 * load.requests)
-                member.replica.compaction.start()
+                member.replica.parts.compaction.start()
                 for _ in range(12):
                     before = store.counts.compacted
                     await member.iterate()
@@ -343,7 +343,7 @@ def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         async with running(tmp_path, load) as member:
-            leases, counts = member.replica.leases.store, member.store.counts
+            leases, counts = member.replica.state.leases, member.store.counts
             for lease in range(1, 200):
                 leases.grant(lease, 0)
                 before = counts.deletes
@@ -364,10 +364,10 @@ def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets: int,
 
     async def scenario() -> None:
         async with running(tmp_path, Load(0, 0, 0)) as member:
-            read = member.replica.scheduler.run(endless)
+            read = member.replica.api.scheduler.run(endless)
             for _ in range(40):
                 for _ in range(puts):
-                    member.replica.propose("put", pb.PutRequest(key=b"k").SerializeToString())
+                    member.replica.api.consensus.propose("put", pb.PutRequest(key=b"k").SerializeToString())
                 await asyncio.sleep(0)
             read.cancel()
 
@@ -384,10 +384,10 @@ def test_a_follower_that_falls_behind_applies_before_its_watchers_catch_up(tmp_p
         async with running(tmp_path, load, voters=3) as member:
             await member.iterate(20)
             replica = member.replica
-            stream = replica.hub.open(lambda: None)
+            stream = replica.api.hub.open(lambda: None)
             stream.create(pb.WatchCreateRequest(key=b"other", start_revision=2))
             entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in range(1, 21)]
-            replica.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
+            replica.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
 
             async def revisions_per_iteration() -> float:
                 await run_iterations(2)

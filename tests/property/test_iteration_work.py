@@ -26,7 +26,7 @@ from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, v3election_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.replica.alarms import NOSPACE
+from raftkv.replica.alarms import NOSPACE, raise_alarm
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context
 from raftkv.status import StatusError
@@ -47,13 +47,13 @@ class World:
 
     def __init__(self, replica: Replica, seed: int) -> None:
         self.replica, self.rng = replica, random.Random(seed)
-        self.kv, self.leases = KVService(replica, RequestLimits()), LeaseService(replica)
+        self.kv, self.leases = KVService(replica.api, RequestLimits()), LeaseService(replica.api)
         self.context = Context([], None, None)
         self.old_revision = 0
-        replica.leases.store.grant(LEASE, 600)
+        replica.state.leases.grant(LEASE, 600)
 
     def fill(self) -> None:
-        store, rng = self.replica.store, self.rng
+        store, rng = self.replica.state.store, self.rng
         for number in rng.sample(range(KEYS), KEYS):
             store.put(pb.PutRequest(key=b"k/%05d" % number, value=rng.randbytes(2), lease=LEASE))
         self.old_revision = store.revision
@@ -65,7 +65,7 @@ class World:
 
     def log_in(self) -> None:
         """Enable authentication, and call as a user whose every key must be checked."""
-        auth = self.replica.auth
+        auth = self.replica.state.auth
         for name in ("root", "user"):
             auth.user_add(pb.AuthUserAddRequest(name=name, options=auth_pb2.UserAddOptions(no_password=True)), b"")
             auth.role_add(name)
@@ -93,8 +93,8 @@ class World:
             while not done.done():
                 await asyncio.sleep(0)
                 assert lines[0] < MAX_LINES + 300 * calls, str(request)[:500]
-                if writing and not self.replica.applier.paused:
-                    self.replica.store.put(pb.PutRequest(key=b"k/%05d" % self.rng.randrange(KEYS), lease=LEASE))
+                if writing and not self.replica.state.paused:
+                    self.replica.state.store.put(pb.PutRequest(key=b"k/%05d" % self.rng.randrange(KEYS), lease=LEASE))
                 lines[0] = 0
         done.result()
 
@@ -229,7 +229,7 @@ def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: 
             await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, deletes, put(4000)]))
         with pytest.raises(errors.EmptyKey):
             await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, pb.RequestOp(request_put=pb.PutRequest())]))
-        await world.replica.raise_alarm(NOSPACE, 1)
+        await raise_alarm(world.replica.api.consensus.propose, NOSPACE, 1)
         await world.check(world.kv.txn, pb.TxnRequest(failure=[deletes] * 2))
 
     run(tmp_path, seed, test, filled=False)
@@ -254,10 +254,10 @@ def test_reads_of_leases_and_elections(tmp_path: Path) -> None:
     async def test(world: World) -> None:
         world.log_in()
         for lease in range(100, KEYS):
-            world.replica.leases.store.grant(lease, 600)
+            world.replica.state.leases.grant(lease, 600)
         await world.check(world.leases.lease_time_to_live, pb.LeaseTimeToLiveRequest(ID=LEASE, keys=True))
         await world.check(world.leases.lease_leases, pb.LeaseLeasesRequest())
-        elections = ElectionService(world.replica, RequestLimits())
+        elections = ElectionService(world.replica.api, RequestLimits())
         await world.check(elections.leader, v3election_pb2.LeaderRequest(name=b"k"))
 
     run(tmp_path, 0, test)
@@ -270,7 +270,7 @@ def test_permissions_for_the_keys_of_a_lease(tmp_path: Path) -> None:
         await world.check(world.kv.put, put)
         create = pb.TxnRequest(compare=[pb.Compare(key=b"k/x", target="MOD")], success=[pb.RequestOp(request_put=put)])
         await world.check(world.kv.txn, create)
-        world.replica.store.put(pb.PutRequest(key=b"z", lease=LEASE))
+        world.replica.state.store.put(pb.PutRequest(key=b"z", lease=LEASE))
         with pytest.raises(errors.PermissionDenied):
             await world.check(world.leases.lease_revoke, pb.LeaseRevokeRequest(ID=LEASE))
 

@@ -26,16 +26,17 @@ from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.raft.read_only import Read, ReadRounds
-from raftkv.replica.apply import _APPLIED, _APPLIED_FORMAT, Applier, applied_position, set_applied_position
 from raftkv.replica.flush import Flusher
 from raftkv.replica.leases import LeaseManager
+from raftkv.replica.log_writer import LogWriter
 from raftkv.replica.member_changes import MemberChanges
 from raftkv.replica.membership import Membership
+from raftkv.replica.pump import Pump
 from raftkv.replica.reads import LinearizableReads
-from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import SENDING
-from raftkv.replica.snapshot_transfer import SnapshotTransfers
+from raftkv.replica.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
+from raftkv.replica.state import _APPLIED, _APPLIED_FORMAT, ReplicatedState, applied_position, set_applied_position
 from raftkv.simulation.command import main
 from raftkv.wal import Wal
 from raftkv.wal import format as wal_format
@@ -62,19 +63,18 @@ def _replaces(owner: Any, attribute: str) -> Callable[[Callable[[Any], Any]], Ca
 # Durability
 
 
-@_replaces(Replica, "_sync")
+@_replaces(LogWriter, "sync")
 def acknowledges_before_fsync(original: Any) -> Any:
     """Entries count as durable as soon as they are handed to the disk (etcd #14370)."""
 
-    def sync(self: Any) -> None:
-        while self._unsynced:
-            batch, self._unsynced = self._unsynced, []
-            groups = [group for _, group in batch if group is not None]
-            if groups:
-                loaded = None if self._installation is None else self._installation[0]
-                self.jobs.run(self.ports.wal_thread, partial(self._write, groups, loaded), lambda: None)
-            self._persisted(batch)
-            self._handle_readys()
+    def sync(self: Any) -> bool:
+        batch, self._unsynced = self._unsynced, []
+        groups = [group for _, group in batch if group is not None]
+        if groups:
+            move = None if self._installation is None else self._installation[0]
+            self._jobs.run(self._wal_thread, partial(self._write, groups, move), lambda: None)
+        self._persisted(batch)
+        return bool(batch)
 
     return sync
 
@@ -93,7 +93,7 @@ def sends_votes_before_fsync(original: Any) -> Any:
     return handle
 
 
-@_replaces(Replica, "_encode")
+@_replaces(LogWriter, "_encode")
 def does_not_persist_votes(original: Any) -> Any:
     """The vote is missing from the hard state that is written."""
 
@@ -360,12 +360,12 @@ def reads_before_applying(original: Any) -> Any:
 # Applying
 
 
-@_replaces(Applier, "apply")
+@_replaces(ReplicatedState, "apply")
 def applied_index_ahead(original: Any) -> Any:
     """The stored applied index is one entry ahead of the stored data (etcd 3.5.0, #13766)."""
 
     def apply(self: Any, entries: Sequence[Entry], **options: Any) -> None:
-        store = self._store
+        store = self.store
         if len(entries) > 1:
             original(self, entries[:-1])
             store.set_meta(_APPLIED, _APPLIED_FORMAT.pack(entries[-1].index, entries[-1].term))
@@ -385,14 +385,14 @@ def revision_not_persisted(original: Any) -> Any:
     return lambda self: self.backend.begin_flush()
 
 
-@_replaces(Replica, "_handle")
+@_replaces(Pump, "_handle")
 def proposes_twice(original: Any) -> Any:
     """Proposals that an earlier leader has received are also sent to the next one (etcd #14890, in the server)."""
 
     def handle(self: Any, ready: Any) -> None:
         original(self, ready)
         if ready.leader:
-            self.proposals._queued += [call for call in self.proposals._waiting.values() if call.term]
+            self._proposals._queued += [call for call in self._proposals._waiting.values() if call.term]
 
     return handle
 
@@ -430,9 +430,9 @@ def defragments_over_snapshot(original: Any) -> Any:
         while self.busy:
             await self.flushed()
         self.busy = True
-        replica, backend, data_dir = self._replica, self._replica.store.backend, self._replica.options.data_dir
+        backend, data_dir = self._state.store.backend, self._data_dir
         try:
-            copied = await replica.aside(partial(backend.copy_compacted, os.path.join(data_dir, SENDING)))
+            copied = await self._aside(partial(backend.copy_compacted, os.path.join(data_dir, SENDING)))
             await self._settle(backend.switch_to(copied, os.path.join(data_dir, "store")))
         finally:
             self._end(backend)
@@ -454,7 +454,7 @@ def defragments_without_applied_index(original: Any) -> Any:
     return copy_compacted
 
 
-@_replaces(Applier, "apply")
+@_replaces(ReplicatedState, "apply")
 def role_changes_keep_applied_index(original: Any) -> Any:
     """An entry that changes only roles does not advance the stored applied index (etcd #11651)."""
 
@@ -465,43 +465,43 @@ def role_changes_keep_applied_index(original: Any) -> Any:
         return all(proposal.WhichOneof("operation") in ("role_add", "role_delete") for proposal in proposals)
 
     def apply(self: Any, entries: Sequence[Entry], **options: Any) -> int:
-        stored = applied_position(self._store.backend)
+        stored = applied_position(self.store.backend)
         count: int = original(self, entries, **options)
         for entry in entries[:count]:
             if not changes_only_roles(entry):
                 stored = entry.index, entry.term
         if count:
-            set_applied_position(self._store, *stored)
+            set_applied_position(self.store, *stored)
         return count
 
     return apply
 
 
-@_replaces(Applier, "load")
+@_replaces(ReplicatedState, "_load")
 def snapshots_keep_old_users(original: Any) -> Any:
     """A member that installs a snapshot keeps the users and roles it had before (etcd #14571)."""
 
     def load(self: Any) -> None:
         if not hasattr(self, "index"):
             original(self)
-        self.index, self.term = applied_position(self._store.backend)
+        self.index, self.term = applied_position(self.store.backend)
         self.alarms.load()
 
     return load
 
 
-@_replaces(SnapshotTransfers, "begin")
+@_replaces(IncomingSnapshots, "begin")
 def accepts_concurrent_snapshots(original: Any) -> Any:
     """A member accepts a snapshot while it receives another one (etcd #18055)."""
 
     def begin(self: Any, message: Any) -> Any:
-        self.receiving = False
+        self._receiving = False
         return original(self, message)
 
     return begin
 
 
-@_replaces(Applier, "load")
+@_replaces(ReplicatedState, "_load")
 def stale_applied_index_after_snapshot(original: Any) -> Any:
     """The applied index in memory survives the installation of a snapshot (etcd PR 13933)."""
 
@@ -586,8 +586,8 @@ def renews_without_quorum(original: Any) -> Any:
     async def renew_here(self: Any, lease_ids: Sequence[int]) -> list[int]:
         await self._primary_term()
         for lease_id in lease_ids:
-            self.lessor.renew(lease_id)
-        leases = [self.store.get(lease_id) for lease_id in lease_ids]
+            self._lessor.renew(lease_id)
+        leases = [self._store.get(lease_id) for lease_id in lease_ids]
         return [0 if lease is None else lease.ttl for lease in leases]
 
     return renew_here
@@ -620,12 +620,12 @@ def leases_expire_early(original: Any) -> Any:
     return lambda self: original(self) * 1.1
 
 
-@_replaces(Applier, "_expire_leases")
+@_replaces(ReplicatedState, "_expire_leases")
 def accepts_old_lease_expiries(original: Any) -> Any:
     """An expiry that was proposed by a deposed leader is applied (etcd #15247)."""
 
     def expire(self: Any, request: Any) -> None:
-        self._leases.expire(request.ids, request.grants)
+        self.leases.expire(request.ids, request.grants)
 
     return expire
 
@@ -636,7 +636,7 @@ def locks_for_expired_leases(original: Any) -> Any:
 
     async def wait(self: Any) -> bool:
         await original(self)
-        self.revision = self._replica.store.revision
+        self.revision = self._replica.state.store.revision
         return True
 
     return wait

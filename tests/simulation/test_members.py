@@ -118,8 +118,8 @@ def test_a_snapshot_contains_the_current_members_and_roles(cluster: SimulatedClu
     assert cluster.run_until(lambda: cluster.machines[2].snapshots > 0, 10.0)
     process = cluster.process(2)
     assert process is not None
-    assert member in process.replica.membership.conf_state.learners
-    assert process.replica.applier.auth.revision == 2
+    assert member in process.replica.state.membership.conf_state.learners
+    assert process.replica.state.auth.revision == 2
 
 
 def test_a_change_from_the_backlog_does_not_replace_the_configuration_of_a_snapshot(cluster: SimulatedCluster) -> None:
@@ -129,7 +129,7 @@ def test_a_change_from_the_backlog_does_not_replace_the_configuration_of_a_snaps
     follower = cluster.process(number)
     assert follower is not None
     replica = follower.replica
-    budget, replica.apply_budget = replica.apply_budget, 0
+    replica.parts.applier.suspend()
     request = rpc_pb2.MemberAddRequest(peerURLs=["http://m3:2380"], isLearner=True).SerializeToString()
     added = rpc_pb2.MemberAddResponse.FromString(call(cluster, leader, CLUSTER + "MemberAdd", request)).member
     cluster.run_for(0.5)
@@ -141,13 +141,13 @@ def test_a_change_from_the_backlog_does_not_replace_the_configuration_of_a_snaps
 
     def received(_: object) -> None:
         follower.machine.stall(0.5)
-        replica.apply_budget = budget
+        replica.parts.applier.resume()
 
     follower.machine.on_snapshot_received.arm(received)
     cluster.network.cuts.clear()
-    assert cluster.run_until(lambda: replica.applier.index == len(cluster.invariants.committed), 10.0)
+    assert cluster.run_until(lambda: replica.state.index == len(cluster.invariants.committed), 10.0)
     assert follower.machine.snapshots == 1
-    assert replica.node.conf_state == replica.membership.conf_state
+    assert replica.node.conf_state == replica.state.membership.conf_state
     assert not replica.node.conf_state.learners
 
 
@@ -168,7 +168,7 @@ def test_a_leader_is_elected_although_no_survivor_knows_that_a_move_is_committed
     cluster.kill(leader, power=True)
     cluster.machines[moved].move(request.peerURLs[0])
     cluster.start(moved)
-    assert [process.replica.membership.changed_at for process in cluster.processes()] == [0, 0]
+    assert [process.replica.state.membership.changed_at for process in cluster.processes()] == [0, 0]
     put(cluster, moved, b"a", b"1")
 
 

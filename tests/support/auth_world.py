@@ -4,16 +4,16 @@ import random
 from typing import Any
 
 from raftkv import errors
-from raftkv.auth import AuthStore, Caller
+from raftkv.auth import Caller
 from raftkv.auth.authorizer import Authorizer
 from raftkv.backup.memory import MemoryBackend
-from raftkv.lease import LeaseStore
 from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica import proposals as p
-from raftkv.replica.apply import Applier, HeaderEncoder
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
+from raftkv.replica.state import ReplicatedState
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 
@@ -23,10 +23,9 @@ class World:
 
     def __init__(self) -> None:
         store = Store(MemoryBackend())
-        self.leases = LeaseStore(store)
         pending = p.Proposals(None, 1, random.Random(1), timeout_seconds=7.0)  # type: ignore[arg-type]
-        self.applier = Applier(store, AuthStore(store), self.leases, Membership(store), pending, HeaderEncoder(1, 1))
-        self.auth = self.applier.auth
+        self.state = ReplicatedState(store, Membership(store), pending, HeaderEncoder(1, 1))
+        self.auth, self.leases = self.state.auth, self.state.leases
         self.auth.user_add(pb.AuthUserAddRequest(name="root"), b"")
         self.auth.user_grant_role("root", "root")
         self.auth.role_add("r")
@@ -44,7 +43,7 @@ class World:
 
     @property
     def authorizer(self) -> Authorizer:
-        return self.applier.authorizer
+        return self.state.authorizer
 
     def caller(self, user: str = "u") -> Caller:
         return Caller(user, self.auth.revision)

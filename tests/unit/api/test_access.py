@@ -11,7 +11,10 @@ from raftkv.api import access
 from raftkv.api.access import RULES, Rule
 from raftkv.api.call_checks import with_call_checks
 from raftkv.auth import Caller
+from raftkv.auth.tokens import SimpleTokens
+from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.replica.authentication import apply_login
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context, Kind, Method
 from tests.unit.replica.idle import idle_replica
@@ -25,14 +28,14 @@ class World:
 
     def __init__(self, replica: Replica | None = None) -> None:
         self.replica = replica or run(idle_replica())
-        self.auth, self.node = self.replica.auth, self.replica.node
+        self.auth, self.node = self.replica.state.auth, self.replica.node
         for user in ("root", "ann"):
             self.auth.user_add(pb.AuthUserAddRequest(name=user), b"")
         self.auth.user_grant_role("root", "root")
         self.identified = 0
         self.stale = 0
         self.node.leader = 1
-        self.replica.authenticator.identify = self._identify  # type: ignore[method-assign]
+        self.replica.api.authenticator.identify = self._identify  # type: ignore[method-assign]
 
     async def _identify(self, metadata: Mapping[str, str], certificate_user: str = "") -> Caller | None:
         self.identified += 1
@@ -54,14 +57,14 @@ async def caller_name(request: bytes, context: Context) -> bytes:
 
 def test_no_caller_is_authenticated_while_authentication_is_disabled() -> None:
     world = World()
-    method = with_call_checks(world.replica, RANGE, Method.unary(caller_name))
+    method = with_call_checks(world.replica.api, RANGE, Method.unary(caller_name))
     assert run(method.handler(b"", context("ann"))) == b""
     assert not world.identified
 
 
 def test_every_caller_is_authenticated_once_authentication_is_enabled() -> None:
     world = World()
-    method = with_call_checks(world.replica, RANGE, Method.unary(caller_name))
+    method = with_call_checks(world.replica.api, RANGE, Method.unary(caller_name))
     world.auth.enable()
     assert run(method.handler(b"", context("ann"))) == b"ann"
     with pytest.raises(errors.UserEmpty):
@@ -71,7 +74,7 @@ def test_every_caller_is_authenticated_once_authentication_is_enabled() -> None:
 def test_logging_in_requires_no_token() -> None:
     world = World()
     world.auth.enable()
-    assert run(with_call_checks(world.replica, LOGIN, Method.unary(caller_name)).handler(b"", context())) == b""
+    assert run(with_call_checks(world.replica.api, LOGIN, Method.unary(caller_name)).handler(b"", context())) == b""
 
 
 @pytest.mark.parametrize("path", [path for path, rule in RULES.items() if rule is Rule.ROOT])
@@ -84,7 +87,7 @@ def test_methods_for_root_do_not_start_for_other_users(path: str) -> None:
         started.append(request)
         return b""
 
-    method = with_call_checks(world.replica, path, Method.unary(handler))
+    method = with_call_checks(world.replica.api, path, Method.unary(handler))
     with pytest.raises(errors.PermissionDenied):
         run(method.handler(b"", context("ann")))
     with pytest.raises(errors.UserEmpty):
@@ -134,9 +137,9 @@ def test_every_kind_of_method_is_checked_by_its_rule_or_refused_at_start(
     supported = unchecked if kind is Kind.BIDI else kind is not Kind.CLIENT_STREAM and rule is not Rule.EACH_REQUEST
     if not supported:
         with pytest.raises(RuntimeError, match=r"cannot enforce the rule|no interceptor for Handler\."):
-            with_call_checks(world.replica, RANGE, handler.method(kind))
+            with_call_checks(world.replica.api, RANGE, handler.method(kind))
         return
-    method = with_call_checks(world.replica, RANGE, handler.method(kind))
+    method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
     assert method.kind is kind
     if unchecked:
         run(call_method(method, ""))
@@ -152,8 +155,8 @@ def test_every_kind_of_method_is_checked_by_its_rule_or_refused_at_start(
 def test_a_learner_refuses_calls_of_every_kind(kind: Kind, monkeypatch: pytest.MonkeyPatch) -> None:
     world, handler = World(), Handler()
     monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
-    method = with_call_checks(world.replica, RANGE, handler.method(kind))
-    world.replica.learner = True
+    method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
+    world.replica.parts.conf_changes.learner = True
     with pytest.raises(errors.NotSupportedForLearner):
         run(call_method(method, ""))
     assert not handler.started
@@ -166,7 +169,7 @@ def requiring_leader() -> Context:
 def test_a_unary_call_that_requires_a_leader_is_refused_without_one(monkeypatch: pytest.MonkeyPatch) -> None:
     world, handler = World(), Handler()
     monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
-    method = with_call_checks(world.replica, RANGE, handler.method(Kind.UNARY))
+    method = with_call_checks(world.replica.api, RANGE, handler.method(Kind.UNARY))
     world.node.leader = 0
     with pytest.raises(errors.NoLeader):
         run(method.handler(b"", requiring_leader()))
@@ -184,14 +187,14 @@ def test_a_stream_that_requires_a_leader_waits_for_one_and_is_checked_then(
     async def scenario() -> None:
         world, handler = World(await idle_replica()), Handler()
         monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
-        method = with_call_checks(world.replica, RANGE, handler.method(kind))
+        method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
         for learner in (False, True):
-            world.node.leader, world.replica.learner = 0, False
+            world.node.leader, world.replica.parts.conf_changes.learner = 0, False
             answer = asyncio.ensure_future(anext(method.handler(b"", requiring_leader())))
             await asyncio.sleep(0)
             assert not answer.done()
-            world.node.leader, world.replica.learner = 1, learner
-            world.replica.leadership.changed(1)
+            world.node.leader, world.replica.parts.conf_changes.learner = 1, learner
+            world.replica.api.leadership.changed(1)
             if learner:
                 with pytest.raises(errors.NotSupportedForLearner):
                     await answer
@@ -214,7 +217,7 @@ def test_a_call_is_retried_after_users_or_roles_change() -> None:
         world.auth.permissions(access.caller(context))
         return b"done"
 
-    method = with_call_checks(world.replica, RANGE, Method.unary(handler))
+    method = with_call_checks(world.replica.api, RANGE, Method.unary(handler))
     assert run(method.handler(b"", context("ann"))) == b"done"
     assert seen == [seen[0], seen[0] + 1, seen[0] + 2]
 
@@ -229,7 +232,7 @@ def test_a_token_with_an_old_auth_revision_is_refused() -> None:
         return b""
 
     with pytest.raises(errors.AuthOldRevision):
-        run(with_call_checks(world.replica, RANGE, Method.unary(handler)).handler(b"", context("ann")))
+        run(with_call_checks(world.replica.api, RANGE, Method.unary(handler)).handler(b"", context("ann")))
 
 
 def test_closing_a_stream_closes_its_handler() -> None:
@@ -246,7 +249,7 @@ def test_closing_a_stream_closes_its_handler() -> None:
             held.clear()
 
     async def main() -> None:
-        method = with_call_checks(world.replica, "/v3lockpb.Lock/Lock", Method.server_stream(handler))
+        method = with_call_checks(world.replica.api, "/v3lockpb.Lock/Lock", Method.server_stream(handler))
         answers = method.handler(b"", context("ann"))
         assert await anext(answers) == b"1"
         assert held
@@ -258,24 +261,21 @@ def test_closing_a_stream_closes_its_handler() -> None:
 
 def test_a_login_fails_if_users_change_before_it_is_applied() -> None:
     """The password may change before the log entry is applied."""
-    world = World()
+    tokens = SimpleTokens(300.0, lambda: 0.0)
+    world = World(run(idle_replica(tokens=tokens)))
     world.auth.enable()
 
     async def main() -> None:
-        from raftkv.pb import log_pb2
-
-        authority = world.replica.authenticator
-        tokens = authority._tokens
         request = log_pb2.LogIn(name="ann", token_prefix="x", revision=world.auth.revision)
-        assert authority.logged_in(request, 7) == "x.7"
+        assert apply_login(world.auth, tokens, request, 7) == "x.7"
         assert tokens.user("x.7") == "ann"
         world.auth.user_change_password("ann", b"other")
         assert tokens.user("x.7") is None
         with pytest.raises(errors.AuthOldRevision):
-            authority.logged_in(request, 8)
+            apply_login(world.auth, tokens, request, 8)
         world.auth.disable()
         with pytest.raises(errors.AuthNotEnabled):
-            authority.logged_in(request, 9)
+            apply_login(world.auth, tokens, request, 9)
         assert not len(tokens)
 
     run(main())

@@ -10,10 +10,12 @@ from raftkv import errors
 from raftkv.api.kv import KVService
 from raftkv.api.messages import RequestLimits
 from raftkv.backup.memory import MemoryBackend
+from raftkv.lease import LeaseStore
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.read_scheduler import MAX_LARGE_READS, ReadScheduler
 from raftkv.replica.replica import Replica
+from raftkv.replica.state import set_applied_position
 from raftkv.rpc import Context
 from raftkv.steps import LARGE, Steps
 from tests.support import virtual
@@ -42,7 +44,7 @@ class World:
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
-        self.service = KVService(replica, RequestLimits())
+        self.service = KVService(replica.api, RequestLimits())
 
     def range(self, request: pb.RangeRequest) -> "asyncio.Task[pb.RangeResponse]":
         async def call() -> pb.RangeResponse:
@@ -66,7 +68,7 @@ def scenario(test: Callable[[World], Awaitable[None]]) -> Callable[[Path], None]
         async def main() -> None:
             replica = await leading_replica(tmp_path, filled(), read_budget=100, apply_budget=10)
             await test(World(replica))
-            assert not replica.store._readers
+            assert not replica.state.store._readers
 
         virtual.run(main())
 
@@ -87,7 +89,7 @@ async def test_small_reads_do_not_wait_for_large_ones(world: World) -> None:
 
 @scenario
 async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(world: World) -> None:
-    store = world.replica.store
+    store = world.replica.state.store
     revision, expected = store.revision, pb.RangeResponse.FromString(b"".join(store.range(ALL)))
     reads = [world.range(ALL) for _ in range(2 * MAX_LARGE_READS)]
     await asyncio.sleep(0)
@@ -96,7 +98,7 @@ async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(w
     await world.service.compact(pb.CompactionRequest(revision=store.revision).SerializeToString(), CONTEXT)
     for response in await asyncio.gather(*reads):
         assert (response.header.revision, response.kvs, response.count) == (revision, expected.kvs, KEYS)
-    await world.replica.compaction.wait()
+    await world.replica.parts.compaction.wait()
     assert store.counts.compacted == 2 * KEYS
 
 
@@ -106,7 +108,7 @@ async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
     await asyncio.sleep(0)
     other = filled(b"other")
     other.put(pb.PutRequest(key=b"z"))
-    world.replica.store.replace(other)
+    world.replica.state.store.replace(other)
     response = await read
     assert response.header.revision == other.revision
     assert [kv.value for kv in response.kvs] == [b"other"] * KEYS
@@ -115,7 +117,7 @@ async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
 @scenario
 async def test_cancelled_reads_end(world: World) -> None:
     reads = [world.range(ALL) for _ in range(5)]
-    while not world.replica.scheduler._waiting:
+    while not world.replica.api.scheduler._waiting:
         await asyncio.sleep(0)
     for read in reads[:-1]:
         read.cancel()
@@ -126,7 +128,7 @@ async def test_cancelled_reads_end(world: World) -> None:
 async def test_reads_end_when_the_member_fails(world: World) -> None:
     read = world.range(ALL)
     await asyncio.sleep(0)
-    world.replica.fail(OSError("the log cannot be written"))
+    world.replica.lifecycle.fail(OSError("the log cannot be written"))
     with pytest.raises(errors.Stopped):
         await read
 
@@ -134,14 +136,14 @@ async def test_reads_end_when_the_member_fails(world: World) -> None:
 @scenario
 async def test_no_part_of_an_entry_is_applied_while_a_compare_pauses(world: World) -> None:
     """A flush at that moment would store writes of an entry that is applied again after a crash."""
-    applier, store = world.replica.applier, world.replica.store
+    state, store = world.replica.state, world.replica.state.store
     requests = [[put(b"before")], [put(b"guarded")], [put(b"k000001")]]
     calls = [world.txn(pb.TxnRequest(compare=[UNCHANGED] * (n == 1), success=ops)) for n, ops in enumerate(requests)]
-    revisions, pauses = {applier.index: store.revision}, 0
+    revisions, pauses = {state.index: store.revision}, 0
     while not all(call.done() for call in calls):
         await asyncio.sleep(0)
-        pauses += applier.paused
-        assert revisions.setdefault(applier.index, store.revision) == store.revision
+        pauses += state.paused
+        assert revisions.setdefault(state.index, store.revision) == store.revision
     assert pauses > 10
     assert [(call.result().succeeded, call.result().header.revision - KEYS) for call in calls] == [
         (True, 2),
@@ -152,12 +154,14 @@ async def test_no_part_of_an_entry_is_applied_while_a_compare_pauses(world: Worl
 
 @scenario
 async def test_a_snapshot_discards_a_paused_compare(world: World) -> None:
-    applier = world.replica.applier
+    state = world.replica.state
     call = world.txn(pb.TxnRequest(compare=[UNCHANGED], success=[put(b"guarded")]))
-    while not applier.paused:
+    while not state.paused:
         await asyncio.sleep(0)
-    world.replica.store.put(pb.PutRequest(key=b"k000000"))
-    applier.load()
+    newer = filled()
+    newer.put(pb.PutRequest(key=b"k000000"))
+    set_applied_position(newer, state.index, state.term)
+    state.restore(newer, LeaseStore(newer))
     assert not (await call).succeeded
 
 
@@ -168,7 +172,7 @@ async def test_the_ranges_of_a_write_do_not_delay_later_writes(world: World) -> 
     await asyncio.sleep(0)
     await world.txn(pb.TxnRequest(success=[put(b"k-later")]))
     assert not call.done()
-    assert not world.replica.proposals, "an applied proposal must not be proposed again in a later term"
+    assert not world.replica.parts.proposals, "an applied proposal must not be proposed again in a later term"
     before, _, between, _ = (await call).responses
     assert (len(before.response_range.kvs), len(between.response_range.kvs)) == (KEYS, KEYS + 1)
 
@@ -197,7 +201,7 @@ def test_the_number_of_large_responses_in_progress_is_limited() -> None:
 async def test_the_compares_of_concurrent_writes_do_not_add_up_in_one_iteration(world: World) -> None:
     """Each compare decodes a value that may have a megabyte, and an entry may hold a thousand transactions."""
     request = pb.TxnRequest(compare=[pb.Compare(key=b"a")] * 60, success=[put(b"b")])
-    calls, counts = [world.txn(request) for _ in range(50)], world.replica.store.counts
+    calls, counts = [world.txn(request) for _ in range(50)], world.replica.state.store.counts
     while not all(call.done() for call in calls):
         before = counts.ranges
         await asyncio.sleep(0)
@@ -210,7 +214,7 @@ async def test_the_filtered_gets_of_a_write_are_read_in_steps(world: World) -> N
     """Unlike a plain get, each decodes its key and counts the changes that follow it."""
     get = pb.RequestOp(request_range=pb.RangeRequest(key=b"k000000", min_mod_revision=1))
     call = world.txn(pb.TxnRequest(success=[*[get] * 120, put(b"a")]))
-    while world.replica.store.newest(b"a") is None:
+    while world.replica.state.store.newest(b"a") is None:
         await asyncio.sleep(0)
     for _ in range(10):
         await asyncio.sleep(0)

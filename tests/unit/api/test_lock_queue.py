@@ -15,17 +15,17 @@ from raftkv.api.election import ElectionService
 from raftkv.api.lease import LeaseService
 from raftkv.api.lock import EXPIRED, LockService
 from raftkv.api.messages import RequestLimits
-from raftkv.auth import AuthStore, Caller
+from raftkv.auth import Caller
 from raftkv.backup.memory import MemoryBackend
-from raftkv.lease import LeaseStore
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2, v3election_pb2, v3lock_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica import proposals as p
-from raftkv.replica.apply import Applier, HeaderEncoder
+from raftkv.replica.api import ReplicaApi
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.read_scheduler import READ_BUDGET, ReadScheduler
-from raftkv.replica.replica import Replica
+from raftkv.replica.state import ReplicatedState
 from raftkv.rpc import Context
 from raftkv.status import StatusError
 from raftkv.watch import Hub, WatchStream
@@ -50,22 +50,22 @@ class Member:
             rng=random.Random(7),
             max_bytes=max_watch_bytes,
         )
-        self.applier = self._applier(self.store)
-        self.auth = self.applier.auth
+        self.state = self._state(self.store)
         self.proposed = asyncio.Event()
-        self.quota = 1 << 30
+        self.quota_bytes = 1 << 30
         self.scheduler = ReadScheduler()
-        self.leases = SimpleNamespace(min_ttl_seconds=2, store=SimpleNamespace(exists=lambda lease_id: False))
+        self.leases = SimpleNamespace(min_ttl_seconds=2)
+        self.consensus = self.status = self.quota = self
 
-    def _applier(self, store: Store) -> Applier:
-        return Applier(store, AuthStore(store), LeaseStore(store), Membership(store), self.proposals, self.headers)
+    def _state(self, store: Store) -> ReplicatedState:
+        return ReplicatedState(store, Membership(store), self.proposals, self.headers)
 
     def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
         self.proposed.set()
         return self.proposals.add(self.proposals.prepare(operation, request, caller))
 
     async def admit(self, cost_bytes: int) -> None:
-        if cost_bytes > self.quota:
+        if cost_bytes > self.quota_bytes:
             raise errors.NoSpace
 
     def header(self, revision: int) -> bytes:
@@ -77,7 +77,7 @@ class Member:
     def commit(self) -> None:
         batches: list[bytes] = []
         self.proposals.hand_over(1, 1 << 20, batches.append)
-        self.applier.apply([Entry(1, self.applier.index + 1, EntryKind.NORMAL, batches[0])])
+        self.state.apply([Entry(1, self.state.index + 1, EntryKind.NORMAL, batches[0])])
         self.hub.notify()
         self.proposed.clear()
 
@@ -90,7 +90,7 @@ class Member:
         """Replace the store, as installing a snapshot does."""
         self.store = store
         self.hub.replace_store(store)
-        self.applier = self._applier(store)
+        self.state = self._state(store)
 
     def use_up_watch_limit(self, most: int) -> None:
         """Create watchers until the limit is reached, then fail if more than `most` others are opened."""
@@ -107,8 +107,8 @@ class Member:
 
         self.hub.open = opened  # type: ignore[method-assign]
 
-    def replica(self) -> Replica:
-        return cast(Replica, self)
+    def replica(self) -> ReplicaApi:
+        return cast(ReplicaApi, self)
 
 
 def bounded(main: Coroutine[Any, Any, None]) -> None:
@@ -211,7 +211,7 @@ async def test_observe_continues_after_a_compaction(member: Member) -> None:
 @scenario
 async def test_a_full_store_refuses_leases_locks_and_campaigns(member: Member) -> None:
     await member.do("lease_grant", rpc_pb2.LeaseGrantRequest(ID=A, TTL=60))
-    member.quota = 10
+    member.quota_bytes = 10
     key = v3election_pb2.LeaderKey(key=b"n/a", rev=1)
     lock, election = LockService(member.replica(), RequestLimits()), ElectionService(member.replica(), RequestLimits())
     with pytest.raises(errors.NoSpace):

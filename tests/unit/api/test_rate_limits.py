@@ -10,7 +10,7 @@ import pytest
 from raftkv import errors
 from raftkv.api.rate_limits import with_rate_limit
 from raftkv.auth import Caller
-from raftkv.replica.replica import Replica
+from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context, Method
 from raftkv.rpc.rate_limits import RateLimiter, parse_rate
 from raftkv.status import Code, StatusError
@@ -30,7 +30,7 @@ def context(address: str, *, user: str = "", certificate: str = "") -> Context:
 
 def test_callers_are_identified_by_user_then_certificate_then_address() -> None:
     rates = RateLimiter([parse_rate("*=1e-6:1")], lambda: 0.0)
-    method = with_rate_limit(cast(Replica, None), PUT, Method.unary(handler), rates)
+    method = with_rate_limit(cast(ReplicaApi, None), PUT, Method.unary(handler), rates)
 
     async def call(context: Context) -> bool:
         try:
@@ -58,7 +58,7 @@ def test_a_method_without_a_limit_is_returned_unchanged() -> None:
     method = Method.unary(handler)
     for path, rule in ((PUT, "*/Range=1"), ("/etcdserverpb.Lease/LeaseRevoke", "*=1")):
         rates = RateLimiter([parse_rate(rule)], lambda: 0.0, ("LeaseRevoke",))
-        assert with_rate_limit(cast(Replica, None), path, method, rates) is method
+        assert with_rate_limit(cast(ReplicaApi, None), path, method, rates) is method
 
 
 def test_a_call_with_streamed_responses_counts_once() -> None:
@@ -67,7 +67,9 @@ def test_a_call_with_streamed_responses_counts_once() -> None:
         yield b"2"
 
     rates = RateLimiter([parse_rate("*=1e-6:1")], lambda: 0.0)
-    method = with_rate_limit(cast(Replica, None), "/etcdserverpb.KV/RangeStream", Method.server_stream(answers), rates)
+    method = with_rate_limit(
+        cast(ReplicaApi, None), "/etcdserverpb.KV/RangeStream", Method.server_stream(answers), rates
+    )
 
     async def scenario() -> None:
         assert [one async for one in method.handler(b"", context("h"))] == [b"1", b"2"]
@@ -96,9 +98,9 @@ def test_each_request_of_a_stream_counts_for_its_user_or_address(known: bool) ->
             yield b"x"
 
     async def scenario() -> None:
-        replica = SimpleNamespace(auth=SimpleNamespace(enabled=True), authenticator=Authority())
+        replica = SimpleNamespace(state=SimpleNamespace(auth=SimpleNamespace(enabled=True)), authenticator=Authority())
         rates = RateLimiter([parse_rate("*=1e-6:2")], lambda: 0.0)
-        method = with_rate_limit(cast(Replica, replica), "/etcdserverpb.Watch/Watch", Method.bidi(each), rates)
+        method = with_rate_limit(cast(ReplicaApi, replica), "/etcdserverpb.Watch/Watch", Method.bidi(each), rates)
         answers = method.handler(requests(), context("10.0.0.1"))
         assert [await anext(answers), await anext(answers)] == [b"x", b"x"]
         with pytest.raises(StatusError, match="of ann are" if known else "of 10.0.0.1 are"):
@@ -110,4 +112,4 @@ def test_each_request_of_a_stream_counts_for_its_user_or_address(known: bool) ->
 def test_client_streams_cannot_be_limited() -> None:
     rates = RateLimiter([parse_rate("*=1")], lambda: 0.0)
     with pytest.raises(RuntimeError, match="no interceptor for handler, a client stream method"):
-        with_rate_limit(cast(Replica, None), PUT, Method.client_stream(handler), rates)
+        with_rate_limit(cast(ReplicaApi, None), PUT, Method.client_stream(handler), rates)

@@ -167,14 +167,14 @@ def test_pr_22386_permissions_are_checked_during_an_alarm(
 ) -> None:
     world = World()
     if alarm != pb.NONE:
-        world.applier.alarms.apply(pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, memberID=1, alarm=alarm))
+        world.state.alarms.apply(pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, memberID=1, alarm=alarm))
     proposals = [log_pb2.Proposal(id=1, delete_range=pb.DeleteRangeRequest(key=b"own", range_end=b"\0"))]
     proposals.append(log_pb2.Proposal(id=2, lease_revoke=pb.LeaseRevokeRequest(ID=1)))
     proposals.append(log_pb2.Proposal(id=3, auth_disable=pb.AuthDisableRequest()))
     for proposal in proposals:
         forge(proposal)
     revision = world.store.revision
-    world.applier.apply([Entry(1, 1, EntryKind.NORMAL, log_pb2.Batch(proposals=proposals).SerializeToString())])
+    world.state.apply([Entry(1, 1, EntryKind.NORMAL, log_pb2.Batch(proposals=proposals).SerializeToString())])
     assert world.store.revision == revision
     assert world.auth.enabled
     assert world.leases.get(1) is not None
@@ -208,10 +208,10 @@ def test_pr_22139_puts_in_nested_transactions_count_towards_the_quota(depth: int
     assert put_cost(deep(put, depth, failure=failure)) == put_cost(pb.TxnRequest(success=[put])) > 10_000
     world = World()
     full = pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, memberID=1, alarm=pb.NOSPACE)
-    world.applier.alarms.apply(full)
+    world.state.alarms.apply(full)
     revision = world.store.revision
     proposal = log_pb2.Proposal(id=1, txn=deep(put, depth, failure=failure))
     proposal.caller.user, proposal.caller.revision = "u", world.auth.revision
     entry = Entry(1, 1, EntryKind.NORMAL, log_pb2.Batch(proposals=[proposal]).SerializeToString())
-    world.applier.apply([entry])
+    world.state.apply([entry])
     assert world.store.revision == revision

@@ -18,8 +18,8 @@ from raftkv.lease import LeaseStore
 from raftkv.mvcc import LEASES, REVISIONS, LmdbBackend, Store
 from raftkv.pb import auth_pb2, log_pb2, rpc_pb2
 from raftkv.replica.alarms import Alarms
-from raftkv.replica.apply import set_applied_position
 from raftkv.replica.membership import Membership
+from raftkv.replica.state import set_applied_position
 from raftkv.status import StatusError
 from tests.unit.mvcc.requests import Requests
 

@@ -10,19 +10,19 @@ import pytest
 from raftkv import errors
 from raftkv.gateway import HealthChecks, Router, client_pages, metrics_pages
 from raftkv.http.asgi import CERTIFICATE_USER
-from raftkv.raft import ConfState
 
 
 class HealthReplica:
     """The parts of a replica that the health checks use."""
 
     def __init__(self) -> None:
-        self.node = SimpleNamespace(id=1, leader=1, conf_state=ConfState(voters=(1, 2), learners=(3,)))
-        self.store = SimpleNamespace(range=lambda request: [])
+        self.status = SimpleNamespace(leader=1, learner=False, disk_problem="")
         self.active_alarms: list[str] = []
-        self.alarms = SimpleNamespace(names=lambda: self.active_alarms)
+        self.state = SimpleNamespace(
+            store=SimpleNamespace(range=lambda request: []), alarms=SimpleNamespace(names=lambda: self.active_alarms)
+        )
+        self.consensus = self
         self.stuck: Exception | None = None
-        self.disk = SimpleNamespace(problem="")
 
     async def linearizable(self) -> None:
         if self.stuck is not None:
@@ -35,7 +35,7 @@ class Site:
     def __init__(self, *, debug: bool = False, origins: tuple[str, ...] = ("*",)) -> None:
         self.server = HealthReplica()
         self.alarms = self.server.active_alarms
-        self.checks = HealthChecks(self.server)  # type: ignore[arg-type]
+        self.checks = HealthChecks(lambda: self.server)  # type: ignore[arg-type,return-value]
         self.client = Router(
             client_pages(self.checks, lambda: b"metrics\n", debug=debug), gateway=self._gateway, origins=origins
         )
@@ -77,7 +77,7 @@ def test_health_has_the_json_of_etcd() -> None:
 
 def test_health_without_a_leader() -> None:
     site = Site()
-    site.server.node.leader = 0
+    site.server.status.leader = 0
     assert site.get("/health") == (503, b'{"health":"false","reason":"RAFT NO LEADER"}\n')
     assert site.get("/health?serializable=true") == (200, b'{"health":"true","reason":""}')
     assert site.get("/health?serializable=TRUE")[0] == 503
@@ -94,7 +94,7 @@ def test_health_when_reads_time_out() -> None:
 def test_alarms_make_a_member_unhealthy_unless_they_are_excluded() -> None:
     site = Site()
     site.alarms.append("NOSPACE")
-    site.server.node.leader = 0
+    site.server.status.leader = 0
     assert site.get("/health") == (503, b'{"health":"false","reason":"ALARM NOSPACE"}\n')
     assert site.get("/health?exclude=nospace")[0] == 503
     assert site.get("/health?exclude=CORRUPT&exclude=NOSPACE&serializable=true")[0] == 200
@@ -143,7 +143,7 @@ def test_a_member_that_cannot_read_is_live_but_not_ready() -> None:
 
 def test_a_member_with_a_stalled_disk_is_live_but_not_ready() -> None:
     site = Site()
-    site.server.disk.problem = "the disk is stalled"
+    site.server.status.disk_problem = "the disk is stalled"
     failed = b"[-]linearizable_read failed: raftkv: the disk is stalled\n"
     status, body = site.get("/readyz")
     assert (status, failed in body) == (503, True)
@@ -157,7 +157,7 @@ def test_corruption_and_learners_are_not_ready() -> None:
     assert site.get("/readyz/data_corruption") == (503, b"[-]data_corruption failed: alarm activated: CORRUPT\n\n")
     site.alarms.remove("CORRUPT")
     assert site.get("/readyz")[0] == 200
-    site.server.node.id = 3
+    site.server.status.learner = True
     assert site.get("/readyz/non_learner") == (503, b"[-]non_learner failed: not supported for learner\n\n")
 
 

@@ -11,7 +11,7 @@ from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Config, HardState, RaftNode
-from raftkv.replica.apply import HeaderEncoder
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
@@ -28,7 +28,7 @@ def idle_proposals(member_id: int = 1) -> Proposals:
     return Proposals(loop, member_id, random.Random(1), timeout_seconds=5.0)
 
 
-async def idle_replica() -> Replica:
+async def idle_replica(**options: Any) -> Replica:
     """Return a replica with an empty store and without a log, which must not be started."""
     store, rng = Store(MemoryBackend()), random.Random(1)
     membership = Membership(store)
@@ -40,7 +40,7 @@ async def idle_replica() -> Replica:
         membership=membership,
         headers=HeaderEncoder(1, 1),
         ports=make_ports(rng),
-        options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
+        options=ReplicaOptions(tick_seconds=1.0, election_ticks=10, **options),
     )
 
 
@@ -63,5 +63,5 @@ async def leading_replica(directory: Path, store: Store, **options: Any) -> Repl
         options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, **options),
     )
     replica.start()
-    await replica.linearizable()
+    await replica.api.consensus.linearizable()
     return replica

@@ -1,19 +1,19 @@
 """Members that apply one log, each with its own lessor. Consensus is replaced by a list of entries.
 
-Store, leases, lessor and applier are real. `World` chooses the leader, commits entries and controls the time.
+Store, leases, lessor and state are real. `World` chooses the leader, commits entries and controls the time.
 """
 
 from collections.abc import Sequence
 from typing import cast
 
-from raftkv.auth import AuthStore
 from raftkv.backup.memory import MemoryBackend
-from raftkv.lease import LeaseStore, Lessor
+from raftkv.lease import Lessor
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
-from raftkv.replica.apply import Applier, HeaderEncoder
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
+from raftkv.replica.state import ReplicatedState
 from raftkv.status import StatusError
 from tests.unit.replica.idle import idle_proposals
 
@@ -27,11 +27,11 @@ class Member:
         self.time = 0.0
         self.store = Store(MemoryBackend())
         self.lessor = Lessor(clock=lambda: self.time, slack_seconds=SLACK)
-        self.leases = LeaseStore(self.store, self.lessor)
         self.proposals = proposals = idle_proposals(member_id)
-        self.applier = Applier(
-            self.store, AuthStore(self.store), self.leases, Membership(self.store), proposals, HeaderEncoder(1, 1)
+        self.state = ReplicatedState(
+            self.store, Membership(self.store), proposals, HeaderEncoder(1, 1), lease_observer=self.lessor
         )
+        self.leases = self.state.leases
 
 
 class World:
@@ -53,7 +53,7 @@ class World:
             member.time += seconds
 
     def catch_up(self, member: Member) -> None:
-        member.applier.apply(self.log[member.applier.index :])
+        member.state.apply(self.log[member.state.index :])
 
     def elect(self, position: int, *, start_timers: bool = True) -> None:
         """Start a new term. The old leader does not learn of it."""

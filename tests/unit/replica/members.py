@@ -12,8 +12,8 @@ from raftkv.raft import (
     Message,
     RaftNode,
 )
-from raftkv.replica.apply import HeaderEncoder
 from raftkv.replica.background import Blocking
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.replica import Replica

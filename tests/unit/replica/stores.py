@@ -2,16 +2,15 @@
 
 from pathlib import Path
 
-from raftkv.auth import AuthStore
-from raftkv.lease import LeaseStore
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.mvcc.encoding import decode_kv
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, InstallSnapshot
 from raftkv.replica import snapshot_files as snapshots
-from raftkv.replica.apply import Applier, HeaderEncoder
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.snapshot_files import SnapshotReceiver, StoreCopy, copy_store
+from raftkv.replica.state import ReplicatedState
 from tests.unit.replica.idle import idle_proposals
 
 OLD, NEW = 3, 40
@@ -24,14 +23,14 @@ def make_store(directory: Path, entries: int, term: int) -> None:
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
     proposals = idle_proposals()
-    applier = Applier(store, AuthStore(store), LeaseStore(store), membership, proposals, HeaderEncoder(1, 1))
+    state = ReplicatedState(store, membership, proposals, HeaderEncoder(1, 1))
     grant = log_pb2.Proposal(lease_grant=rpc_pb2.LeaseGrantRequest(ID=9, TTL=60))
     puts = [
         log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k%d" % number, value=b"%d" % term, lease=9 * (number == 2)))
         for number in range(2, entries + 1)
     ]
     batches = [log_pb2.Batch(proposals=[proposal]).SerializeToString() for proposal in (grant, *puts)]
-    applier.apply([Entry(term, index, EntryKind.NORMAL, data) for index, data in enumerate(batches, 1)])
+    state.apply([Entry(term, index, EntryKind.NORMAL, data) for index, data in enumerate(batches, 1)])
     flush = store.begin_flush()
     assert flush is not None
     flush.write()

@@ -4,7 +4,7 @@ import pytest
 
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
-from raftkv.replica import apply
+from raftkv.replica import state
 from tests.unit.replica.lease_world import World
 
 LEASE = 7
@@ -12,7 +12,7 @@ LEASE = 7
 
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch) -> World:
-    monkeypatch.setattr(apply, "LONG_KEYS", 3)
+    monkeypatch.setattr(state, "LONG_KEYS", 3)
     world = World(2)
     world.grant(LEASE, 60)
     for key in (b"a", b"b", b"c"):
@@ -40,10 +40,10 @@ def test_entries_that_delete_many_keys_wait_and_so_do_all_later_ones(
     entries = [Entry(1, index, EntryKind.NORMAL, data) for index, data in enumerate(batches, first)]
     member = world.members[1]
     before = member.store.revision
-    applied = member.applier.apply(entries, until_long=True)
+    applied = member.state.apply(entries, until_long=True)
     assert applied == (1 if long else 3)
-    assert member.applier.index == first + applied - 1
+    assert member.state.index == first + applied - 1
     if long:
         assert member.store.revision == before + 1
-    assert member.applier.apply(entries[applied:]) == len(entries) - applied
+    assert member.state.apply(entries[applied:]) == len(entries) - applied
     assert member.store.revision == before + (2 if proposal.lease_revoke.ID == 8 else 3)

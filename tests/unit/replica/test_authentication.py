@@ -12,8 +12,7 @@ from raftkv.auth import AuthStore, Caller, passwords
 from raftkv.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.pb import log_pb2
 from raftkv.replica import authentication as module
-from raftkv.replica.authentication import Authenticator
-from raftkv.replica.replica import Replica
+from raftkv.replica.authentication import Authenticator, apply_login
 
 KEY = b"a secret of at least sixty-four bytes, the minimum length for HS512"
 
@@ -25,9 +24,14 @@ class World:
         hashed = passwords.decode_hash(passwords.hash_password("right", 4))
         self.store = SimpleNamespace(enabled=True, revision=7, password_hash={"ann": hashed}.get)
         self.work: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
-        self.options = SimpleNamespace(bcrypt_cost=4)
-        self.ports = SimpleNamespace(auth_threads=lambda work, done: self.work.append((work, done)))
-        self.authenticator = Authenticator(cast(Replica, self), cast(AuthStore, self.store), tokens)
+        self.authenticator = Authenticator(
+            cast(AuthStore, self.store),
+            tokens,
+            propose=self.propose,
+            linearizable=self.linearizable,
+            threads=lambda work, done: self.work.append((work, done)),
+            bcrypt_cost=4,
+        )
 
     def linearizable(self) -> "asyncio.Future[None]":
         done = asyncio.get_running_loop().create_future()
@@ -85,8 +89,15 @@ def test_a_login_fails_if_users_changed_before_it_is_applied() -> None:
     async def scenario() -> None:
         world = World(simple())
         with pytest.raises(errors.AuthOldRevision):
-            world.authenticator.logged_in(log_pb2.LogIn(name="ann", token_prefix="p", revision=6), 5)
-        assert world.authenticator.logged_in(log_pb2.LogIn(name="ann", token_prefix="p", revision=7), 5) == "p.5"
+            apply_login(
+                cast(AuthStore, world.store), simple(), log_pb2.LogIn(name="ann", token_prefix="p", revision=6), 5
+            )
+        assert (
+            apply_login(
+                cast(AuthStore, world.store), simple(), log_pb2.LogIn(name="ann", token_prefix="p", revision=7), 5
+            )
+            == "p.5"
+        )
 
     asyncio.run(scenario())
 

@@ -1,17 +1,17 @@
 """Automatic compaction, in virtual time."""
 
 import asyncio
-from types import SimpleNamespace
 from typing import cast
 
 import pytest
 
 from raftkv import errors
 from raftkv.auth import Caller
+from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Role
-from raftkv.replica.compaction import compact_automatically
-from raftkv.replica.replica import Replica
+from raftkv.replica.compaction import AutoCompactor
+from raftkv.replica.protocols import Proposer, RaftView
 from tests.support import virtual
 
 
@@ -25,11 +25,10 @@ class World:
         self.leading = True
         self.error: errors.EtcdError | None = None
         self.frozen: int | None = None
-        self.store = self
 
     @property
-    def node(self) -> SimpleNamespace:
-        return SimpleNamespace(role=Role.LEADER if self.leading else Role.FOLLOWER)
+    def role(self) -> Role:
+        return Role.LEADER if self.leading else Role.FOLLOWER
 
     @property
     def revision(self) -> int:
@@ -45,7 +44,8 @@ class World:
             raise self.error
 
     async def __aenter__(self) -> "World":
-        self._task = asyncio.create_task(compact_automatically(cast(Replica, self), *self.settings))
+        compactor = AutoCompactor(cast(RaftView, self), cast(Store, self), cast(Proposer, self.propose))
+        self._task = asyncio.create_task(compactor.run(*self.settings))
         return self
 
     async def __aexit__(self, *_: object) -> None:

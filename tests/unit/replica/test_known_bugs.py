@@ -5,23 +5,22 @@ import os
 import random
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from raftkv import errors
-from raftkv.auth import AuthStore
-from raftkv.lease import LeaseStore
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, InstallSnapshot, RaftNode
-from raftkv.replica.apply import Applier, HeaderEncoder, applied_position
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import LoadedStore
-from raftkv.replica.snapshot_transfer import SnapshotTransfers
+from raftkv.replica.snapshot_transfer import IncomingSnapshots
+from raftkv.replica.state import ReplicatedState, applied_position
 from raftkv.status import Code, StatusError
 from raftkv.wal import Wal
 from raftkv.wal.disk import OsDisk
@@ -116,21 +115,21 @@ def test_defragmentation_keeps_changes_flushed_at_the_same_time(
     async def scenario() -> None:
         member = Follower(place)
         member.background.held = True
-        defragmenting = asyncio.ensure_future(member.server.flusher.defragment())
+        defragmenting = asyncio.ensure_future(member.server.parts.flusher.defragment())
         await run_iterations()
         ((copying, copied),) = member.background.waiting
         member.background.waiting.clear()
         copying()
         put(member.store, b"meanwhile")
         # The flush must wait for the defragmentation.
-        member.server.flusher.begin()
+        member.server.parts.flusher.begin()
         await run_iterations()
         member.background.held = False
         copied(None)
         await defragmenting
         assert member.store.newest(b"meanwhile") is not None
         put(member.store, b"later")
-        await member.server.flusher.flushed()
+        await member.server.parts.flusher.flushed()
         await member.close()
 
     run(scenario)
@@ -148,16 +147,16 @@ def test_defragmentation_does_not_undo_a_snapshot_installed_at_the_same_time(
         member = Follower(place)
         message, loaded = member.load(leader)
         member.background.held = True
-        defragmenting = asyncio.ensure_future(member.server.flusher.defragment())
+        defragmenting = asyncio.ensure_future(member.server.parts.flusher.defragment())
         await run_iterations()
         copying, copied = member.background.waiting.pop()
         copying()
-        assert await member.server.install(message, loaded)
+        assert await member.server.parts.installer.install(message, loaded)
         copied(None)
         member.background.resume()
         with pytest.raises(errors.Stopped):
             await defragmenting
-        assert member.server.applier.index == 40
+        assert member.server.state.index == 40
         put(member.store, b"after")
         await member.close()
 
@@ -173,10 +172,10 @@ def test_the_log_is_compacted_only_after_the_store_is_flushed(directories: tuple
         member = Follower(directories[0], snapshot_count=10)
         entries = [Entry(TERM, index, EntryKind.NORMAL, b"") for index in range(OLD + 1, 41)]
         member.flushes.held = True
-        member.server.receive(AppendEntries(LEADER, FOLLOWER, TERM, OLD, 1, entries, 40))
+        member.server.inbox.receive(AppendEntries(LEADER, FOLLOWER, TERM, OLD, 1, entries, 40))
         await run_iterations()
-        assert member.server.applier.index == 40
-        member.server.flusher.begin()
+        assert member.server.state.index == 40
+        member.server.parts.flusher.begin()
         await run_iterations()
         assert member.server.node.log.snapshot_index == OLD
         member.flushes.resume()
@@ -198,13 +197,13 @@ def test_an_earlier_flush_does_not_overwrite_the_applied_index_of_a_snapshot(
         message, loaded = member.load(leader)
         member.flushes.held = True
         put(member.store, b"before")
-        member.server.flusher.begin()
-        assert await member.server.install(message, loaded)
+        member.server.parts.flusher.begin()
+        assert await member.server.parts.installer.install(message, loaded)
         member.flushes.resume()
         await run_iterations()
-        assert member.server.applier.index == 40
+        assert member.server.state.index == 40
         put(member.store, b"after")
-        await member.server.flusher.flushed()
+        await member.server.parts.flusher.flushed()
         await member.close()
 
     run(scenario)
@@ -219,12 +218,12 @@ def test_two_snapshots_in_quick_succession_are_both_installed(directories: tuple
         member = Follower(place)
         for source, index in ((leader, 40), (later, 60)):
             message, loaded = member.load(source)
-            assert await member.server.install(message, loaded)
-            assert (member.server.applier.index, member.server.node.log.snapshot_index) == (index, index)
+            assert await member.server.parts.installer.install(message, loaded)
+            assert (member.server.state.index, member.server.node.log.snapshot_index) == (index, index)
             assert member.store.revision == index
         # A late snapshot changes nothing.
         message, loaded = member.load(leader)
-        assert not await member.server.install(message, loaded)
+        assert not await member.server.parts.installer.install(message, loaded)
         loaded.store.backend.close()
         assert member.store.revision == 60
         await member.close()
@@ -241,10 +240,7 @@ def test_a_snapshot_is_refused_while_another_one_arrives(directories: tuple[Path
         copy = copy_of(leader)
         message = InstallSnapshot(LEADER, FOLLOWER, TERM, copy.metadata)
         copy.close()
-        replica = SimpleNamespace(
-            options=SimpleNamespace(data_dir=str(place)), ports=SimpleNamespace(background_thread=Thread().run)
-        )
-        transfers = SnapshotTransfers(cast(Replica, replica))
+        transfers = IncomingSnapshots(install=Mock(), thread=Thread().run, data_dir=str(place))
         first = transfers.begin(message)
         await first.write(b"part")
         with pytest.raises(StatusError) as refused:
@@ -267,11 +263,11 @@ def test_a_flush_contains_the_applied_index_and_the_effects_of_the_same_entry(tm
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
-    applier = Applier(store, AuthStore(store), LeaseStore(store), membership, idle_proposals(), HeaderEncoder(1, 1))
+    state = ReplicatedState(store, membership, idle_proposals(), HeaderEncoder(1, 1))
     for index in range(1, 9):
         put_key = log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k%d" % index))
         batch = log_pb2.Batch(proposals=[put_key]).SerializeToString()
-        applier.apply([Entry(1, index, EntryKind.NORMAL, batch)])
+        state.apply([Entry(1, index, EntryKind.NORMAL, batch)])
         if index % 3 == 2:
             flush = store.begin_flush()
             assert flush is not None
@@ -301,18 +297,18 @@ def test_an_operation_without_keys_advances_the_stored_applied_index(
     operation: log_pb2.Proposal | log_pb2.ConfChange | None, tmp_path: Path
 ) -> None:
     """etcd 11651: after a restart, changes of users and roles were applied again, and members differed unnoticed."""
-    backend, applier = new_member(tmp_path / "store")
-    applier.apply([entry_of(1, operation)])
-    flush(backend, applier)
+    backend, state = new_member(tmp_path / "store")
+    state.apply([entry_of(1, operation)])
+    flush(backend, state)
     assert durable(backend, tmp_path / "copy") == (1, 1, 0)
     backend.close()
 
 
 def test_a_promotion_survives_a_restart(tmp_path: Path) -> None:
     """etcd 19557: after a restart, the member list showed a learner, but the others treated the member as a voter."""
-    backend, applier = new_member(tmp_path / "store")
-    applier.apply([entry_of(1, log_pb2.ConfChange(add=ADDED)), entry_of(2, log_pb2.ConfChange(promote=2))])
-    flush(backend, applier)
+    backend, state = new_member(tmp_path / "store")
+    state.apply([entry_of(1, log_pb2.ConfChange(add=ADDED)), entry_of(2, log_pb2.ConfChange(promote=2))])
+    flush(backend, state)
     backend.close()
     again = LmdbBackend(str(tmp_path / "store"))
     membership = Membership(Store(again))
@@ -324,9 +320,9 @@ def test_a_promotion_survives_a_restart(tmp_path: Path) -> None:
 def test_the_id_of_a_removed_member_is_never_used_again(tmp_path: Path) -> None:
     """This also applies after a restart: a vote or acknowledgement of a removed member must never count for another
     one."""
-    backend, applier = new_member(tmp_path / "store")
-    applier.apply([entry_of(1, log_pb2.ConfChange(add=ADDED)), entry_of(2, log_pb2.ConfChange(remove=2))])
-    flush(backend, applier)
+    backend, state = new_member(tmp_path / "store")
+    state.apply([entry_of(1, log_pb2.ConfChange(add=ADDED)), entry_of(2, log_pb2.ConfChange(remove=2))])
+    flush(backend, state)
     backend.close()
     again = LmdbBackend(str(tmp_path / "store"))
     membership = Membership(Store(again))
@@ -336,14 +332,14 @@ def test_the_id_of_a_removed_member_is_never_used_again(tmp_path: Path) -> None:
     again.close()
 
 
-def new_member(path: Path) -> tuple[LmdbBackend, Applier]:
-    """Return the store of a sole member that has applied nothing, and its applier."""
+def new_member(path: Path) -> tuple[LmdbBackend, ReplicatedState]:
+    """Return the store of a sole member that has applied nothing, and its state."""
     backend = LmdbBackend(str(path))
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1, peerURLs=["http://n1:2380"])])
-    applier = Applier(store, AuthStore(store), LeaseStore(store), membership, idle_proposals(), HeaderEncoder(1, 1))
-    return backend, applier
+    state = ReplicatedState(store, membership, idle_proposals(), HeaderEncoder(1, 1))
+    return backend, state
 
 
 def entry_of(index: int, operation: log_pb2.Proposal | log_pb2.ConfChange | None) -> Entry:
@@ -353,8 +349,8 @@ def entry_of(index: int, operation: log_pb2.Proposal | log_pb2.ConfChange | None
     return Entry(1, index, EntryKind.NORMAL, data)
 
 
-def flush(backend: LmdbBackend, applier: Applier) -> None:
-    pending = applier._store.begin_flush()
+def flush(backend: LmdbBackend, state: ReplicatedState) -> None:
+    pending = state.store.begin_flush()
     assert pending is not None
     pending.write()
     backend.end_flush(pending)

@@ -4,29 +4,26 @@ import asyncio
 import random
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from google.protobuf.message import DecodeError
 
 from raftkv import errors
-from raftkv.auth import AuthStore
 from raftkv.backup.memory import MemoryBackend
-from raftkv.lease import LeaseStore, Lessor
+from raftkv.lease import Lessor
 from raftkv.lease.lessor import LOOK_LEASES
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, Role
-from raftkv.replica.apply import Applier, HeaderEncoder
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.leases import PEER_RENEW, SLICE_KEYS, LeaseManager
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
 from raftkv.replica.read_scheduler import ReadScheduler
-from raftkv.replica.replica import Replica
+from raftkv.replica.state import ReplicatedState
 from tests.support import virtual
-from tests.unit.replica.ports import make_ports
 
 OPTIONS = ReplicaOptions(tick_seconds=0.1, election_ticks=10)
 
@@ -44,29 +41,32 @@ class Node:
 class Member:
     """A member whose lease handling is real. `Group` replaces Raft."""
 
-    def __init__(self, group: "Group", member_id: int) -> None:
+    def __init__(self, group: "Group", member_id: int, election_seconds: float = OPTIONS.election_seconds) -> None:
         self.group = group
         self.node = Node(member_id)
         self.store = Store(MemoryBackend())
-        lessor = Lessor(
+        self.lessor = Lessor(
             clock=lambda: asyncio.get_running_loop().time() + group.iteration_seconds,
-            slack_seconds=OPTIONS.election_seconds,
+            slack_seconds=election_seconds,
         )
-        leases = LeaseStore(self.store, lessor)
-        proposals = Proposals(asyncio.get_running_loop(), member_id, random.Random(1), timeout_seconds=5.0)
-        self.proposals = proposals
-        self.applier = Applier(
-            self.store, AuthStore(self.store), leases, Membership(self.store), proposals, HeaderEncoder(1, member_id)
+        self.proposals = Proposals(asyncio.get_running_loop(), member_id, random.Random(1), timeout_seconds=5.0)
+        self.state = ReplicatedState(
+            self.store, Membership(self.store), self.proposals, HeaderEncoder(1, member_id), lease_observer=self.lessor
         )
         self.reads: list[asyncio.Future[None]] = []
-        self.options = OPTIONS
-        self.scheduler = ReadScheduler()
-        self.ports = make_ports(
-            random.Random(1),
+        self.leases = LeaseManager(
+            self.node,
+            self.state.leases,
+            self.lessor,
+            propose=self.propose,
+            linearizable=self.linearizable,
             call_peer=group.call_peer,
-            clock=lambda: asyncio.get_running_loop().time() + group.iteration_seconds,
+            scheduler=ReadScheduler(),
+            counts=self.store.counts,
+            rng=random.Random(1),
+            election_seconds=election_seconds,
+            timeout_seconds=OPTIONS.request_seconds,
         )
-        self.leases = LeaseManager(cast(Replica, self), leases, lessor)
 
     def propose(self, operation: str, request: bytes) -> "asyncio.Future[list[bytes]]":
         if self.group.refuses:
@@ -83,8 +83,8 @@ class Member:
         return future
 
     def catch_up(self) -> None:
-        self.applier.apply(self.group.log[self.applier.index :])
-        self.leases.observe(self.applier.term)
+        self.state.apply(self.group.log[self.state.index :])
+        self.leases.observe(self.state.term)
 
 
 class Group:
@@ -216,7 +216,7 @@ async def test_a_lease_can_be_renewed_before_the_leader_has_applied_its_grant(gr
     group.lagging = {1}
     request = rpc_pb2.LeaseGrantRequest(ID=7, TTL=10)
     await group.members[2].propose("lease_grant", request.SerializeToString())
-    assert group.members[1].leases.store.get(7) is None
+    assert group.members[1].state.leases.get(7) is None
     assert await group.members[2].leases.renew(7) == 10
 
 
@@ -244,7 +244,7 @@ async def test_a_renewal_counts_from_its_real_time_within_a_long_iteration(group
     group.iteration_seconds = 0.0
     await asyncio.sleep(0.9)
     await group.run(1.8)
-    assert group.members[1].leases.store.exists(7)
+    assert group.members[1].state.leases.exists(7)
 
 
 @scenario
@@ -268,7 +268,7 @@ async def test_refused_checkpoints_are_proposed_again(group: Group) -> None:
     await group.run(51)
     group.refuses = False
     # The log contains no checkpoint that a renewal would have to reset.
-    assert group.members[1].leases.lessor.renew(7) is False
+    assert group.members[1].lessor.renew(7) is False
     length = len(group.log)
     await group.run(90)
     marks = [log_pb2.Batch.FromString(entry.data).proposals[0] for entry in group.log[length:]]
@@ -299,8 +299,8 @@ async def test_a_replaced_leader_learns_that_a_lease_has_expired(group: Group) -
     renewal = old.leases.renew(7)
     group.cut.add(1)
     await group.run(5.5)
-    assert group.members[2].leases.store.get(7) is None
-    assert old.leases.store.get(7) is not None
+    assert group.members[2].state.leases.get(7) is None
+    assert old.state.leases.get(7) is not None
     old.node.term, old.node.leader, old.node.role = group.term, 2, Role.FOLLOWER
     group.confirm(old)
     assert await renewal == 0
@@ -368,9 +368,9 @@ async def test_a_new_leader_renews_leases_only_after_its_first_entry(group: Grou
     for member in group.members.values():
         member.node.term, member.node.leader = group.term, 2
         member.node.role = Role.LEADER if member is follower else Role.FOLLOWER
-    assert not follower.leases.lessor.term
+    assert not follower.lessor.term
     assert await follower.leases.renew(7) == 20
-    assert follower.leases.lessor.term == group.term
+    assert follower.lessor.term == group.term
 
 
 @scenario
@@ -381,17 +381,17 @@ async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals(g
     group.lagging.add(2)
     assert await group.members[1].leases.renew(7) == 40
     follower = group.members[2]
-    lease = follower.leases.store.get(7)
+    lease = follower.state.leases.get(7)
     assert lease is not None
     assert lease.remaining_ttl
     group.term += 1
     group.leader = 2
     follower.node.term, follower.node.role, follower.node.leader = group.term, Role.LEADER, 2
-    follower.leases.observe(follower.applier.term)
+    follower.leases.observe(follower.state.term)
     group._append(b"")
-    for entry in group.log[follower.applier.index :]:
-        follower.applier.apply([entry])
-        follower.leases.observe(follower.applier.term)
+    for entry in group.log[follower.state.index :]:
+        follower.state.apply([entry])
+        follower.leases.observe(follower.state.term)
     assert group.remaining(7) >= 40
 
 
@@ -399,7 +399,7 @@ async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals(g
 async def test_a_renewal_after_a_checkpoint_waits_for_the_log(group: Group) -> None:
     await group.grant(7, 40)
     await group.run(25)
-    lease = group.members[1].leases.store.get(7)
+    lease = group.members[1].state.leases.get(7)
     assert lease is not None
     assert lease.remaining_ttl
     group.commits = False
@@ -410,7 +410,7 @@ async def test_a_renewal_after_a_checkpoint_waits_for_the_log(group: Group) -> N
     assert await renewal == 40
     assert not lease.remaining_ttl
     for member in group.members.values():
-        copy = member.leases.store.get(7)
+        copy = member.state.leases.get(7)
         assert copy is not None
         assert copy.last_known_ttl == 40
 
@@ -421,7 +421,7 @@ async def test_a_renewal_of_an_expiring_lease_waits_for_the_expiry_to_be_applied
     await group.run(1.8)
     group.commits = False
     await group.run(0.5)
-    assert group.members[1].leases.lessor.is_expiring(7)
+    assert group.members[1].lessor.is_expiring(7)
     renewal = group.members[1].leases.renew(7)
     await group.run(1)
     assert not renewal.done()
@@ -462,7 +462,7 @@ async def test_many_leases_expire_in_slices_one_at_a_time(group: Group) -> None:
     assert sum(len(one.ids) for one in slices) == 200
     assert max(len(one.ids) for one in slices) <= SLICE_KEYS // 11
     for member in group.members.values():
-        assert not member.leases.store
+        assert not member.state.leases
         assert member.store.count((b"", None)) == 1
 
 
@@ -500,11 +500,6 @@ async def test_stopping_ends_renewals(group: Group) -> None:
 @pytest.mark.parametrize(("election", "seconds"), [(1.0, 2), (0.5, 1), (2.0, 3), (5.0, 8)])
 def test_the_minimum_ttl_is_one_and_a_half_election_timeouts(election: float, seconds: int) -> None:
     async def main() -> int:
-        options = ReplicaOptions(tick_seconds=election / 10, election_ticks=10)
-        replica = SimpleNamespace(node=Node(1), options=options, ports=make_ports(random.Random(1)))
-        leases = LeaseManager(
-            cast(Replica, replica), LeaseStore(Store(MemoryBackend())), Lessor(clock=float, slack_seconds=election)
-        )
-        return leases.min_ttl_seconds
+        return Member(Group(), 1, election).leases.min_ttl_seconds
 
     assert virtual.run(main()) == seconds

@@ -18,7 +18,7 @@ def test_a_late_response_confirms_its_own_round_but_not_the_next(
     async def scenario() -> None:
         replica = member_of_three(tmp_path, [], lambda work, done: None)
         replica.node.step(Heartbeat(2, 1, 1, 0, b""))
-        rounds = replica.reads
+        rounds = replica.parts.reads
         first = rounds.wait()
         rounds.start_round()
         rounds.tick()

@@ -5,12 +5,12 @@ from collections.abc import Callable
 from functools import partial
 from itertools import count, pairwise
 from pathlib import Path
-from types import SimpleNamespace
-from typing import cast
 
 import pytest
 
 from raftkv import errors
+from raftkv.backup.memory import MemoryBackend
+from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import (
     AppendEntries,
@@ -27,7 +27,7 @@ from raftkv.raft import (
 )
 from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.leases import SLICE_KEYS
-from raftkv.replica.replica import Replica
+from raftkv.replica.timings import Timings
 from raftkv.wal import Wal
 from raftkv.wal.disk import OsDisk
 from tests.support import virtual
@@ -39,11 +39,11 @@ def test_a_failed_member_does_not_acknowledge_writes_that_end_later(tmp_path: Pa
         sent: list[Message] = []
         writes: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
         server = member_of_three(tmp_path, sent, lambda work, done: writes.append((work, done)))
-        server.receive(AppendEntries(2, 1, 1, 0, 0, [Entry(1, 1, EntryKind.NORMAL, b"")], 0))
+        server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, [Entry(1, 1, EntryKind.NORMAL, b"")], 0))
         await asyncio.sleep(0)
         ((work, done),) = writes
         work()
-        server.fail(OSError("the store cannot be written"))
+        server.lifecycle.fail(OSError("the store cannot be written"))
         done(None)
         await asyncio.sleep(0)
         assert sent == []
@@ -56,7 +56,7 @@ def test_a_vote_is_in_the_log_before_it_is_sent(tmp_path: Path) -> None:
         sent: list[Message] = []
         writes: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
         server = member_of_three(tmp_path, sent, lambda work, done: writes.append((work, done)))
-        server.receive(RequestVote(2, 1, 1, 0, 0, False, False))
+        server.inbox.receive(RequestVote(2, 1, 1, 0, 0, False, False))
         await asyncio.sleep(0)
         ((work, done),) = writes
         assert sent == []
@@ -80,10 +80,10 @@ def test_a_proposal_sent_to_one_leader_is_not_sent_to_the_next(tmp_path: Path) -
             done(None)
 
         server = member_of_three(tmp_path, sent, run_wal)
-        server.receive(AppendEntries(2, 1, 1, 0, 0, [Entry(1, 1, EntryKind.NORMAL, b"")], 0))
-        call = server.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+        server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, [Entry(1, 1, EntryKind.NORMAL, b"")], 0))
+        call = server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
         await asyncio.sleep(0)
-        server.receive(AppendEntries(3, 1, 2, 1, 1, [], 0))
+        server.inbox.receive(AppendEntries(3, 1, 2, 1, 1, [], 0))
         await asyncio.sleep(0)
         assert [message.to for message in sent if isinstance(message, Propose)] == [2]
         assert not call.done()
@@ -98,7 +98,7 @@ def test_messages_of_one_event_loop_iteration_share_a_write(tmp_path: Path) -> N
         server = member_of_three(tmp_path, sent, lambda work, done: writes.append((work, done)))
         entries = [Entry(1, index, EntryKind.NORMAL, b"") for index in (1, 2)]
         for index in (0, 1):
-            server.receive(AppendEntries(2, 1, 1, index, min(index, 1), [entries[index]], 0))
+            server.inbox.receive(AppendEntries(2, 1, 1, index, min(index, 1), [entries[index]], 0))
         await asyncio.sleep(0)
         ((work, done),) = writes
         work()
@@ -121,10 +121,10 @@ def test_streams_that_require_a_leader_end_after_three_election_timeouts_without
         loop = asyncio.get_running_loop()
         server = member_of_three(tmp_path, [], write_immediately)
         ended: list[Exception] = []
-        server.leadership.calls[ended.append] = None
+        server.api.leadership.calls[ended.append] = None
         server.start()
         for term, leader in ((1, 2), (2, 3)):
-            server.receive(Heartbeat(leader, 1, term, 0, b""))
+            server.inbox.receive(Heartbeat(leader, 1, term, 0, b""))
             while server.node.leader:
                 await asyncio.sleep(1.0)
             lost_at = loop.time()
@@ -135,7 +135,7 @@ def test_streams_that_require_a_leader_end_after_three_election_timeouts_without
         assert loop.time() - lost_at == pytest.approx(30.0, abs=1.1)
         assert [type(error) for error in ended] == [errors.NoLeader]
         with pytest.raises(errors.NoLeader):
-            await server.leadership.wait(patient=False)
+            await server.api.leadership.wait(patient=False)
         await server.close()
 
     virtual.run(scenario())
@@ -148,11 +148,11 @@ def test_streams_that_require_a_leader_wait_for_the_first_one_until_a_timeout(
         server = member_of_three(tmp_path, [], write_immediately)
         server.start()
         with pytest.raises(errors.Timeout):
-            await server.leadership.wait(patient=False)
+            await server.api.leadership.wait(patient=False)
         assert asyncio.get_running_loop().time() == pytest.approx(30.0, abs=1.1)
-        waiting = [asyncio.ensure_future(server.leadership.wait(patient=patient)) for patient in (True, False)]
+        waiting = [asyncio.ensure_future(server.api.leadership.wait(patient=patient)) for patient in (True, False)]
         await asyncio.sleep(0)
-        server.receive(Heartbeat(2, 1, 1, 0, b""))
+        server.inbox.receive(Heartbeat(2, 1, 1, 0, b""))
         await asyncio.gather(*waiting)
         await server.close()
 
@@ -185,7 +185,7 @@ def test_a_leader_with_a_stalled_disk_keeps_leading_during_a_membership_change(t
             while sent:
                 responses = [response for message in sent if (response := accept(message)) is not None]
                 sent.clear()
-                server.receive(*responses)
+                server.inbox.receive(*responses)
                 await asyncio.sleep(0)
 
         server = member_of_three(tmp_path, sent, run_wal)
@@ -194,7 +194,7 @@ def test_a_leader_with_a_stalled_disk_keeps_leading_during_a_membership_change(t
             await asyncio.sleep(1.0)
             await exchange_messages()
         server.node.propose_conf_change(log_pb2.ConfChange(remove=3).SerializeToString())
-        server.wake()
+        server.parts.wakeup.set()
         await asyncio.sleep(0)
         stalls = True
         await exchange_messages()
@@ -220,20 +220,20 @@ def test_a_full_member_raises_its_alarm_once_the_proposal_queue_has_room(tmp_pat
 
         server = member_of_three(tmp_path, [], run_wal)
         # A store in memory counts as empty.
-        server.quota.bytes = 0
+        server.api.quota.bytes = 0
         batch = log_pb2.Batch(proposals=[log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k"))]).SerializeToString()
         entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in (1, 2, 3)]
-        most, server.proposals.max_pending_bytes = server.proposals.max_pending_bytes, 0
-        server.receive(AppendEntries(2, 1, 1, 0, 0, entries[:1], 1))
+        most, server.parts.proposals.max_pending_bytes = server.parts.proposals.max_pending_bytes, 0
+        server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries[:1], 1))
         await asyncio.sleep(0)
-        assert (server.applier.index, len(server.proposals)) == (1, 0)
-        assert not server.stopped
-        server.proposals.max_pending_bytes = most
+        assert (server.state.index, len(server.parts.proposals)) == (1, 0)
+        assert not server.lifecycle.stopped
+        server.parts.proposals.max_pending_bytes = most
         for index in (2, 3):
-            server.receive(AppendEntries(2, 1, 1, index - 1, 1, [entries[index - 1]], index))
+            server.inbox.receive(AppendEntries(2, 1, 1, index - 1, 1, [entries[index - 1]], index))
             await asyncio.sleep(0)
             # The alarm is proposed only once.
-            assert (server.applier.index, len(server.proposals)) == (index, 1)
+            assert (server.state.index, len(server.parts.proposals)) == (index, 1)
 
     asyncio.run(scenario())
 
@@ -274,11 +274,11 @@ def test_heartbeats_are_answered_while_a_backlog_of_expired_leases_is_applied(tm
 
         server = member_of_three(tmp_path, sent, run_wal)
         entries = _leases_that_expire()
-        server.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
-        counts, steps, answered = server.store.counts, [0], 0
-        while server.applier.index < len(entries):
+        server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
+        counts, steps, answered = server.state.store.counts, [0], 0
+        while server.state.index < len(entries):
             sent.clear()
-            server.receive(Heartbeat(2, 1, 1, len(entries), b""))
+            server.inbox.receive(Heartbeat(2, 1, 1, len(entries), b""))
             await asyncio.sleep(0)
             answered += any(isinstance(message, HeartbeatResponse) for message in sent)
             steps.append(counts.puts + counts.deletes)
@@ -286,7 +286,7 @@ def test_heartbeats_are_answered_while_a_backlog_of_expired_leases_is_applied(tm
         assert max(iterations) <= ITERATION_KEYS
         assert answered >= len(iterations) - 1
         assert counts.deletes == LEASES * KEYS
-        assert not server.leases.store
+        assert not server.state.leases
 
     asyncio.run(scenario())
 
@@ -312,22 +312,22 @@ def test_a_compaction_that_begins_as_another_ends_is_completed(
         )
         data = [log_pb2.Batch(proposals=each).SerializeToString() for each in ([*puts, first], [second])]
         one, other = (Entry(1, index, EntryKind.NORMAL, each) for index, each in enumerate(data, 1))
-        server.receive(AppendEntries(2, 1, 1, 0, 0, [one], 1))
+        server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, [one], 1))
         for _ in range(iterations):
             await asyncio.sleep(0)
-        server.receive(AppendEntries(2, 1, 1, 1, 1, [other], 2))
+        server.inbox.receive(AppendEntries(2, 1, 1, 1, 1, [other], 2))
         for _ in range(20):
             await asyncio.sleep(0)
-        assert server.store.compacted_revision == 6
-        await server.compaction.wait()
-        assert not server.store.compacting
+        assert server.state.store.compacted_revision == 6
+        await server.parts.compaction.wait()
+        assert not server.state.store.compacting
 
     asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(("took", "expected"), [(0.001, 0.003), (0.005, 0.015), (0.25, 0.02)])
 def test_compaction_pauses_between_its_steps_until_it_is_complete(
-    took: float, expected: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    took: float, expected: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     paused: list[float] = []
     sleep = asyncio.sleep
@@ -337,17 +337,15 @@ def test_compaction_pauses_between_its_steps_until_it_is_complete(
         await sleep(0)
 
     async def scenario() -> None:
-        server = member_of_three(tmp_path, [], lambda work, done: None)
+        store = Store(MemoryBackend())
         for number in range(1000):
-            server.store.put(rpc_pb2.PutRequest(key=b"k%d" % (number % 500)))
+            store.put(rpc_pb2.PutRequest(key=b"k%d" % (number % 500)))
         monkeypatch.setattr(asyncio, "sleep", pause)
-        server.store.compact(server.store.revision)
-        ports = SimpleNamespace(clock=count(0.0, took).__next__)
-        replica = SimpleNamespace(store=server.store, timings=server.timings, ports=ports, fail=server.fail)
-        compaction = CompactionTask(cast(Replica, replica))
+        store.compact(store.revision)
+        compaction = CompactionTask(store, Timings(), clock=count(0.0, took).__next__, fail=pytest.fail)
         compaction.start()
         await compaction.wait()
-        assert not server.store.compacting
+        assert not store.compacting
         assert len(paused) >= 5
         assert paused == pytest.approx([expected] * len(paused))
 
@@ -359,11 +357,11 @@ def test_a_wait_for_a_leader_ends_if_the_same_leader_returns_before_the_pump(tmp
         loop = asyncio.get_running_loop()
         server = member_of_three(tmp_path, [], write_immediately)
         server.start()
-        server.receive(Heartbeat(2, 1, 1, 0, b""))
+        server.inbox.receive(Heartbeat(2, 1, 1, 0, b""))
         await asyncio.sleep(0)
-        loop.call_soon(server.receive, RequestVote(3, 1, 2, 0, 0, False, True))
-        waiting = asyncio.ensure_future(server.leadership.wait(patient=False))
-        loop.call_soon(server.receive, Heartbeat(2, 1, 3, 0, b""))
+        loop.call_soon(server.inbox.receive, RequestVote(3, 1, 2, 0, 0, False, True))
+        waiting = asyncio.ensure_future(server.api.leadership.wait(patient=False))
+        loop.call_soon(server.inbox.receive, Heartbeat(2, 1, 3, 0, b""))
         await asyncio.wait_for(waiting, 5.0)
         await server.close()
 

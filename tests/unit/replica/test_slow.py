@@ -46,7 +46,7 @@ def test_the_oldest_request_of_a_slow_batch_is_logged_with_its_phases(caplog: py
         proposals.hand_over(1, 1 << 20, batches.append)
         clock.now += 0.2
         started = clock.now
-        slow.last_fsync_seconds = 0.15
+        slow.synced(0.15)
         for proposal in log_pb2.Batch.FromString(batches[0]).proposals:
             proposals.resolve(proposal.id, [b""])
         clock.now += 0.005

@@ -4,14 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from pathlib import Path
-from types import SimpleNamespace
-from typing import cast
 
-from raftkv.mvcc import LmdbBackend
+from raftkv.mvcc import LmdbBackend, Store
 from raftkv.raft import InstallSnapshot
-from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import StoreCopy
-from raftkv.replica.snapshot_transfer import HOLD_SECONDS, RETRY_SECONDS, SnapshotTransfers
+from raftkv.replica.snapshot_transfer import HOLD_SECONDS, RETRY_SECONDS, OutgoingSnapshots
 from tests.support import virtual
 from tests.unit.replica.stores import NEW, copy_of, make_store
 from tests.unit.replica.threads import Thread
@@ -28,15 +25,18 @@ class Sender:
         self.message = InstallSnapshot(1, PEER, 5, copy.metadata)
         copy.close()
         self.backend = LmdbBackend(str(directory / "store"))
-        self.store = SimpleNamespace(backend=self.backend)
-        self.options = SimpleNamespace(data_dir=str(directory))
-        self.ports = SimpleNamespace(send_snapshot=self._send, background_thread=Thread().run)
         self.failures = failures
         self.matched: int | None = 0
         self.reported: list[tuple[float, bool]] = []
         self.ended = asyncio.Event()
-        self.node = SimpleNamespace(match_indexes=lambda: {} if self.matched is None else {PEER: self.matched})
-        self.transfers = SnapshotTransfers(cast(Replica, self))
+        self.transfers = OutgoingSnapshots(
+            Store(self.backend),
+            match_indexes=lambda: {} if self.matched is None else {PEER: self.matched},
+            send=self._send,
+            report=self.report_snapshot,
+            thread=Thread().run,
+            data_dir=str(directory),
+        )
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
         assert peer == PEER

@@ -13,8 +13,7 @@ from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, InstallSnapshot
 from raftkv.replica import snapshot_files as snapshots
-from raftkv.replica.flush import LogRetention
-from raftkv.replica.ports import ReplicaOptions
+from raftkv.replica.log_retention import LogRetention
 from raftkv.replica.snapshot_files import SnapshotReceiver, settle_at_start
 from tests.unit.replica.stores import NEW, OLD, contents, copy_of, make_store, receive
 
@@ -138,8 +137,7 @@ def point(retention: LogRetention, durable_index: int, *, disk_full: bool = Fals
 
 
 def retention_of(log: Log, snapshot_count: int) -> LogRetention:
-    options = ReplicaOptions(tick_seconds=0.1, election_ticks=10, snapshot_count=snapshot_count, catch_up_entries=5)
-    return LogRetention(log, options)  # type: ignore[arg-type]
+    return LogRetention(log, snapshot_count=snapshot_count, catch_up_entries=5)  # type: ignore[arg-type]
 
 
 def test_the_log_is_kept_for_slow_followers_and_during_a_snapshot_transfer() -> None:

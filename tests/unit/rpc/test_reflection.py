@@ -23,7 +23,7 @@ VERSIONS = ["v1", "v1alpha"]
 
 async def member_app() -> App:
     """Return an application with the methods of a member. None is called, so the member is not started."""
-    return App(client_methods(Config(), await idle_replica()))
+    return App(client_methods(Config(), (await idle_replica()).api))
 
 
 @asynccontextmanager

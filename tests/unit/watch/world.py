@@ -11,7 +11,7 @@ from raftkv.mvcc import Flush, LmdbBackend, Store
 from raftkv.mvcc.interval import contains, interval
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.replica.apply import HeaderEncoder
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.watch import Hub
 
 TERM = 7

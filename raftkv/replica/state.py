@@ -1,4 +1,4 @@
-"""Applying committed entries: the one place where replicated state changes.
+"""The replicated state, and the one place where it changes.
 
 Everything here is a function of the log alone, so all members agree. An operation that fails does so on every member
 and changes nothing. The applied index is stored in the same flush as the effects of the entry, so a crash can neither
@@ -13,32 +13,30 @@ import struct
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftkv import errors
 from raftkv.auth import AuthStore
 from raftkv.auth.authorizer import Authorizer
 from raftkv.auth.passwords import decode_hash
+from raftkv.auth.tokens import SimpleTokens
 from raftkv.chunked import ChunkedMessage
-from raftkv.lease import LeaseStore
-from raftkv.mvcc import META, Store, StoreReplacedError, Tables, Txn
-from raftkv.mvcc.encoding import HEADER_REVISION, RESPONSE_HEADER
+from raftkv.lease.store import LeaseObserver, LeaseStore
+from raftkv.mvcc import META, Backend, Flush, Store, StoreReplacedError, Tables, Txn
 from raftkv.mvcc.interval import interval
-from raftkv.mvcc.validate import CompareAndPut, as_compare_and_put
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.alarms import Alarms
+from raftkv.replica.authentication import apply_login
+from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.proposals import Proposal, Proposals, decode_proposals
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.timings import Timings
 from raftkv.status import StatusError
 from raftkv.steps import BYTES_PER_UNIT, Steps, finish
-from raftkv.wire import field_tag, int_field, varint
+from raftkv.wire import field_tag, varint
 
-_HEADER_CLUSTER_ID: Final = field_tag(rpc_pb2.ResponseHeader, "cluster_id")
-_HEADER_MEMBER_ID: Final = field_tag(rpc_pb2.ResponseHeader, "member_id")
-_HEADER_RAFT_TERM: Final = field_tag(rpc_pb2.ResponseHeader, "raft_term")
 _GRANT_ID: Final = field_tag(rpc_pb2.LeaseGrantResponse, "ID")
 _GRANT_TTL: Final = field_tag(rpc_pb2.LeaseGrantResponse, "TTL")
 
@@ -67,28 +65,20 @@ def set_applied_position(store: Store, index: int, term: int) -> None:
     store.set_meta(_APPLIED, _APPLIED_FORMAT.pack(index, term))
 
 
-class HeaderEncoder:
-    """Encodes `etcdserverpb.ResponseHeader` as field 1 of a response."""
+class Snapshot(NamedTuple):
+    """The state as of one applied entry, frozen so that a thread can write it while later entries are applied."""
 
-    def __init__(self, cluster_id: int, member_id: int) -> None:
-        self._member = _HEADER_CLUSTER_ID + varint(cluster_id) + _HEADER_MEMBER_ID + varint(member_id)
-        self._revision = self._term = -1
-        self._term_field = b""
-        self._encoded = b""
-        """The last header, which all reads until the next write share."""
-
-    def encode(self, revision: int, term: int) -> bytes:
-        """Encode a header. A revision or term of 0 is omitted, as in protobuf."""
-        if term != self._term:
-            self._revision, self._term, self._term_field = -1, term, int_field(_HEADER_RAFT_TERM, term)
-        if revision != self._revision:
-            body = self._member + int_field(HEADER_REVISION, revision) + self._term_field
-            self._revision, self._encoded = revision, RESPONSE_HEADER + varint(len(body)) + body
-        return self._encoded
+    applied_index: int
+    backend: Backend
+    """The backend that holds the previous snapshot."""
+    changes: Flush
+    """The changes since that snapshot. After `changes.write()`, pass them to `backend.end_flush`."""
 
 
-class Applier:
-    """Applies entries to the store and answers the calls that proposed them.
+class ReplicatedState:
+    """Everything that follows from the log: keys, leases, users, members and alarms.
+
+    It changes only in `apply` and `restore`. `snapshot` freezes it for the disk.
 
     Invariants:
     1. `index` and `term` are those of the last applied entry, in memory and in what the store will flush.
@@ -99,37 +89,44 @@ class Applier:
     def __init__(
         self,
         store: Store,
-        auth: AuthStore,
-        leases: LeaseStore,
         membership: Membership,
         proposals: Proposals,
         headers: HeaderEncoder,
         *,
         scheduler: ReadScheduler | None = None,
+        tokens: SimpleTokens | None = None,
+        lease_observer: LeaseObserver | None = None,
+        on_conf_change: Callable[[log_pb2.ConfChange, int, StatusError | None], None] = lambda *_: None,
         timings: Timings | None = None,
         clock: Callable[[], float] = time.perf_counter,
-        log_in: Callable[[log_pb2.LogIn, int], str] = lambda request, index: "",
-        on_conf_change: Callable[[log_pb2.ConfChange, int, StatusError | None], None] = lambda *_: None,
     ) -> None:
-        """`log_in` returns the token for a login. `on_conf_change` gets each membership change with its index, and with
-        its error if it was refused. `scheduler` reads the ranges for the responses of transactions."""
-        self._store = store
-        self._leases = leases
-        self._membership = membership
+        """Load the state that `store` holds, with its `membership`.
+
+        The other arguments receive the results of entries. The calls in `proposals` get responses with `headers`;
+        `scheduler` reads the ranges for those of transactions. `tokens` follows logins and changes of users, and is
+        None if tokens are signed. `on_conf_change` gets each membership change with its index, and with its error if it
+        was refused.
+        """
+        self.store = store
+        """The keys and their history."""
+        self.leases = leases = LeaseStore(store, lease_observer)
+        self.auth = auth = AuthStore(store) if tokens is None else AuthStore(store, tokens.revoke)
+        """Users and roles."""
+        self.membership = membership
+        self.alarms = Alarms(store)
+        self.authorizer = Authorizer(auth, leases.keys_of, leases.span_of)
+        """Checks requests against `auth`."""
         self._proposals = proposals
         self._headers = headers
-        self.alarms = Alarms(store)
-        self.auth = auth
-        self.authorizer = Authorizer(auth, leases.keys_of, leases.span_of)
-        self._clock = clock
-        self._timings = timings or Timings()
-        self._on_conf_change = on_conf_change
         self._scheduler = scheduler or ReadScheduler()
+        self._on_conf_change = on_conf_change
+        self._timings = timings or Timings()
+        self._clock = clock
         self._checking: tuple[list[Proposal], Steps[Checked]] | None = None
         """The proposals of the next entry, and the unfinished checks of the first one."""
         self.paused = False
         """Whether the last call of `apply` spent its budget on those checks."""
-        self.load()
+        self._load()
         self._operations: dict[str, Callable[[Any], bytes | Txn | None]] = {
             "put": store.put,
             "delete_range": store.delete_range,
@@ -141,7 +138,7 @@ class Applier:
             "lease_checkpoints": self._checkpoint_leases,
             "alarm": lambda request: rpc_pb2.AlarmResponse(alarms=self.alarms.apply(request)).SerializeToString(),
             "member_attributes": membership.publish,
-            "log_in": lambda request: log_in(request, self.index).encode(),
+            "log_in": lambda request: apply_login(auth, tokens, request, self.index).encode(),
             "auth_enable": lambda _: auth.enable(),
             "auth_disable": lambda _: auth.disable(),
             "user_add": lambda request: auth.user_add(request, decode_hash(request.hashedPassword)),
@@ -161,14 +158,33 @@ class Applier:
         """Applies each operation. The functions return the encoded response without its header, or a prepared
         transaction."""
 
-    def load(self) -> None:
-        """Load the state that the store holds now."""
+    def _load(self) -> None:
+        self.index, self.term = applied_position(self.store.backend)
+        self.alarms.load()
+        self.auth.load()
+
+    def snapshot(self) -> Snapshot | None:
+        """Freeze the state as of the last applied entry. Return None if the backend holds all of it already.
+
+        Only one snapshot may be in progress. Once it is written, the log is no longer needed up to its index, and the
+        backend's file can be sent to another member.
+        """
+        changes = self.store.begin_flush()
+        return None if changes is None else Snapshot(self.index, self.store.backend, changes)
+
+    def restore(self, store: Store, leases: LeaseStore) -> None:
+        """Take over a newer state, loaded from another member's snapshot. The caller closes the previous backend.
+
+        Raises:
+            RevisionRegression: the two members did not start from the same data.
+        """
+        self.store.replace(store)
+        self.leases.replace(leases)
+        self.membership.load()
         if self._checking is not None:
             self._checking[1].close()
             self._checking = None
-        self.index, self.term = applied_position(self._store.backend)
-        self.alarms.load()
-        self.auth.load()
+        self._load()
 
     def apply(self, entries: Sequence[Entry], *, work: float = math.inf, until_long: bool = False) -> int:
         """Apply committed entries in order, until the budget `work` is spent. Return how many were applied.
@@ -181,7 +197,7 @@ class Applier:
         """
         applied = operations = 0
         self.paused = False
-        counts = self._store.counts
+        counts = self.store.counts
         changed = counts.puts + counts.deletes
         for entry in entries:
             if operations + counts.puts + counts.deletes - changed >= work:
@@ -194,7 +210,7 @@ class Applier:
                 proposals = self._proposals.take_decoded(data) or decode_proposals(data)
                 if until_long and self._are_long(proposals):
                     break
-                if proposals and _may_take_long(proposals[0]):
+                if proposals and proposals[0].operation == "txn" and proposals[0].compare_and_put is None:
                     self._checking = proposals, self._check_txn(proposals[0].message)
             checked: Checked = None
             if self._checking is not None:
@@ -215,7 +231,7 @@ class Applier:
             applied += 1
             operations += len(proposals)
         if applied:
-            set_applied_position(self._store, self.index, self.term)
+            set_applied_position(self.store, self.index, self.term)
         return applied
 
     def _are_long(self, proposals: Sequence[Proposal]) -> bool:
@@ -223,15 +239,15 @@ class Applier:
         size = 0
         for proposal in proposals:
             if proposal.operation == "delete_range":
-                size += self._store.count(interval(proposal.request.key, proposal.request.range_end))
+                size += self.store.count(interval(proposal.request.key, proposal.request.range_end))
             elif proposal.operation in ("lease_revoke", "lease_expiry"):
                 ended = [proposal.message.lease_revoke.ID, *proposal.message.lease_expiry.ids]
-                size += sum(len(self._leases.keys_of(lease_id)) for lease_id in ended)
+                size += sum(len(self.leases.keys_of(lease_id)) for lease_id in ended)
         return size >= LONG_KEYS
 
     def _check_txn(self, proposal: log_pb2.Proposal) -> Steps[Checked]:
         """Do everything for a transaction that comes before its writes."""
-        txn = Txn(self._store)
+        txn = Txn(self.store)
         try:
             if self.auth.enabled:
                 yield from self.authorizer.check_proposed_txn(proposal)
@@ -243,7 +259,7 @@ class Applier:
 
     def _apply_batch(self, proposals: Sequence[Proposal], checked: Checked) -> None:
         """Apply the proposals of an entry. `checked` belongs to the first one."""
-        operations, waiting, store, headers = self._operations, self._proposals, self._store, self._headers
+        operations, waiting, store, headers = self._operations, self._proposals, self.store, self._headers
         clock, times = self._clock, self._timings.applied
         started = clock()
         for proposal in proposals:
@@ -255,7 +271,8 @@ class Applier:
                     if self.auth.enabled:
                         self.authorizer.check_proposal(name, proposal.message)
                     self.alarms.check(name, proposal.message)
-                    result = operations[name](proposal.request)
+                    simple = proposal.compare_and_put
+                    result = operations[name](proposal.request) if simple is None else store.start_txn(simple)
                 except StatusError as error:
                     result = error.with_traceback(None)
             ok = True
@@ -280,7 +297,7 @@ class Applier:
         if future is None:
             steps.close()
             return
-        header = self._headers.encode(self._store.revision, self.term)
+        header = self._headers.encode(self.store.revision, self.term)
         if txn.brief:
             finish(steps)
             future.set_result([header, *response])
@@ -291,34 +308,23 @@ class Applier:
         change = log_pb2.ConfChange.FromString(entry.data)
         error: StatusError | None = None
         try:
-            self._membership.apply(change, entry.index)
+            self.membership.apply(change, entry.index)
         except StatusError as refused:
             error = refused
         self._on_conf_change(change, entry.index, error)
 
     def _grant_lease(self, request: rpc_pb2.LeaseGrantRequest) -> bytes:
-        lease = self._leases.grant(request.ID, request.TTL)
+        lease = self.leases.grant(request.ID, request.TTL)
         self._timings.lease_ttl.observe(lease.ttl)
         return _GRANT_ID + varint(lease.id) + _GRANT_TTL + varint(lease.ttl)
 
     def _expire_leases(self, request: log_pb2.LeaseExpiry) -> None:
         if request.term == self.term:
-            self._leases.expire(request.ids, request.grants)
+            self.leases.expire(request.ids, request.grants)
 
     def _checkpoint_leases(self, request: log_pb2.LeaseCheckpoints) -> None:
         if request.term == self.term:
-            self._leases.checkpoint(request.checkpoints, request.grants)
-
-
-def _may_take_long(proposal: Proposal) -> bool:
-    """Return whether a proposal is a transaction other than those of Kubernetes, which have a faster path."""
-    if proposal.operation != "txn" or isinstance(proposal.request, CompareAndPut):
-        return False
-    simple = as_compare_and_put(proposal.request)
-    if simple is None or not simple.is_plain():
-        return True
-    proposal.request = simple
-    return False
+            self.leases.checkpoint(request.checkpoints, request.grants)
 
 
 def _advance(steps: Steps[Checked], work: float) -> tuple[Checked, int]:

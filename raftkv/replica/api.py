@@ -1,0 +1,87 @@
+"""What the services see of a replica. `make lint` checks that they see nothing else.
+
+None of these names leads to the Raft node, the log or the pump.
+"""
+
+from dataclasses import dataclass
+from typing import Protocol
+
+from raftkv.auth import AuthStore
+from raftkv.auth.authorizer import Authorizer
+from raftkv.lease import LeaseStore
+from raftkv.mvcc import Store
+from raftkv.replica.alarms import Alarms
+from raftkv.replica.authentication import Authenticator
+from raftkv.replica.consensus import Consensus
+from raftkv.replica.key_reader import KeyReader
+from raftkv.replica.leadership import Leadership
+from raftkv.replica.leases import LeaseManager
+from raftkv.replica.maintenance import Maintenance
+from raftkv.replica.member_changes import MemberChanges
+from raftkv.replica.membership import Membership
+from raftkv.replica.quota import Quota
+from raftkv.replica.read_scheduler import ReadScheduler
+from raftkv.replica.status import MemberStatus
+from raftkv.watch import Hub
+
+
+class StateView(Protocol):
+    """The `ReplicatedState` without apply, snapshot and restore. Services read it, and change it only by proposals."""
+
+    @property
+    def store(self) -> Store:
+        """The keys and their history."""
+
+    @property
+    def leases(self) -> LeaseStore:
+        """The leases and their keys."""
+
+    @property
+    def auth(self) -> AuthStore:
+        """Users and roles."""
+
+    @property
+    def authorizer(self) -> Authorizer:
+        """Checks requests against `auth`."""
+
+    @property
+    def membership(self) -> Membership:
+        """The members of the cluster."""
+
+    @property
+    def alarms(self) -> Alarms:
+        """The active alarms."""
+
+    @property
+    def index(self) -> int:
+        """Index of the last applied entry."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaApi:
+    """The interface between the services and a replica."""
+
+    consensus: Consensus
+    """Proposes writes, and makes reads linearizable."""
+    state: StateView
+    """Keys, leases, users, members and alarms, as applied here."""
+    status: MemberStatus
+    """This member's view of Raft, and the header of a response."""
+    reader: KeyReader
+    """Serves ranges and read-only transactions."""
+    scheduler: ReadScheduler
+    """Runs other long work in steps."""
+    quota: Quota
+    """Admits writes that need space."""
+    hub: Hub
+    """Sends changes to watchers."""
+    authenticator: Authenticator
+    """Checks passwords, and identifies callers."""
+    leases: LeaseManager
+    """Renews leases at the leader."""
+    leadership: Leadership
+    """Waits for a leader, and transfers leadership."""
+    member_changes: MemberChanges
+    """Adds, removes, updates and promotes members."""
+    maintenance: Maintenance
+    """Hashes, copies and defragments the store."""

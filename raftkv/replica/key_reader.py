@@ -1,0 +1,96 @@
+"""Reads of keys for clients: wait until the state is recent enough, authorize, read, and record the time.
+
+Permissions are checked when the read takes place, against the same state that it reads.
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from raftkv.auth import Caller
+from raftkv.auth.permissions import NOBODY
+from raftkv.chunked import ChunkedMessage
+from raftkv.mvcc import Txn
+from raftkv.pb import rpc_pb2
+from raftkv.replica.consensus import Consensus
+from raftkv.replica.read_scheduler import ReadScheduler
+from raftkv.replica.state import ReplicatedState
+from raftkv.replica.status import MemberStatus
+from raftkv.replica.timings import SlowRequestLog, Timings
+from raftkv.rpc import Deferred, Response
+from raftkv.steps import Steps, finish
+
+
+class KeyReader:
+    """Serves ranges and read-only transactions."""
+
+    def __init__(
+        self,
+        state: ReplicatedState,
+        consensus: Consensus,
+        status: MemberStatus,
+        scheduler: ReadScheduler,
+        *,
+        timings: Timings,
+        slow_requests: SlowRequestLog,
+        clock: Callable[[], float],
+    ) -> None:
+        self._store = state.store
+        self._auth = state.auth
+        self._authorizer = state.authorizer
+        self._consensus = consensus
+        self._status = status
+        self._scheduler = scheduler
+        self._timings = timings
+        self._slow_requests = slow_requests
+        self._clock = clock
+
+    def read(
+        self, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, caller: Caller | None, serializable: bool
+    ) -> Deferred | asyncio.Future[Response]:
+        """Start a valid range or read-only transaction, and return its encoded response as an awaitable.
+
+        The awaitable raises `Timeout` if the read cannot be made linearizable, and the errors of `Authorizer` and of
+        the store.
+
+        Raises:
+            Stopped: the read is not `serializable`, and this member has failed or is closed.
+        """
+        requested = self._clock()
+        ready = self._consensus.current if serializable else self._consensus.linearizable()
+        if isinstance(request, rpc_pb2.RangeRequest) and not (request.range_end or request.revision):
+            # The newest version of one key takes a single step, so it need not pay for the scheduler.
+            return Deferred(ready, partial(finish, self._read(request, caller, requested, True)))
+        return self._scheduler.run(partial(self._read, request, caller, requested, False), after=ready)
+
+    def _read(
+        self, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, caller: Caller | None, requested: float, one_key: bool
+    ) -> Steps[Response]:
+        started, ok = self._clock(), False
+        header = self._status.header()
+        user = (caller or NOBODY) if self._auth.enabled else None
+        response: list[bytes] | ChunkedMessage
+        try:
+            if isinstance(request, rpc_pb2.RangeRequest):
+                if user is not None:
+                    self._authorizer.check_range(user, request)
+                if one_key:
+                    response = [header, *self._store.range(request)]
+                else:
+                    response = ChunkedMessage(header)
+                    yield from self._store.read_range(request, response)
+            else:
+                response = ChunkedMessage(header)
+                permitted = None if user is None else self._authorizer.check_txn(user, request)
+                yield from Txn(self._store).read(request, response, permitted)
+            ok = True
+        finally:
+            ended = self._clock()
+            if isinstance(request, rpc_pb2.RangeRequest):
+                self._timings.ranges[ok].observe(ended - started)
+                self._timings.requests["range", ok].observe(ended - requested)
+            else:
+                self._timings.requests["readonly_txn", ok].observe(ended - started)
+        if isinstance(request, rpc_pb2.RangeRequest):
+            self._slow_requests.ranged(request, ended - started, response)
+        return response

@@ -1,0 +1,48 @@
+"""The policy for compacting the log."""
+
+from raftkv.raft import RaftNode, SnapshotMetadata
+
+LOG_BYTES = 128 << 20
+"""Growth of the log after which it is compacted, however few entries it holds."""
+KEPT_BYTES = 32 << 20
+HELD_BYTES = 512 << 20
+
+
+class LogRetention:
+    """Decides when the log is compacted and how much of it stays.
+
+    Entries that the store holds durably can be dropped. This happens in large steps, because each one is expensive, and
+    some entries always stay: sending them to a follower that was briefly unreachable is cheaper than sending the whole
+    store.
+    """
+
+    def __init__(self, node: RaftNode, *, snapshot_count: int, catch_up_entries: int) -> None:
+        """`node` is only read. `point` explains the two numbers of entries."""
+        self._node = node
+        self._snapshot_count = snapshot_count
+        self._catch_up_entries = catch_up_entries
+        self._grown_bytes = 0
+
+    def logged(self, size_bytes: int) -> None:
+        """Record that the log has grown."""
+        self._grown_bytes += size_bytes
+
+    def point(self, durable_index: int, *, disk_full: bool, sending: bool) -> SnapshotMetadata | None:
+        """Return the point to compact to, given that the store is durable up to `durable_index`; None: not yet.
+
+        The log is compacted when it holds `snapshot_count` entries more than the `catch_up_entries` that always stay.
+        On a nearly full disk, only these stay. While a follower is being sent a snapshot, the log is kept up to
+        `HELD_BYTES`.
+        """
+        node = self._node
+        entries = durable_index - node.log.snapshot_index
+        few = entries < self._snapshot_count + self._catch_up_entries and self._grown_bytes < LOG_BYTES
+        if entries <= 0 or (few and not (disk_full and entries > self._catch_up_entries)):
+            return None
+        if sending and self._grown_bytes < HELD_BYTES:
+            return None
+        point = node.snapshot_point(durable_index, max_entries=self._catch_up_entries, max_bytes=KEPT_BYTES)
+        if point.index <= node.log.snapshot_index:
+            return None
+        self._grown_bytes = 0
+        return point

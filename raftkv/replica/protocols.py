@@ -1,0 +1,51 @@
+"""The narrow types through which a part uses another one, when it needs only a little of it."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+
+from raftkv.auth import Caller
+from raftkv.raft import ConfState, NodeId, Role
+
+Linearizable = Callable[[], asyncio.Future[None]]
+"""`Consensus.linearizable`: the future completes when a read of the local state is linearizable."""
+CallPeer = Callable[[NodeId, str, bytes, float], Awaitable[bytes]]
+"""Calls a unary method of another member: member ID, path, request, timeout (seconds)."""
+
+
+class Proposer(Protocol):
+    """`Consensus.propose`."""
+
+    def __call__(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
+        """Replicate an operation. The future returns the pieces of its response once it is applied here."""
+
+
+class RaftView(Protocol):
+    """A `RaftNode` for parts that only look at it."""
+
+    @property
+    def id(self) -> NodeId:
+        """ID of this member."""
+
+    @property
+    def term(self) -> int:
+        """The current term."""
+
+    @property
+    def role(self) -> Role:
+        """This member's role in that term."""
+
+    @property
+    def leader(self) -> NodeId:
+        """ID of the leader; 0: none is known."""
+
+    @property
+    def conf_state(self) -> ConfState:
+        """The current voters and learners."""
+
+
+class Ticked(Protocol):
+    """A part with periodic work."""
+
+    def tick(self) -> None:
+        """Do what has become due since the last tick."""

@@ -1,0 +1,330 @@
+"""Builds the parts of a replica and connects them: the one place that knows who receives what.
+
+Each part is complete when it is passed to the next, so the order below is that of the dependencies. The only call in
+the other direction is the pump's subscription to the `Wakeup`, at the end.
+"""
+
+import asyncio
+import random
+from dataclasses import dataclass
+
+from raftkv.auth.tokens import SimpleTokens
+from raftkv.lease import Lessor
+from raftkv.mvcc import Backend, Store
+from raftkv.raft import RaftNode
+from raftkv.replica.api import ReplicaApi
+from raftkv.replica.applier import Applier
+from raftkv.replica.authentication import Authenticator
+from raftkv.replica.background import BackgroundJobs
+from raftkv.replica.compaction import CompactionTask
+from raftkv.replica.conf_changes import ConfChanges
+from raftkv.replica.consensus import Consensus
+from raftkv.replica.disk_monitor import DiskMonitor
+from raftkv.replica.flush import Flusher
+from raftkv.replica.headers import HeaderEncoder
+from raftkv.replica.inbox import Inbox
+from raftkv.replica.installer import SnapshotInstaller
+from raftkv.replica.key_reader import KeyReader
+from raftkv.replica.leadership import Leadership
+from raftkv.replica.leases import LeaseManager
+from raftkv.replica.lifecycle import Lifecycle
+from raftkv.replica.log_retention import LogRetention
+from raftkv.replica.log_writer import LogWriter
+from raftkv.replica.maintenance import Maintenance
+from raftkv.replica.member_changes import MemberChanges
+from raftkv.replica.membership import Membership
+from raftkv.replica.ports import Ports, ReplicaOptions
+from raftkv.replica.proposals import Proposals
+from raftkv.replica.pump import Pump
+from raftkv.replica.quota import Quota
+from raftkv.replica.read_scheduler import ReadScheduler
+from raftkv.replica.reads import LinearizableReads
+from raftkv.replica.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots
+from raftkv.replica.state import ReplicatedState
+from raftkv.replica.status import MemberStatus
+from raftkv.replica.ticker import Ticker
+from raftkv.replica.timings import SlowRequestLog, Timings
+from raftkv.replica.wakeup import Wakeup
+from raftkv.replica.watches import running_hub
+from raftkv.wal import Log
+
+TOKEN_TTL_SECONDS = 300.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Parts:
+    """The finished parts, for code that starts, stops, measures or simulates a member. No part receives this."""
+
+    api: ReplicaApi
+    """The parts that the services see."""
+    node: RaftNode
+    state: ReplicatedState
+    lifecycle: Lifecycle
+    wakeup: Wakeup
+    jobs: BackgroundJobs
+    timings: Timings
+    slow_requests: SlowRequestLog
+    disk: DiskMonitor
+    proposals: Proposals
+    reads: LinearizableReads
+    conf_changes: ConfChanges
+    inbox: Inbox
+    compaction: CompactionTask
+    applier: Applier
+    flusher: Flusher
+    installer: SnapshotInstaller
+    outgoing: OutgoingSnapshots
+    incoming: IncomingSnapshots
+    ticker: Ticker
+
+
+def connect(
+    node: RaftNode,
+    wal: Log,
+    store: Store,
+    membership: Membership,
+    headers: HeaderEncoder,
+    ports: Ports,
+    options: ReplicaOptions,
+) -> Parts:
+    """Build all parts around a Raft node and the log and store that it was restarted from. Nothing runs yet."""
+    loop, rng, clock, timeout = asyncio.get_running_loop(), ports.rng, ports.clock, options.request_seconds
+
+    # Shared by all
+    lifecycle = Lifecycle(node.id)
+    wakeup = Wakeup(lifecycle)
+    jobs = BackgroundJobs(lifecycle)
+    timings = Timings()
+    slow_requests = SlowRequestLog(clock, options.slow_request_seconds)
+    disk = DiskMonitor(election_ticks=options.election_ticks, tick_seconds=options.tick_seconds)
+
+    # Calls that wait for Raft
+    leadership = Leadership(node, wakeup.set, timeout_seconds=timeout, election_ticks=options.election_ticks)
+    proposals = Proposals(
+        loop, node.id, rng, timings, timeout_seconds=timeout, max_pending_bytes=options.max_pending_bytes
+    )
+    reads = LinearizableReads(node, rng, slow_requests, timings, timeout)
+    scheduler = ReadScheduler(options.read_budget)
+    conf_changes = ConfChanges(node, membership, set_addresses=ports.set_addresses, on_removed=lifecycle.set_removed)
+    inbox = Inbox(node, leadership, lifecycle, wakeup)
+
+    # The replicated state
+    tokens = SimpleTokens(TOKEN_TTL_SECONDS, loop.time) if options.tokens is None else options.tokens
+    # A lease runs from its renewal, so it needs the clock that advances within an event loop iteration.
+    lessor = Lessor(clock=clock, slack_seconds=options.election_seconds)
+    state = ReplicatedState(
+        store,
+        membership,
+        proposals,
+        headers,
+        scheduler=scheduler,
+        tokens=tokens if isinstance(tokens, SimpleTokens) else None,
+        lease_observer=lessor,
+        on_conf_change=conf_changes.applied,
+        timings=timings,
+        clock=clock,
+    )
+    status = MemberStatus(node, store, headers, conf_changes, disk, lifecycle)
+    consensus = Consensus(node, state, proposals, reads, lifecycle, wakeup)
+    propose, linearizable = consensus.propose, consensus.linearizable
+
+    # Requests
+    reader = KeyReader(state, consensus, status, scheduler, timings=timings, slow_requests=slow_requests, clock=clock)
+    hub = running_hub(
+        store,
+        status.header,
+        lifecycle,
+        rng=random.Random(rng.getrandbits(64)),
+        clock=clock,
+        fragment_bytes=options.watch_fragment_bytes,
+        max_bytes=options.max_watch_bytes,
+    )
+    authenticator = Authenticator(
+        state.auth,
+        tokens,
+        propose=propose,
+        linearizable=linearizable,
+        threads=ports.auth_threads,
+        bcrypt_cost=options.bcrypt_cost,
+    )
+    leases = LeaseManager(
+        node,
+        state.leases,
+        lessor,
+        propose=propose,
+        linearizable=linearizable,
+        call_peer=ports.call_peer,
+        scheduler=scheduler,
+        counts=store.counts,
+        rng=rng,
+        election_seconds=options.election_seconds,
+        timeout_seconds=timeout,
+    )
+    member_changes = MemberChanges(
+        node,
+        membership,
+        conf_changes,
+        linearizable=linearizable,
+        hand_over=leadership.hand_over,
+        wake=wakeup.set,
+        call_peer=ports.call_peer,
+        is_connected=ports.is_connected,
+        rng=rng,
+        timeout_seconds=timeout,
+        strict=options.strict_reconfig_check,
+        max_learners=options.max_learners,
+    )
+    quota = Quota(
+        node,
+        store,
+        state.alarms,
+        propose=propose,
+        max_bytes=options.quota_bytes,
+        free_bytes=ports.free_bytes,
+        jobs=jobs,
+        thread=ports.wal_thread,
+        lifecycle=lifecycle,
+    )
+
+    # The disk
+    compaction = CompactionTask(store, timings, clock=clock, fail=lifecycle.fail)
+    outgoing = OutgoingSnapshots(
+        store,
+        match_indexes=node.match_indexes,
+        send=ports.send_snapshot,
+        report=inbox.snapshot_sent,
+        thread=ports.background_thread,
+        data_dir=options.data_dir,
+    )
+    retention = LogRetention(node, snapshot_count=options.snapshot_count, catch_up_entries=options.catch_up_entries)
+    writer = LogWriter(
+        node,
+        wal,
+        retention,
+        send=ports.send,
+        jobs=jobs,
+        thread=ports.wal_thread,
+        lifecycle=lifecycle,
+        wakeup=wakeup,
+        timer=disk.log,
+        clock=clock,
+        on_synced=slow_requests.synced,
+        on_compacted=membership.compact,
+    )
+    flusher = Flusher(
+        state,
+        installing=lambda: node.installing,
+        on_flushed=lambda index: writer.compact(index, disk_full=quota.disk_full, sending=outgoing.holding),
+        jobs=jobs,
+        flush_thread=ports.flush_thread,
+        background_thread=ports.background_thread,
+        lifecycle=lifecycle,
+        disk=disk,
+        timings=timings,
+        data_dir=options.data_dir,
+    )
+    maintenance = Maintenance(
+        store,
+        flusher,
+        wait_for_compaction=compaction.wait,
+        jobs=jobs,
+        thread=ports.background_thread,
+        timings=timings,
+        data_dir=options.data_dir,
+    )
+
+    # Changes of the state: entries and snapshots
+    applier = Applier(
+        node,
+        state,
+        budget=options.apply_budget,
+        hub=hub,
+        reads=reads,
+        proposals=proposals,
+        quota=quota,
+        slow_requests=slow_requests,
+        start_compaction=compaction.start,
+        on_puts=scheduler.wrote,
+        on_term=leases.observe,
+        lifecycle=lifecycle,
+        wakeup=wakeup,
+        clock=clock,
+    )
+
+    def restored(previous: Backend) -> None:
+        applier.discard()
+        conf_changes.refresh()
+        hub.replace_store(store)
+        proposals.entries_skipped(leadership.timeout_error)
+        reads.applied(state.index)
+        flusher.release(previous)
+        compaction.start()
+
+    installer = SnapshotInstaller(
+        state, writer, offer=inbox.offer_snapshot, on_received=ports.on_snapshot_received, on_restored=restored
+    )
+    incoming = IncomingSnapshots(install=installer.install, thread=ports.background_thread, data_dir=options.data_dir)
+
+    # What drives them
+    ticker = Ticker(
+        node,
+        disk,
+        (reads, leadership, leases, quota, flusher),
+        tick_seconds=options.tick_seconds,
+        rng=rng,
+        proposals=proposals,
+        timeout_error=leadership.timeout_error,
+        update_addresses=conf_changes.update_addresses,
+        lifecycle=lifecycle,
+        wakeup=wakeup,
+    )
+    pump = Pump(
+        node,
+        state,
+        proposals=proposals,
+        reads=reads,
+        writer=writer,
+        applier=applier,
+        leadership=leadership,
+        send=ports.send,
+        is_connected=ports.is_connected,
+        on_not_leading=outgoing.stop,
+    )
+    wakeup.subscribe(pump.run)
+
+    api = ReplicaApi(
+        consensus=consensus,
+        state=state,
+        status=status,
+        reader=reader,
+        scheduler=scheduler,
+        quota=quota,
+        hub=hub,
+        authenticator=authenticator,
+        leases=leases,
+        leadership=leadership,
+        member_changes=member_changes,
+        maintenance=maintenance,
+    )
+    return Parts(
+        api=api,
+        node=node,
+        state=state,
+        lifecycle=lifecycle,
+        wakeup=wakeup,
+        jobs=jobs,
+        timings=timings,
+        slow_requests=slow_requests,
+        disk=disk,
+        proposals=proposals,
+        reads=reads,
+        conf_changes=conf_changes,
+        inbox=inbox,
+        compaction=compaction,
+        applier=applier,
+        flusher=flusher,
+        installer=installer,
+        outgoing=outgoing,
+        incoming=incoming,
+        ticker=ticker,
+    )
