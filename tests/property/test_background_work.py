@@ -23,12 +23,13 @@ from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, RaftNode
+from raftkv.replica.applier import OVERLOADED_SECONDS
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.leases import MAX_SLICE_KEYS
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.read_scheduler import READ_BUDGET
-from raftkv.replica.replica import OVERLOADED_SECONDS, Replica
+from raftkv.replica.replica import Replica
 from raftkv.rpc import App, Method
 from raftkv.rpc.framing import Deframer, frame
 from raftkv.steps import Steps
