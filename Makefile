@@ -11,9 +11,13 @@ SIMULATOR_TREE := build/simulator
 SOURCES := pyproject.toml setup.py scripts/compile.py $(shell find raftkv cli/raftctl -type f ! -path '*/__pycache__/*')
 WHEEL := $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir dist .
 CORE_TESTS := $(addprefix tests/unit/,raft wal mvcc lease watch auth replica config)
+# What `make test` leaves out, unless ARGS names it. These tests take long, or need Go, Docker, a browser or etcd.
+SLOW_TESTS := $(addprefix tests/,benchmarks cli cluster compiled interop simulation/search ui)
+# Two workers. The tests of a file run in order on the same one.
+PYTEST := $(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 --no-annotate --no-header
 
-.PHONY: help check static run cluster lab screenshots compiled certs test soak sim mutant fuzz partition partition-compose failover bench bench-compare lint format docs proto sync-client kubernetes lock clean
+.PHONY: help check static run cluster lab screenshots compiled certs test test-slow test-all soak sim mutant fuzz partition partition-compose failover bench bench-compare lint format docs proto sync-client kubernetes lock clean
 help:
 	@echo "make run                start one member on http://localhost:2379 (flags: ARGS='--name a')"
 	@echo "make cluster            start three members on this machine (ARGS='--members 5')"
@@ -23,7 +27,9 @@ help:
 	@echo "make wheel              build a compiled wheel and one in plain Python, in ./dist"
 	@echo
 	@echo "make check              run the checks for each commit, in under a minute"
-	@echo "make test               run the test suite (only a part: ARGS='-n 0 tests/unit')"
+	@echo "make test               run the tests that need only Python, in a few minutes (only a part: ARGS='-n 0 tests/unit')"
+	@echo "make test-slow          run the other tests, which take longer or need Go, Docker, Chromium or etcd"
+	@echo "make test-all           run both"
 	@echo "make coverage           run make test, and report its branch coverage here and in build/coverage/html"
 	@echo "make soak               run the tests that take minutes or hours (ARGS='tests/cluster/test_rolling.py')"
 	@echo "make sim                search for bugs in clusters under virtual time (ARGS='--seeds 1000'; docs/guarantees.md)"
@@ -96,11 +102,11 @@ sim: $(SIMULATOR_TREE)/made
 sim: export PYTHONPATH := $(CURDIR)/$(SIMULATOR_TREE)
 # LMDB allocates 2 MB of zeros for each store. Above this threshold, glibc gets them from the kernel instead of writing them.
 sim: export MALLOC_MMAP_THRESHOLD_ := 131072
-run cluster test soak partition: $(COMPILED_TREE)/made
-run cluster test soak partition: export PYTHONPATH := $(CURDIR)/$(COMPILED_TREE):$(CURDIR)
+run cluster test test-slow test-all soak partition: $(COMPILED_TREE)/made
+run cluster test test-slow test-all soak partition: export PYTHONPATH := $(CURDIR)/$(COMPILED_TREE):$(CURDIR)
 # Otherwise `python -m` and pytest would put the sources in this directory first.
-run cluster test soak partition: export PYTHONSAFEPATH := 1
-test soak partition: export PYTEST_ADDOPTS += --import-mode=append
+run cluster test test-slow test-all soak partition: export PYTHONSAFEPATH := 1
+test test-slow test-all soak partition: export PYTEST_ADDOPTS += --import-mode=append
 endif
 
 run: $(RUNS)
@@ -116,9 +122,14 @@ lab: $(RUNS)
 certs: $(RUNS)
 	@$(BIN)/python scripts/certs.py $(ARGS)
 
-# Two workers. The tests of a file run in order on the same one.
 test: $(READY)
-	@$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
+	@$(PYTEST) $(addprefix --ignore=,$(SLOW_TESTS)) $(ARGS)
+
+test-slow: $(READY)
+	@$(PYTEST) -o testpaths='$(SLOW_TESTS)' $(ARGS)
+
+test-all: $(READY)
+	@$(PYTEST) $(ARGS)
 
 # Every Python process that inherits COVERAGE_PROCESS_START measures itself. The report is also made if tests fail.
 .PHONY: coverage
