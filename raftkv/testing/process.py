@@ -132,6 +132,9 @@ class MemberProcess:
         """Start the process without waiting for it. Another `program` applies to this start only."""
         program = program or self._program
         self._paused = False
+        if self._process is not None:
+            # Collect the exit status, or the previous process remains as a zombie.
+            self._process.poll()
         command = [*self._address.prefix, *program.command, *self.arguments]
         with self.log_file.open("ab") as log:
             self._process = spawn(command, {**program.environment, **self._environment}, log)

@@ -10,6 +10,7 @@ import random
 import socket
 import struct
 import sys
+import weakref
 from collections import Counter
 from collections.abc import Callable, Collection
 from typing import TypeVar
@@ -36,6 +37,7 @@ class Proxies:
         self._router = MessageRouter(rng, self._faults.is_cut)
         self._members: dict[str, MemberProcess] = {}
         self._pipes: set[Pipe] = set()
+        self._transports = weakref.WeakSet[asyncio.WriteTransport]()
         self._changed = asyncio.Event()
         self._sockets = contextlib.ExitStack()
         self._listeners: list[int] = []
@@ -80,6 +82,7 @@ class Proxies:
         while self._faults.is_cut(source, member.name):
             await self._changed.wait()
         from_member, to_member = await asyncio.open_connection("127.0.0.1", inner)
+        self._transports |= {to_caller.transport, to_member.transport}
         forth = Pipe((source, member.name), self._faults, to_member)
         back = Pipe((member.name, source), self._faults, to_caller)
         tap = MessageTap(caller, member, self._router, forth, back) if caller else None
@@ -153,6 +156,10 @@ class Proxies:
             for _ in range(10):
                 await asyncio.sleep(0)
             self._sockets.close()
+            # A closed transport keeps its socket until its data is sent, which a client that does not read prevents.
+            for transport in self._transports:
+                if transport.get_write_buffer_size():
+                    transport.abort()
 
         self._closed = True
         self._thread.stop(close_sockets)
