@@ -124,7 +124,7 @@ def test_closing_ends_a_thread_that_looks_for_another_server(closed: str) -> Non
         watch.ready()
         waiting = thread.submit(list, watch)
         server.stop()
-        silent.accept()
+        silent.accept()[0].close()
         watch.close()
         if closed == "watch and client":
             client.close()

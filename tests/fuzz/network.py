@@ -1,6 +1,7 @@
 """Fuzz targets for data from the network: HTTP/2 frames, header blocks, HTTP/1.1, WebSockets, gRPC and JSON."""
 
 import asyncio
+import atexit
 import json
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
@@ -26,6 +27,7 @@ MESSAGE_BYTES = 1000
 LIST_BYTES = 2000
 
 loop = asyncio.new_event_loop()
+atexit.register(loop.close)
 
 
 class ErrorRecorder(logging.Handler):

@@ -26,7 +26,8 @@ def test_a_call_ends_when_its_client_disconnects(leave: Callable[[asyncio.Stream
             leave(writers[0])
             await asyncio.wait_for(service.ended.wait(), 90)
             assert not staying.ended.is_set()
-            writers[1].close()
+            for writer in writers:
+                writer.close()
             await asyncio.wait_for(staying.ended.wait(), 90)
         finally:
             for server in served:

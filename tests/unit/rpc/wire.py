@@ -213,11 +213,15 @@ async def connect(
     dialling = socket.socket()
     dialling.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 18)
     dialling.setblocking(False)
-    await asyncio.get_running_loop().sock_connect(dialling, (host, int(port)))
+    try:
+        await asyncio.get_running_loop().sock_connect(dialling, (host, int(port)))
+    except BaseException:
+        dialling.close()
+        raise
     reader, writer = await asyncio.open_connection(sock=dialling, limit=1 << 20)
     wire = Wire(reader, writer)
-    await wire.start(settings)
     try:
+        await wire.start(settings)
         yield wire
     finally:
         writer.close()
