@@ -16,10 +16,10 @@ import click
 from raftctl.client_errors import ssl_context
 from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, ERROR, INVALID_INPUT, Failure
 from raftctl.flags import DURATION, CommandGroup, switch
-from raftctl.progress import ProgressBar
 from raftctl.session import session
 from raftkv.client import AsyncClient, ClientError
 from raftkv.client.requests import DEFRAGMENT
+from raftkv.observe.progress_bars import progress_bars
 from raftkv.pb.rpc_pb2 import DefragmentRequest
 
 VALUE = b"v" * 1024
@@ -183,7 +183,8 @@ def _put(endpoints: list[str], prefix: str, count: int, clients: int, rate: int 
                 result.latencies.append(time.perf_counter() - begun)
             progress(len(result.latencies), count)
 
-    with ProgressBar("putting", "{:,}".format) as progress:
+    with progress_bars() as bars:
+        progress = bars.counter("putting")
         asyncio.run(run())
     if result.busy > BUSY:
         limited = "raftctl used all of its processor time, so the cluster may sustain more than this"

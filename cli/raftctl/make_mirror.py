@@ -9,7 +9,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 
 import click
@@ -17,10 +17,10 @@ import click
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, UINT, Command, switch
 from raftctl.golang import raw
-from raftctl.printers import write_line
 from raftctl.session import session
 from raftkv.client import Client, ClientError, Unavailable
 from raftkv.client.requests import TXN
+from raftkv.observe.progress_bars import progress_bars
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.prefix import prefix_end
 from raftkv.status import Code
@@ -29,7 +29,6 @@ REPORT_SECONDS = 30.0
 BATCH_BYTES = 1 << 20
 """Maximum size of a transaction of the initial copy, except for a single larger key."""
 PAUSE_SECONDS = 0.5
-_SHOW_SECONDS = 0.2
 _TRANSIENT = frozenset({Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.INTERNAL})
 """Codes of errors after which a write is repeated."""
 
@@ -90,9 +89,12 @@ def _run(mirror: "Mirror", rev: int) -> None:
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler)
     ended = threading.Event()
-    threading.Thread(target=_report, args=(mirror, ended), daemon=True).start()
     try:
-        mirror.run(rev)
+        with progress_bars(transient=True) as bars:
+            # On the same terminal, the reports would run into the bar, which shows the same number.
+            if not (bars.visible and sys.stdout.isatty()):
+                threading.Thread(target=_report, args=(mirror, ended), daemon=True).start()
+            mirror.run(rev, lambda position: bars.show("mirroring", detail=position))
     finally:
         ended.set()
         mirror.print_position()
@@ -100,7 +102,7 @@ def _run(mirror: "Mirror", rev: int) -> None:
 
 def _report(mirror: "Mirror", ended: threading.Event) -> None:
     while not ended.wait(REPORT_SECONDS):
-        write_line(str(mirror.changes))
+        print(mirror.changes, flush=True)
 
 
 class Mirror:
@@ -117,17 +119,18 @@ class Mirror:
         self._next_revision = 0
         self.changes = 0
         """Number of puts and deletions written."""
-        self._terminal = sys.stderr.isatty()
-        self._shown = 0.0
 
-    def run(self, revision: int) -> None:
+    def run(self, revision: int, show: Callable[[str], None]) -> None:
         """Copy all keys (`revision` 0) or start with the changes of a revision, then follow all changes.
+
+        `show` receives a description of the position after each page and each response of the watch.
 
         Raises:
             ClientError: a cluster refuses a request, or cannot be reached at the start.
         """
         self._sink.get(self._target or b"\0", serializable=True)
-        self._next_revision = revision if revision > 0 else self._copy() + 1
+        self._next_revision = revision if revision > 0 else self._copy(show) + 1
+        show(self._position())
         # Progress notifications advance the position of a mirror whose keys do not change. Otherwise a compaction
         # would overtake it, and it could not resume.
         start = self._next_revision
@@ -135,9 +138,10 @@ class Mirror:
             for response in watch:
                 for revision, events in groupby(response.events, key=lambda event: event.kv.mod_revision):
                     self._follow(events)
-                    self._move_to(revision + 1)
+                    self._next_revision = revision + 1
                 if not response.events:
-                    self._move_to(response.header.revision + 1)
+                    self._next_revision = response.header.revision + 1
+                show(self._position())
 
     def _follow(self, events: Iterable[kv_pb2.Event]) -> None:
         """Write the changes of one revision."""
@@ -147,17 +151,16 @@ class Mirror:
         for start in range(0, len(ops), self._max_ops):
             self._write(ops[start : start + self._max_ops])
 
-    def _move_to(self, revision: int) -> None:
-        self._next_revision = revision
-        self._show()
+    def _position(self) -> str:
+        reached = f", up to revision {self._next_revision - 1}" if self._next_revision else ""
+        return f"{self.changes} changes{reached}"
 
     def print_position(self) -> None:
         """Print to stderr the revision from which to resume."""
         if self._next_revision:
-            self._show(last=True)
             print(f"{self.changes} changes mirrored; resume with --rev {self._next_revision}", file=sys.stderr)
 
-    def _copy(self) -> int:
+    def _copy(self, show: Callable[[str], None]) -> int:
         """Copy all keys as of one revision, and return that revision."""
         revision, first = 0, self._first
         while True:
@@ -166,7 +169,7 @@ class Mirror:
                 for page in self._source.pages(request):
                     revision = revision or page.header.revision
                     self._put(page.kvs)
-                    self._show()
+                    show(self._position())
                     if page.kvs:
                         first = page.kvs[-1].key + b"\0"
                 return revision
@@ -206,10 +209,3 @@ class Mirror:
                     raise
             time.sleep(PAUSE_SECONDS)
         self.changes += len(ops)
-
-    def _show(self, *, last: bool = False) -> None:
-        now = time.monotonic()
-        if self._terminal and (last or now >= self._shown + _SHOW_SECONDS):
-            self._shown = now
-            at = f", up to revision {self._next_revision - 1}" if self._next_revision else ""
-            print(f"\r{self.changes} changes mirrored{at}\x1b[K", end="\n" if last else "", file=sys.stderr, flush=True)

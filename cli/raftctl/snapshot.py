@@ -3,7 +3,7 @@
 import contextlib
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import click
@@ -12,9 +12,9 @@ from raftctl import golang, kv
 from raftctl.client_errors import failing
 from raftctl.failure import BAD_ARGUMENTS, ERROR, NOT_SAVED, Failure
 from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, switch
-from raftctl.progress import ProgressBar
 from raftctl.session import TABLE_FORMATS, session
 from raftkv.backup import EtcdFile, OfflineError, Summary, check_digest, examine, range_of_file
+from raftkv.observe.progress_bars import progress_bars
 
 snapshot = CommandGroup(
     "snapshot",
@@ -58,16 +58,17 @@ def _save(path: str) -> str:
         raise Failure(f"--endpoints {','.join(endpoints)}: a snapshot is saved from exactly one endpoint")
     part, received, version, unconfirmed = path + ".part", 0, "", False
     try:
-        with session().client() as client, open(part, "wb", opener=_private) as file, ProgressBar("receiving") as bar:
+        with session().client() as client, open(part, "wb", opener=_private) as file, progress_bars() as bars:
+            receiving = bars.counter("receiving", golang.humanize)
             for piece in client.snapshot():
                 file.write(piece.blob)
                 received += len(piece.blob)
                 version, unconfirmed = piece.version, piece.HasField("header")
-                bar(received, received + piece.remaining_bytes)
+                receiving(received, received + piece.remaining_bytes)
             file.flush()
             os.fsync(file.fileno())
-        with _refusals(), ProgressBar("checking") as bar:
-            check_digest(part, bar)
+        with _refusals(), _checking() as progress:
+            check_digest(part, progress)
         os.rename(part, path)
     except OSError as error:
         raise Failure(f"could not write {part}: {(error.strerror or str(error)).lower()}") from error
@@ -98,6 +99,13 @@ def _refusals() -> Iterator[None]:
         raise Failure(str(error)) from error
 
 
+@contextlib.contextmanager
+def _checking() -> Iterator[Callable[[int, int], None]]:
+    """Show how many bytes of a file have been verified, until the block ends."""
+    with progress_bars() as bars:
+        yield bars.counter("checking", golang.humanize)
+
+
 @snapshot.command("status", arguments="FILE")
 @switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory.")
 def status(path: str, *, skip_hash_check: bool) -> None:
@@ -107,8 +115,9 @@ def status(path: str, *, skip_hash_check: bool) -> None:
     Example:
       raftctl snapshot status backup.db -w table
     """
-    with _refusals(), ProgressBar("checking") as progress:
-        _print_summary(examine(path, progress, skip_hash_check=skip_hash_check))
+    with _refusals(), _checking() as progress:
+        found = examine(path, progress, skip_hash_check=skip_hash_check)
+    _print_summary(found)
 
 
 def _print_summary(found: Summary) -> None:
@@ -178,7 +187,8 @@ def restore(
         skip_hash_check=skip_hash_check,
         bump_revision=bump_revision,
     )
-    with _refusals(), ProgressBar("checking") as checking, ProgressBar("writing") as writing:
+    with _refusals(), progress_bars() as bars:
+        checking, writing = bars.counter("checking", golang.humanize), bars.counter("writing", golang.humanize)
         done = restore(plan, checking=checking, writing=writing)
     for note in done.notes:
         print(f"Note: {note}", file=sys.stderr)
@@ -244,7 +254,7 @@ def read_etcd(context: click.Context, *, file: str, skip_hash_check: bool) -> No
 def _etcd_file() -> Iterator[EtcdFile]:
     path, skip_hash_check = click.get_current_context().meta[_FILE]
     with _refusals():
-        with ProgressBar("checking") as progress:
+        with _checking() as progress:
             file = EtcdFile(path, skip_hash_check=skip_hash_check, progress=progress)
         with file:
             yield file

@@ -1,1 +1,1 @@
-"""Observability: logs, histograms and build information, and the failpoints of tests."""
+"""Observability: logs, histograms, progress bars and build information, and the failpoints of tests."""

@@ -1,7 +1,8 @@
 """`raftkv sim`: simulate clusters for one seed or many.
 
-Progress and violations go to stderr, the results to stdout as one JSON object. The exit status is 0 if every check
-passed, 1 after a violation, and 2 for invalid arguments. An exception is a violation of its seed only.
+Violations go to stderr, with a progress bar on a terminal, and the results to stdout as one JSON object. The exit
+status is 0 if every check passed, 1 after a violation, and 2 for invalid arguments. An exception is a violation of its
+seed only.
 """
 
 import argparse
@@ -17,6 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
 
+from raftkv.observe.progress_bars import progress_bars
 from raftkv.simulation.faults import KINDS
 from raftkv.simulation.options import SECONDS, Options, draw
 from raftkv.simulation.run import Result, run
@@ -26,7 +28,6 @@ from raftkv.simulation.trace import Trace
 
 MAX_RUNS, MAX_RUN_SECONDS = 32, 640.0
 """Runs and simulated seconds after which a worker process is replaced. By then it has about 200 MB of garbage."""
-PROGRESS_SECONDS = 5.0
 
 DrawOptions = Callable[[int], Options]
 """Returns the options of a seed."""
@@ -101,24 +102,25 @@ def _faults(text: str) -> frozenset[str]:
 
 
 def _run_many(options: DrawOptions, seeds: range, jobs: int, fail_fast: bool) -> int:
-    started = last_progress = time.monotonic()
+    started = time.monotonic()
     cpu_before = sum(os.times()[:4])
     sums: Counter[str] = Counter()
     digest = 0
     failed: list[dict[str, object]] = []
-    for done, result in enumerate(_results(options, seeds, jobs), 1):
-        sums.update(result.statistics)
-        # Independent of the order in which workers finish.
-        digest ^= hash((result.seed, result.digest))
-        if result.violation:
-            failed.append({"seed": result.seed, "violation": result.violation})
-            _tell(f"seed {result.seed}: {result.violation}")
-            if fail_fast:
-                break
-        if time.monotonic() - last_progress > PROGRESS_SECONDS:
-            last_progress = time.monotonic()
-            rate = sums["seconds"] / (last_progress - started)
-            _tell(f"{done} of {len(seeds)} seeds, {len(failed)} violations, {rate:.0f} simulated seconds per second")
+    _tell(f"seeds {seeds.start} to {seeds.stop - 1}, --jobs {jobs}")
+    with progress_bars(transient=True) as bars:
+        bars.show("seeds", 0, len(seeds))
+        for done, result in enumerate(_results(options, seeds, jobs), 1):
+            sums.update(result.statistics)
+            # Independent of the order in which workers finish.
+            digest ^= hash((result.seed, result.digest))
+            if result.violation:
+                failed.append({"seed": result.seed, "violation": result.violation})
+                bars.print(f"seed {result.seed}: {result.violation}")
+                if fail_fast:
+                    break
+            speed = sums["seconds"] / (time.monotonic() - started)
+            bars.show("seeds", done, len(seeds), f"{done} done, {len(failed)} failed, {speed:.0f}× real time")
     summary = {
         "seeds": done,
         "first": seeds.start,
@@ -140,7 +142,6 @@ def _hexadecimal(digest: int) -> str:
 
 
 def _results(options: DrawOptions, seeds: range, jobs: int) -> Iterator[Result]:
-    _tell(f"seeds {seeds.start} to {seeds.stop - 1}, --jobs {jobs}")
     # Workers inherit the imported modules, and end before their garbage is worth collecting.
     gc.collect()
     gc.freeze()

@@ -17,11 +17,11 @@ from raftkv.client import Client, ClientError
 from raftkv.client.requests import DEFRAGMENT, DOWNGRADE, HASH_KV
 from raftkv.pb import rpc_pb2
 from tests.cluster.agreement import check_agreement, check_writes
-from tests.cluster.terminal import run_on_terminal
 from tests.support.etcd_programs import missing
 from tests.support.objects import Writers
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
 from tests.support.raftctl import ETCDCTL
+from tests.support.terminal import CURSOR_UP, ERASE_LINE, run_on_terminal
 
 RAFTCTL = [sys.executable, "-m", "raftctl"]
 
@@ -186,12 +186,11 @@ def test_a_terminal_shows_which_member_is_being_hashed_or_defragmented(tmp_path:
         endpoints = [member.endpoint for member in three.members]
         for doing, arguments in (("hashing", ("endpoint", "hashkv")), ("defragmenting", ("defrag",))):
             command = ("--endpoints", ",".join(endpoints), *arguments)
-            status, shown = run_on_terminal(*command)
+            status, shown, _ = run_on_terminal(*command)
             assert status == 0
-            bars = (" " * 24, "=" * 8 + " " * 16, "=" * 16 + " " * 8)
             for done, one in enumerate(endpoints):
-                assert f"\r{doing} [{bars[done]}] {done + 1} of 3: {one}, 0 s\x1b[K" in shown
-            # The progress bar is cleared before a result is printed.
-            assert all(not part.startswith(doing) or "\n" not in part for part in shown.split("\r\x1b[K"))
+                assert re.search(rf"{doing} [━╸ ]+ {done / 3:.0%} {done + 1} of 3: {one} 0:0", shown), shown
+            # Each progress bar is erased before a result is printed.
+            assert shown.count(f"{CURSOR_UP}{ERASE_LINE}") == len(endpoints), shown
             quiet = subprocess.run([*RAFTCTL, *command], capture_output=True, text=True, check=True)
             assert doing not in quiet.stderr

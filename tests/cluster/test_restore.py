@@ -9,10 +9,10 @@ import pytest
 from raftkv.client import Client, WatchCompacted
 from raftkv.client.requests import HASH_KV
 from raftkv.pb import kv_pb2, rpc_pb2
-from tests.cluster.terminal import run_on_terminal
 from tests.support.membership import add
 from tests.support.processes import Cluster, cluster, wait_log
 from tests.support.restoring import all_keys, changes, raftctl, restore_flags, restored
+from tests.support.terminal import FULL_BAR, run_on_terminal
 from tests.support.zygote import Zygote
 
 KEYS = 2_000
@@ -308,29 +308,29 @@ def test_the_directory_of_an_interrupted_restore_is_rejected(saved: Saved, tmp_p
 
 
 def test_progress_is_shown_only_on_a_terminal(saved: Saved, tmp_path: Path) -> None:
-    status, shown = run_on_terminal("snapshot", "restore", str(saved.file), "--data-dir", str(tmp_path / "d"))
+    status, shown, _ = run_on_terminal("snapshot", "restore", str(saved.file), "--data-dir", str(tmp_path / "d"))
     assert status == 0
-    assert "checking [========================] 100 % " in shown
-    assert "writing [========================] 100 % " in shown
-    assert shown.endswith("\r\n")
+    assert f"checking {FULL_BAR}" in shown
+    assert f"writing  {FULL_BAR}" in shown
+    assert shown.removesuffix("\x1b[?25h").endswith("\r\n")
     quiet = raftctl("snapshot", "restore", str(saved.file), "--data-dir", str(tmp_path / "e"))
     assert quiet.stderr == b""
 
 
 def test_snapshot_save_snapshot_status_and_check_show_their_progress(saved: Saved, tmp_path: Path) -> None:
-    checking = "checking [========================] 100 % "
-    status, shown = run_on_terminal("snapshot", "status", str(saved.file))
+    checking = f"checking {FULL_BAR}"
+    status, shown, _ = run_on_terminal("snapshot", "status", str(saved.file))
     assert (status, checking in shown) == (0, True), shown
     running = Cluster(tmp_path, 1)
     running.start()
     try:
-        status, shown = run_on_terminal(
+        status, shown, _ = run_on_terminal(
             "--endpoints", running.endpoints, "snapshot", "save", str(tmp_path / "again.db")
         )
         assert status == 0
-        assert 0 <= shown.find("receiving [=====") < shown.find(checking)
-        status, shown = run_on_terminal("--endpoints", running.endpoints, "check", "perf", "--duration", "200ms")
+        assert 0 <= shown.find(f"receiving {FULL_BAR}") < shown.find(checking)
+        status, shown, _ = run_on_terminal("--endpoints", running.endpoints, "check", "perf", "--duration", "200ms")
         assert status in (0, 1)
-        assert "putting [========================] 100 % 30 of 30" in shown
+        assert f"putting {FULL_BAR} 30 of 30" in shown
     finally:
         running.close()

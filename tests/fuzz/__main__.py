@@ -10,6 +10,8 @@ import sys
 import time
 from pathlib import Path
 
+from raftkv.observe.progress_bars import progress_bars
+
 
 def main() -> int:
     """Run the targets in turn."""
@@ -45,9 +47,8 @@ def main() -> int:
     found = False
     for name in options.targets or TARGETS:
         until = time.monotonic() + options.seconds
-        outcome = search(
-            TARGETS[name], options.inputs, options.seed, until=until, report=lambda text: print(text, flush=True)
-        )
+        with progress_bars(transient=True) as bars:
+            outcome = search(TARGETS[name], options.inputs, options.seed, until=until, bars=bars)
         print(f"{name}: {outcome}", flush=True)
         found |= bool(outcome.failures) or outcome.leaks
         for data, problem in outcome.failures if options.keep else ():

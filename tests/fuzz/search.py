@@ -7,10 +7,10 @@ import resource
 import signal
 import time
 import traceback
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from types import FrameType
 
+from raftkv.observe.progress_bars import ProgressBars
 from tests.fuzz.mutation import mutated
 from tests.fuzz.target import Target, digest
 
@@ -95,17 +95,17 @@ def search(
     seed: int,
     *,
     until: float = float("inf"),
-    report: Callable[[str], None] = lambda _: None,
+    bars: ProgressBars | None = None,
 ) -> Outcome:
     """Run `inputs` inputs, or stop at `until` (monotonic seconds).
 
-    Inputs are mutations of the corpus and of earlier inputs. One failure of each kind is recorded.
+    Inputs are mutations of the corpus and of earlier inputs. One failure of each kind is recorded, and
+    printed above `bars`.
     """
     rng = random.Random(f"{seed}/{target.name}")
     first = [*target.seeds, *target.kept()]
     pool, kinds = list(first), set[str]()
     outcome, began, baseline = Outcome(), time.monotonic(), 0
-    next_report = began + 10.0
     for number in range(inputs):
         data = mutated(pool, rng, target.max_bytes)
         found = failure(target, data)
@@ -113,7 +113,8 @@ def search(
         if found is not None and (kind := "".join(found.splitlines()[-4:-1])) not in kinds:
             kinds.add(kind)
             outcome.failures.append((data, found))
-            report(f"{target.name} {digest(data)}\n{data!r}\n{found}")
+            if bars:
+                bars.print(f"{target.name} {digest(data)}\n{data!r}\n{found}")
         if found is None and not rng.randrange(50):
             # Inputs move further away from valid ones, but the seeds are kept.
             if len(pool) < POOL_SIZE:
@@ -125,10 +126,8 @@ def search(
         now = time.monotonic()
         if not baseline and number >= min(inputs * WARM_UP, WARM_UP_INPUTS):
             baseline = memory_bytes()
-        if now >= next_report:
-            next_report = now + 10.0
-            outcome.seconds = now - began
-            report(f"{target.name}: {outcome}")
+        if bars:
+            bars.show(target.name, outcome.inputs, inputs, f"{outcome.inputs:,} done, {len(outcome.failures)} failed")
         if now >= until:
             break
     outcome.seconds = time.monotonic() - began

@@ -23,6 +23,7 @@ from tests.support.processes import free_ports
 from tests.support.raftctl import environment, raftctl
 from tests.support.restoring import all_keys, changes
 from tests.support.servers import ETCD, serve, serve_tls
+from tests.support.terminal import TERMINAL
 from tests.support.zygote import Zygote
 
 SECONDS = 60.0
@@ -38,7 +39,8 @@ def mirror(
 ) -> Iterator[subprocess.Popen[str]]:
     """Run a mirror, and check that it does not end by itself."""
     command = [sys.executable, "-m", "raftctl", "--endpoints", source, "make-mirror", *flags, destination]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True, env=environment()) as running:
+    variables = environment(**TERMINAL)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True, env=variables) as running:
         try:
             yield running
             assert running.poll() in (None, 130)
@@ -184,11 +186,11 @@ def test_a_mirror_can_be_resumed_after_a_compaction_even_if_its_keys_did_not_cha
             output = ""
             while f"up to revision {revision}" not in output:
                 assert select.select([terminal], [], [], SECONDS)[0], output
-                output += os.read(terminal, 65536).decode()
+                output += os.read(terminal, 65536).decode(errors="replace")
             running.send_signal(signal.SIGINT)
             with contextlib.suppress(OSError):
                 while data := os.read(terminal, 65536):
-                    output += data.decode()
+                    output += data.decode(errors="replace")
             os.close(terminal)
         found = re.search(r"resume with --rev (\d+)", output)
         assert found, output
@@ -232,7 +234,7 @@ def interrupted(here: str, there: str, revision: int, ours: Client, theirs: Clie
         # Reading from a terminal whose other end is closed is an error.
         with contextlib.suppress(OSError):
             while data := os.read(terminal, 65536):
-                output += data.decode()
+                output += data.decode(errors="replace")
         os.close(terminal)
         assert running.wait(SECONDS) == 130
     return output
