@@ -156,8 +156,7 @@ def user_add(name: str, *, interactive: bool, new_user_password: str, no_passwor
             raise Failure("the user name must not be empty", BAD_ARGUMENTS)
         if not given:
             password = _new_password(name, interactive=interactive)
-    request = rpc_pb2.AuthUserAddRequest(name=name, password=password)
-    request.options.no_password = no_password
+    request = rpc_pb2.AuthUserAddRequest(name=name, password=password, options={"no_password": no_password})
     _change(access.USER_ADD, request, f"User {name} created")
 
 

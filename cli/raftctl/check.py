@@ -50,7 +50,7 @@ SIZES = {
 NAMES = {"small": "s", "medium": "m", "large": "l", "xLarge": "xl"}
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class LoadResult:
     """Latencies of successful puts in seconds, and the number of times each error occurred."""
 
@@ -161,14 +161,16 @@ def _put(endpoints: list[str], prefix: str, count: int, clients: int, rate: int 
 
     Failed puts are not repeated.
     """
-    result, numbers = LoadResult(), iter(range(count))
+    numbers = iter(range(count))
+    latencies: list[float] = []
+    errors: Counter[str] = Counter()
 
-    async def run() -> None:
+    async def run() -> LoadResult:
         started, used = time.perf_counter(), time.process_time()
         async with session().async_client(endpoints) as client:
             await asyncio.gather(*(work(client, started) for _ in range(min(clients, count))))
-        result.seconds = time.perf_counter() - started
-        result.busy = (time.process_time() - used) / result.seconds
+        seconds = time.perf_counter() - started
+        return LoadResult(seconds, latencies, errors, busy=(time.process_time() - used) / seconds)
 
     async def work(client: AsyncClient, started: float) -> None:
         for number in numbers:
@@ -178,14 +180,14 @@ def _put(endpoints: list[str], prefix: str, count: int, clients: int, rate: int 
             try:
                 await client.put(f"{prefix}{number:09}", VALUE)
             except ClientError as error:
-                result.errors[error.message] += 1
+                errors[error.message] += 1
             else:
-                result.latencies.append(time.perf_counter() - begun)
-            progress(len(result.latencies), count)
+                latencies.append(time.perf_counter() - begun)
+            progress(len(latencies), count)
 
     with progress_bars() as bars:
         progress = bars.counter("putting")
-        asyncio.run(run())
+        result = asyncio.run(run())
     if result.busy > BUSY:
         limited = "raftctl used all of its processor time, so the cluster may sustain more than this"
         print(f"warning: {limited}", file=sys.stderr)

@@ -110,8 +110,7 @@ class Command(click.Command):
         except click.UsageError as error:
             raise UsageFailure(error.format_message(), command=ctx.command_path) from error
         except Failure as error:
-            error.command = ctx.command_path
-            raise
+            raise type(error)(str(error), error.status, notes=error.notes, command=ctx.command_path) from error
 
     def invoke(self, ctx: click.Context) -> Any:
         assert self.callback is not None

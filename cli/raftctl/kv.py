@@ -62,13 +62,12 @@ def put_request(
         lease_id = golang.parse_int(lease, 16)
     except ValueError as error:
         raise Failure(f"--lease: {error}", BAD_ARGUMENTS) from error
-    request = rpc_pb2.PutRequest(key=raw(key), lease=lease_id, prev_kv=prev_kv)
-    request.ignore_value, request.ignore_lease = ignore_value, ignore_lease
-    if not ignore_value:
-        request.value = read_value() if value is None else raw(value)
-        if value is None and not request.value:
-            raise Failure("missing VALUE: give it as an argument or on standard input", BAD_ARGUMENTS)
-    return request
+    data = raw(value or "")
+    if value is None and not ignore_value and not (data := read_value()):
+        raise Failure("missing VALUE: give it as an argument or on standard input", BAD_ARGUMENTS)
+    return rpc_pb2.PutRequest(
+        key=raw(key), value=data, lease=lease_id, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease
+    )
 
 
 @click.command("put", cls=Command, arguments="[KEY] [VALUE]")
@@ -230,12 +229,11 @@ def range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer
     Raises:
         Failure: the format cannot print only the values or the number of keys.
     """
-    printer, form = session().printer(*MESSAGE_FORMATS, "yaml"), session().form
+    printer, form = session().printer(*MESSAGE_FORMATS, "yaml", value_only=value_only), session().form
     if request.count_only and form not in ("simple", "fields"):
         raise Failure("--count-only requires --write-out simple or fields", BAD_ARGUMENTS)
     if value_only and form != "simple":
         raise Failure("--print-value-only requires --write-out simple", BAD_ARGUMENTS)
-    printer.value_only = value_only
     return printer
 
 

@@ -87,19 +87,18 @@ def ask_password(prompt: str) -> str:
 class Session:
     """The global flags of one run. A flag takes precedence over its variables, and these over the default."""
 
-    def __init__(self) -> None:
-        self._given: dict[str, str] = {}
-        self._prefix = ""
+    def __init__(self, given: Mapping[str, str] | None = None, *, prefix: str = "") -> None:
+        """`given` has the values of flags by name. `prefix` begins the names of the flags of another cluster."""
+        self._given = dict(given or {})
+        self._prefix = prefix
 
     def other(self, prefix: str, given: Mapping[str, str]) -> "Session":
         """Return the session with another cluster, whose flags begin with `prefix`.
 
         It uses no variables, so that the other cluster does not receive the password or certificate of this one.
         """
-        other = Session()
-        other._prefix = prefix
-        other._given = {name: self._find(name)[0] for name in ("command-timeout", "dial-timeout")} | dict(given)
-        return other
+        timeouts = {name: self._find(name)[0] for name in ("command-timeout", "dial-timeout")}
+        return Session(timeouts | dict(given), prefix=prefix)
 
     def give(self, name: str, value: str) -> None:
         """Store a flag's value. Only --endpoints accumulates."""
@@ -245,7 +244,7 @@ class Session:
             raise Failure(f"--write-out {form}: expected one of {', '.join(FORMATS)}", BAD_FEATURE)
         return form
 
-    def printer(self, *formats: str) -> "Printer":
+    def printer(self, *formats: str, value_only: bool = False) -> "Printer":
         """Return the printer for the output format. Call it before changing anything.
 
         Raises:
@@ -255,7 +254,7 @@ class Session:
             raise Failure(f"--write-out {self.form} is not supported by this command: use simple or json", BAD_FEATURE)
         from raftctl.printers.formats import make_printer
 
-        return make_printer(self.form, hexadecimal=self["hex"])
+        return make_printer(self.form, hexadecimal=self["hex"], value_only=value_only)
 
 
 def session() -> Session:

@@ -44,7 +44,8 @@ def save(path: str) -> None:
             version = _save(path)
     except Failure as error:
         # In etcdctl, all errors except invalid arguments have this status.
-        error.status = NOT_SAVED if error.status == ERROR else error.status
+        if error.status == ERROR:
+            raise Failure(str(error), NOT_SAVED, notes=error.notes) from error
         raise
     print(f"Snapshot saved at {path}")
     if version:

@@ -18,11 +18,11 @@ class Printer:
     """Whether a range can be printed in pages."""
     compares = False
     """Whether a watch must request previous values."""
-    value_only = False
-    """Whether to print values without their keys (simple)."""
 
-    def __init__(self, *, hexadecimal: bool) -> None:
+    def __init__(self, *, hexadecimal: bool, value_only: bool = False) -> None:
         self.hexadecimal = hexadecimal
+        self.value_only = value_only
+        """Whether to print values without their keys (simple)."""
 
     def answer(self, response: Message, *lines: str) -> None:
         """Print a response, or in the simple format the `lines` that describe it."""

@@ -16,11 +16,11 @@ _PRINTERS: dict[str, type[Printer]] = {
 }
 
 
-def make_printer(form: str, *, hexadecimal: bool) -> Printer:
+def make_printer(form: str, *, hexadecimal: bool, value_only: bool = False) -> Printer:
     """Return the printer of an output format."""
     if form == "yaml":
         # Imported here because YAML and the types of Kubernetes would slow down every command.
         from raftctl.printers.yaml import YamlPrinter
 
         return YamlPrinter(hexadecimal=hexadecimal)
-    return _PRINTERS[form](hexadecimal=hexadecimal)
+    return _PRINTERS[form](hexadecimal=hexadecimal, value_only=value_only)
