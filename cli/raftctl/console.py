@@ -6,7 +6,7 @@ from yaml import YAMLError
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import Command, switch
 from raftctl.kubernetes.encode import encode
-from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields
+from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, identity
 from raftctl.kubernetes.schema import RELEASE
 from raftctl.kubernetes.yaml import dump, load
 from raftctl.session import session
@@ -45,19 +45,11 @@ def console(*, listen: str, no_browser: bool) -> None:
     run_until_signal(run)
 
 
-def _identity(found: object) -> list[object] | None:
-    """Return the fields that identify a Kubernetes object, or None for other data."""
-    match found:
-        case {"apiVersion": version, "kind": kind, "metadata": {**metadata}}:
-            return [version, kind, *map(metadata.get, ("name", "namespace", "uid"))]
-    return None
-
-
 def _to_yaml(value: bytes) -> str | None:
     try:
         found = decode(value)
         note = f"# Fields that {RELEASE} does not know are left out.\n" if has_unknown_fields(value) else ""
-        return note + dump(found) if _identity(found) else None
+        return note + dump(found) if identity(found) else None
     except (NotAnObject, RecursionError):
         return None
 
@@ -67,6 +59,6 @@ def _from_yaml(text: str, stored: bytes) -> bytes:
         edited = load(text.encode())
     except (YAMLError, RecursionError) as error:
         raise ValueError(f"the text is not YAML: {error}") from error
-    if _identity(edited) != _identity(decode(stored)):
+    if identity(edited) != identity(decode(stored)):
         raise ValueError("apiVersion, kind, name, namespace and uid must stay the same")
     return encode(edited, stored)

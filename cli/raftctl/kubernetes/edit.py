@@ -1,14 +1,14 @@
 """put --filename: write a changed object back to the key that it was read from."""
 
 import sys
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 from yaml import YAMLError
 
 from raftctl.failure import Failure
 from raftctl.golang import raw
 from raftctl.kubernetes.encode import encode
-from raftctl.kubernetes.objects import Json, NotAnObject, decode
+from raftctl.kubernetes.objects import Json, NotAnObject, decode, identity
 from raftctl.kubernetes.schema import message_class
 from raftctl.kubernetes.yaml import load
 from raftkv.client import Client
@@ -27,16 +27,13 @@ _RESOURCES = {
     "Service": "services/specs",
 }
 """Where the API server stores the built-in kinds whose keys do not begin with the name of their resource."""
-_IDENTITY = ("name", "namespace", "uid")
 
 
 def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResponse:
     """Write an object that `get -w yaml` printed, unless its key has changed since.
 
-    Args:
-        client: connected to the store.
-        file: the object as YAML or JSON, with the metadata.resourceVersion that was read.
-        key: where it is stored; by default where the API server stores such an object.
+    `file` has the object as YAML or JSON, with the metadata.resourceVersion that was read. Without `key`, it is written
+    where the API server stores such an object.
 
     Raises:
         Failure: the file is not an object, its key holds another one, or the object was changed.
@@ -49,8 +46,7 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResp
         raise Failure(f"{key} does not exist. If the object is stored elsewhere, name its key: raftctl put KEY -f FILE")
     stored = found[0]
     try:
-        current = decode(stored.value)
-        if not _same(shown, current):
+        if identity(shown) != identity(decode(stored.value)):
             raise Failure(f"{key} holds a different object than {file.name}")
         value = encode(shown, stored.value)
     except NotAnObject as error:
@@ -116,11 +112,3 @@ def _read(file: BinaryIO) -> Json:
         )
     assert isinstance(shown, dict)
     return shown
-
-
-def _same(shown: Json, current: Any) -> bool:
-    """Return whether both are the same object in the same API version."""
-    if not isinstance(current, dict) or not isinstance(current.get("metadata"), dict):
-        return False
-    same_kind = all(shown[name] == current.get(name) for name in ("apiVersion", "kind"))
-    return same_kind and all(shown["metadata"].get(name) == current["metadata"].get(name) for name in _IDENTITY)

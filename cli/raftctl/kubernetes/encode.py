@@ -36,9 +36,8 @@ from raftctl.printers.json import ESCAPES
 def encode(shown: Json, stored: bytes) -> bytes:
     """Return an object, as `decode` shows it, in the form in which the store holds it.
 
-    Args:
-        shown: the changed object. Its metadata.resourceVersion is left out.
-        stored: what the store holds now: the result has the same encoding, compression, API version and kind.
+    `shown` is the changed object, whose metadata.resourceVersion is left out. `stored` is the current value: the result
+    has the same encoding, compression, API version and kind.
 
     Raises:
         ValueError: a field is unknown or has a wrong type, or `stored` has fields that would be lost.

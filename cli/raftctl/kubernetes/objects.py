@@ -43,9 +43,7 @@ class NotAnObject(Exception):
 def decode(value: bytes, revision: int = 0) -> Any:
     """Return a stored object as the API server shows it, in its stored version; other JSON as it is.
 
-    Args:
-        value: what the store holds.
-        revision: the key's mod_revision, which Kubernetes shows as metadata.resourceVersion; 0 to leave that out.
+    `revision` is the key's mod_revision, which Kubernetes shows as metadata.resourceVersion; 0 leaves that out.
 
     Raises:
         NotAnObject: the value is encrypted or damaged, or neither JSON, CBOR nor an object of a built-in kind.
@@ -98,6 +96,14 @@ def has_unknown_fields(value: bytes) -> bool:
     size = message.ByteSize()
     message.DiscardUnknownFields()
     return bool(message.ByteSize() < size)
+
+
+def identity(shown: object) -> list[object] | None:
+    """Return the API version, kind, name, namespace and UID of an object, or None for other data."""
+    match shown:
+        case {"apiVersion": version, "kind": kind, "metadata": {**metadata}}:
+            return [version, kind, *map(metadata.get, ("name", "namespace", "uid"))]
+    return None
 
 
 def claim_templates(shown: Json) -> list[Json]:

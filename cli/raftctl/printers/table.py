@@ -15,13 +15,8 @@ class TablePrinter(Printer):
             for left, between, right in ("┌┬┐", "├┼┤", "└┴┘")
         )
         write_line(top)
-        write_line("".join(f"│ {_center(name, width)} " for name, width in zip(headings, widths, strict=True)) + "│")
+        write_line("".join(f"│ {name:^{width}} " for name, width in zip(headings, widths, strict=True)) + "│")
         write_line(middle)
         for row in rows:
             write_line("".join(f"│ {cell:>{width}} " for cell, width in zip(row, widths, strict=True)) + "│")
         write_line(bottom)
-
-
-def _center(text: str, width: int) -> str:
-    left = (width - len(text)) // 2
-    return " " * left + text + " " * (width - len(text) - left)
