@@ -68,10 +68,9 @@ def _write(member: Member, accepted: threading.Event, times: list[float]) -> Non
 
 def measure(contender: Contender, size: int, times: int, directory: Path) -> list[float]:
     """Return the seconds of consecutive failovers in one cluster."""
+    columns = *Progress.get_default_columns(), MofNCompleteColumn()
     # Without `auto_refresh`, no thread draws the bar during a measurement.
-    progress = Progress(
-        *Progress.get_default_columns(), MofNCompleteColumn(), console=Console(stderr=True), auto_refresh=False
-    )
+    progress = Progress(*columns, console=Console(stderr=True), auto_refresh=False, disable=not sys.stderr.isatty())
     with running(contender, size, directory) as engine, progress:
         return [
             fail_over(engine) for _ in progress.track(range(times), description=f"{contender.name}, {size} members")
