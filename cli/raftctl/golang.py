@@ -2,6 +2,8 @@
 
 import re
 
+JSON_ESCAPES = str.maketrans({"&": "\\u0026", "<": "\\u003c", ">": "\\u003e", "\u2028": "\\u2028", "\u2029": "\\u2029"})
+"""Table for `str.translate` with the characters that Go escapes so that JSON can be embedded in HTML."""
 _ESCAPES = {"a": 0x07, "b": 0x08, "t": 0x09, "n": 0x0A, "v": 0x0B, "f": 0x0C, "r": 0x0D, "\\": 0x5C, '"': 0x22}
 _NAMES = {chr(code): "\\" + name for name, code in _ESCAPES.items()}
 _NUMERIC = re.compile(r"x([0-9a-fA-F]{2})|([0-7]{3})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})")

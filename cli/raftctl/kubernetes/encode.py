@@ -16,6 +16,7 @@ from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 
+from raftctl.golang import JSON_ESCAPES
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import FRAME, compress, decompress
 from raftctl.kubernetes.objects import (
@@ -30,7 +31,6 @@ from raftctl.kubernetes.objects import (
 )
 from raftctl.kubernetes.quantity import canonical
 from raftctl.kubernetes.schema import RELEASE, Field, fields, message_class
-from raftctl.printers.json import ESCAPES
 
 
 def encode(shown: Json, stored: bytes) -> bytes:
@@ -130,7 +130,7 @@ def _json(value: Any) -> bytes:
     except TypeError as error:
         # YAML has tags for other types, such as !!binary.
         raise ValueError(str(error)) from None
-    return text.translate(ESCAPES).encode()
+    return text.translate(JSON_ESCAPES).encode()
 
 
 def _fill(message: Any, value: Any, path: _Path) -> None:

@@ -10,12 +10,9 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from raftctl.golang import JSON_ESCAPES
 from raftctl.printers import Printer, write_line
 from raftkv.pb import rpc_pb2
-
-_HTML = {"&": "\\u0026", "<": "\\u003c", ">": "\\u003e", "\u2028": "\\u2028", "\u2029": "\\u2029"}
-"""Characters that Go escapes so that JSON can be embedded in HTML."""
-ESCAPES = str.maketrans(_HTML)
 
 
 class JsonPrinter(Printer):
@@ -35,7 +32,7 @@ class JsonPrinter(Printer):
 
 
 def _print(value: object) -> None:
-    write_line(json.dumps(value, separators=(",", ":"), ensure_ascii=False).translate(ESCAPES))
+    write_line(json.dumps(value, separators=(",", ":"), ensure_ascii=False).translate(JSON_ESCAPES))
 
 
 def render(value: Any) -> Any:
