@@ -103,6 +103,14 @@ class Clients:
             client = RandomClient(self, CROWD_NUMBER + len(self.tasks))
             self.run(client.run_once(rng.random() * seconds))
 
+    def note_revision(self, revision: int) -> None:
+        """Record the revision of a response."""
+        self.revision = max(self.revision, revision)
+
+    def watch_until(self, revision: int) -> None:
+        """Let the watchers end once they have received everything up to this revision."""
+        self.final_revision = revision
+
     def stop(self) -> None:
         """Make all clients end after their current operation."""
         self.stopping = True
@@ -198,7 +206,7 @@ class RandomClient(_Client):
         request.value = self.value()
         operation = await self.call("put", request)
         if operation.ok:
-            self.clients.revision = max(self.clients.revision, operation.response.header.revision)
+            self.clients.note_revision(operation.response.header.revision)
 
     async def _get(self) -> None:
         await self.call("range", rpc_pb2.RangeRequest(key=self.key(), serializable=self.rng.random() < 0.2))
@@ -480,7 +488,7 @@ class RandomWatcher(_Client):
         elif not response.created:
             # Progress: all events up to this revision have been sent.
             segment.reached = max(segment.reached, response.header.revision)
-        self.clients.revision = max(self.clients.revision, segment.reached)
+        self.clients.note_revision(segment.reached)
         if self.clients.stopping and self.drained():
             self._stream_ended(None, "the end")
 

@@ -136,7 +136,7 @@ class Simulation:
         if not cluster.run_until(lambda: self.lease_count() == 0, DRAIN_SECONDS / min(self.options.rates)):
             raise Violation(f"I17: {self.lease_count()} leases have not expired {DRAIN_SECONDS} s after the last fault")
         self._await_agreement()
-        clients.final_revision = max(replica.state.store.revision for replica in self._replicas())
+        clients.watch_until(max(replica.state.store.revision for replica in self._replicas()))
         watching = clients.watchers.values()
         if not cluster.run_until(lambda: all(task.done() for task in watching), DRAIN_SECONDS):
             late = [watcher.number for watcher in clients.watchers if not watcher.drained()]
