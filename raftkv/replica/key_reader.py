@@ -18,7 +18,10 @@ from raftkv.replica.state import ReplicatedState
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.rpc import Deferred, Response
-from raftkv.steps import Steps, finish
+from raftkv.steps import Steps
+
+Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
+"""A range, or a transaction without writes."""
 
 
 class KeyReader:
@@ -45,9 +48,7 @@ class KeyReader:
         self._slow_requests = slow_requests
         self._clock = clock
 
-    def read(
-        self, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, caller: Caller | None, serializable: bool
-    ) -> Deferred | asyncio.Future[Response]:
+    def read(self, request: Read, caller: Caller | None, serializable: bool) -> Deferred | asyncio.Future[Response]:
         """Start a valid range or read-only transaction, and return its encoded response as an awaitable.
 
         The awaitable raises `Timeout` if the read cannot be made linearizable, and the errors of `Authorizer` and of
@@ -60,37 +61,46 @@ class KeyReader:
         ready = self._consensus.current if serializable else self._consensus.linearizable()
         if isinstance(request, rpc_pb2.RangeRequest) and not (request.range_end or request.revision):
             # The newest version of one key takes a single step, so it need not pay for the scheduler.
-            return Deferred(ready, partial(finish, self._read(request, caller, requested, True)))
-        return self._scheduler.run(partial(self._read, request, caller, requested, False), after=ready)
+            return Deferred(ready, partial(self._at_once, request, caller, requested))
+        return self._scheduler.run(partial(self._in_steps, request, caller, requested), after=ready)
+
+    def _at_once(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> list[bytes]:
+        response = [self._status.header()]
+        for _ in self._read(request, caller, requested, response):
+            pass
+        return response
+
+    def _in_steps(self, request: Read, caller: Caller | None, requested: float) -> Steps[Response]:
+        response = ChunkedMessage(self._status.header())
+        yield from self._read(request, caller, requested, response)
+        return response
 
     def _read(
-        self, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, caller: Caller | None, requested: float, one_key: bool
-    ) -> Steps[Response]:
+        self, request: Read, caller: Caller | None, requested: float, response: list[bytes] | ChunkedMessage
+    ) -> Steps[None]:
+        """Authorize, read and record the time. The body is appended to `response`, which is a list for one key."""
         started, ok = self._clock(), False
-        header = self._status.header()
         user = (caller or NOBODY) if self._auth.enabled else None
-        response: list[bytes] | ChunkedMessage
         try:
             if isinstance(request, rpc_pb2.RangeRequest):
                 if user is not None:
                     self._authorizer.check_range(user, request)
-                if one_key:
-                    response = [header, *self._store.range(request)]
+                if isinstance(response, list):
+                    response += self._store.range(request)
                 else:
-                    response = ChunkedMessage(header)
                     yield from self._store.read_range(request, response)
             else:
-                response = ChunkedMessage(header)
+                assert isinstance(response, ChunkedMessage)
                 permitted = None if user is None else self._authorizer.check_txn(user, request)
                 yield from Txn(self._store).read(request, response, permitted)
             ok = True
         finally:
             ended = self._clock()
+            took = ended - started
             if isinstance(request, rpc_pb2.RangeRequest):
-                self._timings.ranges[ok].observe(ended - started)
+                self._timings.ranges[ok].observe(took)
                 self._timings.requests["range", ok].observe(ended - requested)
+                if ok and took > self._slow_requests.threshold_seconds:
+                    self._slow_requests.ranged(request, took, response)
             else:
-                self._timings.requests["readonly_txn", ok].observe(ended - started)
-        if isinstance(request, rpc_pb2.RangeRequest):
-            self._slow_requests.ranged(request, ended - started, response)
-        return response
+                self._timings.requests["readonly_txn", ok].observe(took)
