@@ -1,0 +1,268 @@
+"""Parts of a replica, each built alone from what its constructor asks for."""
+
+import asyncio
+import random
+from collections.abc import Callable
+from functools import wraps
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv import errors
+from raftkv.auth import Caller
+from raftkv.backup.memory import MemoryBackend
+from raftkv.lease import LeaseStore
+from raftkv.mvcc import LmdbBackend, Store
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.raft import Config, ConfState, Entry, EntryKind, HardState, Message, RaftNode, RequestVote
+from raftkv.replica.alarms import ACTIVATE, NOSPACE, Alarms
+from raftkv.replica.background import BackgroundJobs
+from raftkv.replica.conf_changes import ConfChanges
+from raftkv.replica.disk_monitor import DiskMonitor, WriteTimer
+from raftkv.replica.flush import Flusher
+from raftkv.replica.headers import HeaderEncoder
+from raftkv.replica.lifecycle import Lifecycle
+from raftkv.replica.log_retention import LogRetention
+from raftkv.replica.log_writer import LogWriter
+from raftkv.replica.member_changes import MemberChanges
+from raftkv.replica.membership import Membership
+from raftkv.replica.quota import RESERVE_BYTES, Quota
+from raftkv.replica.state import ReplicatedState, applied_position
+from raftkv.replica.timings import Timings
+from raftkv.replica.wakeup import Wakeup
+from raftkv.wal import Wal
+from raftkv.wal.disk import OsDisk
+from tests.support import virtual
+from tests.unit.replica.idle import idle_proposals
+from tests.unit.replica.threads import Thread
+
+
+def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
+    return wraps(test)(lambda **fixtures: virtual.run(test(**fixtures)))
+
+
+def new_node(*voters: int) -> RaftNode:
+    return RaftNode(Config(id=1, random=random.Random(1)), ConfState(voters=voters), HardState(), [])
+
+
+def new_state(store: Store) -> ReplicatedState:
+    membership = Membership(store)
+    membership.bootstrap([rpc_pb2.Member(ID=1)])
+    return ReplicatedState(store, membership, idle_proposals(), HeaderEncoder(1, 1))
+
+
+def apply(state: ReplicatedState, **operation: Any) -> None:
+    data = log_pb2.Batch(proposals=[log_pb2.Proposal(**operation)]).SerializeToString()
+    assert state.apply([Entry(1, state.index + 1, EntryKind.NORMAL, data)]) == 1
+
+
+async def settle() -> None:
+    """Run everything that waits for no timer."""
+    await asyncio.sleep(0.001)
+
+
+# Wakeup
+
+
+@in_virtual_time
+async def test_requests_of_one_iteration_share_a_run_and_an_error_stops_the_member() -> None:
+    lifecycle, runs = Lifecycle(1), [None]
+    wakeup = Wakeup(lifecycle)
+    wakeup.subscribe(runs.pop)
+    wakeup.set()
+    wakeup.set()
+    await settle()
+    assert (runs, lifecycle.stopped) == ([], False)
+    wakeup.run()
+    assert isinstance(lifecycle.failed.result(), IndexError)
+
+
+# LogWriter
+
+
+class Voter:
+    """A log writer whose thread waits for the test."""
+
+    def __init__(self, directory: Path) -> None:
+        self.node, self.lifecycle, self.thread = new_node(1, 2, 3), Lifecycle(1), Thread()
+        self.thread.held = True
+        self.sent: list[Message] = []
+        self.writer = LogWriter(
+            self.node,
+            Wal.create(OsDisk(), str(directory / "wal"), b""),
+            LogRetention(self.node, snapshot_count=10, catch_up_entries=5),
+            send=self.sent.extend,
+            jobs=BackgroundJobs(self.lifecycle),
+            thread=self.thread.run,
+            lifecycle=self.lifecycle,
+            wakeup=Wakeup(self.lifecycle),
+            timer=WriteTimer(),
+            clock=float,
+            on_synced=lambda seconds: None,
+            on_compacted=lambda index: None,
+        )
+
+    def vote(self, term: int) -> None:
+        self.node.step(RequestVote(2, 1, term, 0, 0, False, False))
+        self.writer.add(self.node.ready())
+        self.writer.sync()
+
+
+@in_virtual_time
+async def test_votes_wait_for_their_write_and_those_during_a_write_share_the_next(tmp_path: Path) -> None:
+    voter = Voter(tmp_path)
+    for term in (1, 2, 3):
+        voter.vote(term)
+    assert (len(voter.thread.waiting), voter.sent) == (1, [])
+    voter.thread.resume()
+    await settle()
+    assert [vote.term for vote in voter.sent] == [1]
+    voter.writer.sync()
+    await settle()
+    assert [vote.term for vote in voter.sent] == [1, 2, 3]
+
+
+@in_virtual_time
+async def test_a_failed_write_stops_the_member_and_acknowledges_nothing(tmp_path: Path) -> None:
+    voter = Voter(tmp_path)
+    voter.vote(1)
+    ((_, done),) = voter.thread.waiting
+    done(OSError("fsync failed"))
+    assert (voter.lifecycle.stopped, voter.sent) == (True, [])
+
+
+# ReplicatedState
+
+
+def test_restore_replaces_keys_leases_users_members_and_alarms() -> None:
+    leader, follower = new_state(Store(MemoryBackend())), new_state(Store(MemoryBackend()))
+    apply(follower, lease_grant=rpc_pb2.LeaseGrantRequest(ID=8, TTL=60))
+    apply(leader, lease_grant=rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))
+    apply(leader, put=rpc_pb2.PutRequest(key=b"a", lease=7))
+    apply(leader, user_add=rpc_pb2.AuthUserAddRequest(name="ann", hashedPassword="AAAA"))
+    apply(leader, member_attributes=log_pb2.MemberAttributes(member_id=1, name="one"))
+    apply(leader, alarm=rpc_pb2.AlarmRequest(action=ACTIVATE, memberID=1, alarm=NOSPACE))
+    received = Store(leader.store.backend)
+    follower.restore(received, LeaseStore(received))
+    assert (follower.index, list(follower.leases.leases), list(follower.auth.users)) == (5, [7], ["ann"])
+    assert follower.membership.get(1).name == "one"
+    assert follower.alarms.is_on(NOSPACE, 1)
+    assert follower.store.newest(b"a") is not None
+    assert not follower.store.leases.exists(8)
+    apply(follower, lease_revoke=rpc_pb2.LeaseRevokeRequest(ID=7))
+    assert follower.store.newest(b"a") is None
+
+
+# Flusher
+
+
+@in_virtual_time
+async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path) -> None:
+    backend = LmdbBackend(str(tmp_path / "store"))
+    state, lifecycle, thread, flushed = new_state(Store(backend)), Lifecycle(1), Thread(), list[int]()
+    flusher = Flusher(
+        state,
+        installing=bool,
+        on_flushed=flushed.append,
+        jobs=BackgroundJobs(lifecycle),
+        flush_thread=thread.run,
+        background_thread=thread.run,
+        lifecycle=lifecycle,
+        disk=DiskMonitor(election_ticks=10, tick_seconds=0.1),
+        timings=Timings(),
+        data_dir=str(tmp_path),
+    )
+    apply(state, put=rpc_pb2.PutRequest(key=b"before"))
+    thread.held = True
+    flusher.begin()
+    apply(state, put=rpc_pb2.PutRequest(key=b"after"))
+    assert flushed == []
+    thread.resume()
+    await settle()
+    assert flushed == [1]
+    backend.close()
+    reopened = Store(LmdbBackend(str(tmp_path / "store")))
+    assert (applied_position(reopened.backend), reopened.keys((b"", None))) == ((1, 1), [b"before"])
+    reopened.backend.close()
+
+
+# Quota
+
+
+@pytest.mark.parametrize(("max_bytes", "free_bytes"), [(100, 1 << 40), (-1, RESERVE_BYTES + 100)])
+def test_a_request_that_exceeds_the_quota_or_the_disk_raises_the_alarm_once(max_bytes: int, free_bytes: int) -> None:
+    async def scenario() -> None:
+        store, lifecycle, proposed = Store(MemoryBackend()), Lifecycle(1), list[str]()
+        alarms = Alarms(store)
+
+        def propose(operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
+            proposed.append(operation)
+            alarms.apply(rpc_pb2.AlarmRequest.FromString(request))
+            return asyncio.ensure_future(asyncio.sleep(0, []))
+
+        quota = Quota(
+            new_node(1),
+            store,
+            alarms,
+            propose=propose,
+            max_bytes=max_bytes,
+            free_bytes=lambda: free_bytes,
+            jobs=BackgroundJobs(lifecycle),
+            thread=Thread().run,
+            lifecycle=lifecycle,
+        )
+        quota.tick()
+        await quota.admit(99)
+        for _ in range(2):
+            with pytest.raises(errors.NoSpace):
+                await quota.admit(100)
+        assert (proposed, alarms.is_on(NOSPACE, 1)) == (["alarm"], True)
+
+    virtual.run(scenario())
+
+
+# MemberChanges and ConfChanges
+
+
+@in_virtual_time
+async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> None:
+    node, store = new_node(1), Store(MemoryBackend())
+    membership = Membership(store)
+    membership.bootstrap([rpc_pb2.Member(ID=1)])
+    conf_changes = ConfChanges(node, membership, set_addresses=lambda book: None, on_removed=pytest.fail)
+    state = ReplicatedState(
+        store, membership, idle_proposals(), HeaderEncoder(1, 1), on_conf_change=conf_changes.applied
+    )
+
+    def drive() -> None:
+        while node.has_ready():
+            ready = node.ready()
+            node.advance(ready)
+            state.apply(ready.committed)
+            node.applied_to(state.index)
+
+    changes = MemberChanges(
+        node,
+        membership,
+        conf_changes,
+        linearizable=pytest.fail,
+        hand_over=pytest.fail,
+        wake=drive,
+        call_peer=pytest.fail,
+        is_connected=lambda peer: True,
+        rng=random.Random(1),
+        timeout_seconds=5.0,
+        strict=True,
+        max_learners=1,
+    )
+
+    def learner(url: str) -> peer_pb2.MemberChange:
+        return peer_pb2.MemberChange(add=rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True))
+
+    node.campaign()
+    drive()
+    changed = await changes.change(learner("http://two:2380"))
+    assert node.conf_state.learners == (changed.member.ID,)
+    with pytest.raises(errors.TooManyLearners):
+        await changes.change(learner("http://three:2380"))
