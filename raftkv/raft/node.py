@@ -298,8 +298,8 @@ class RaftNode:
     def take_messages(self) -> list[Message]:
         """Return the messages of a Ready that contains nothing else and need not be advanced.
 
-        Most messages are of this kind: heartbeats and their responses. If the list is empty, there may still be a
-        Ready.
+        Most messages are of this kind: heartbeats and their responses, on which linearizable reads wait. If the list is
+        empty, there may still be a Ready. docs/decisions/0019 has the gain.
         """
         if not self._out.messages or self._has_more_than_messages():
             return []
