@@ -118,6 +118,8 @@ def _run(group: MemberGroup, supervisors: list[Supervisor], signals: list[int], 
             raise click.ClickException("a member has failed: its last lines above give the reason")
         if not ready and all(member.responds("/readyz", seconds=1.0) for member in group.members):
             ready = True
+            for supervisor in supervisors:
+                supervisor.print_log()
             _say(_welcome(group, restart_seconds))
         time.sleep(_POLL_SECONDS)
 
