@@ -49,7 +49,7 @@ class Pipe:
     """
 
     def __init__(self, link: Link, faults: LinkFaults, writer: asyncio.StreamWriter) -> None:
-        self.ignores_cuts = False
+        self._ignores_cuts = False
         self._link = link
         self._faults = faults
         self._writer = writer
@@ -82,11 +82,16 @@ class Pipe:
         self._queue.append((self._loop.time() + self._faults.delay(*self._link), data))
         self.flush()
 
+    def ignore_cuts(self) -> None:
+        """Let data pass from now on, even if the link is cut."""
+        self._ignores_cuts = True
+        self.flush()
+
     def flush(self) -> None:
         """Write the data that is due."""
         if self._timer is not None:
             self._timer.cancel()
-        while self._queue and (self.ignores_cuts or not self._faults.is_cut(*self._link)):
+        while self._queue and (self._ignores_cuts or not self._faults.is_cut(*self._link)):
             due, data = self._queue[0]
             if due > self._loop.time() and self._faults.delay(*self._link):
                 self._timer = self._loop.call_at(due, self.flush)

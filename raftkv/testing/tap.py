@@ -58,9 +58,9 @@ class MessageTap:
             payload = frame[_HEADER_BYTES:]
             if kind == frames.HEADERS and self._path is None:
                 self._path = dict(Decoder(MAX_HEADER_BYTES).decode(payload))[b":path"].decode()
-                # Otherwise pings would time out, and the cut of one direction would soon cut the other as well.
-                self._back.ignores_cuts = self._path == MESSAGES
-                self._back.flush()
+                if self._path == MESSAGES:
+                    # Otherwise pings would time out, and the cut of one direction would soon cut the other as well.
+                    self._back.ignore_cuts()
             elif kind == frames.DATA and self._path == MESSAGES:
                 self._read_messages(payload)
                 continue
