@@ -8,6 +8,7 @@ that depend on the current leader start their cluster with `STABLE_LEADER`.
 import collections
 import contextlib
 import http.client
+import itertools
 import os
 import re
 import signal
@@ -173,7 +174,11 @@ def wait_log(member: Process, words: str, times: int = 1) -> None:
 
 @contextlib.contextmanager
 def cluster(directory: Path, size: int, *flags: str, **options: Any) -> Iterator[Cluster]:
-    """Run a cluster, and kill all its processes at the end."""
+    """Run a cluster, and kill all its processes at the end. Without TLS, all members are connected to each other."""
     with Cluster(directory, size, *flags, **options) as running:
         running.start()
+        if size > 1 and not options.get("tls"):
+            # Followers serve before they have streams to each other, but refuse to add a member until then.
+            pairs = list(itertools.permutations(running.members, 2))
+            until(lambda: all(one.connected(other.id) for one, other in pairs), "all members are connected", pause=0.02)
         yield running
