@@ -172,10 +172,10 @@ class Group:
         await self.members[self.leader].propose("put", request.SerializeToString())
 
     def remaining(self, lease_id: int) -> float:
-        leases = self.members[self.leader].leases
-        lease = leases.store.get(lease_id)
+        leader = self.members[self.leader]
+        lease = leader.state.leases.get(lease_id)
         assert lease is not None
-        return leases.lessor.remaining(lease)
+        return leader.lessor.remaining(lease)
 
     async def run(self, seconds: float) -> None:
         """Advance the time. All members tick."""
@@ -249,7 +249,7 @@ async def test_a_renewal_counts_from_its_real_time_within_a_long_iteration(group
 
 @scenario
 async def test_many_renewed_leases_are_checked_in_slices(group: Group) -> None:
-    leader = group.members[1].leases
+    leader = group.members[1]
     for lease_id in range(1, 4 * LOOK_LEASES):
         await group.grant(lease_id, 20)
     await group.grant(1 << 30, 20)
@@ -257,8 +257,8 @@ async def test_many_renewed_leases_are_checked_in_slices(group: Group) -> None:
     for lease_id in range(1, 4 * LOOK_LEASES):
         leader.lessor.renew(lease_id)
     await group.run(10.15)
-    assert not leader.store.exists(1 << 30)
-    assert len(leader.store) == 4 * LOOK_LEASES - 1
+    assert not leader.state.leases.exists(1 << 30)
+    assert len(leader.state.leases) == 4 * LOOK_LEASES - 1
 
 
 @scenario
