@@ -177,7 +177,7 @@ def _step(state: int, byte: int) -> tuple[int, bool, bytes]:
 
 _NO_BITS: Final = 1
 _END_OF_STRING: Final = 256
-_CODE_BITS: Final = (
+_CODE_BITS: Final[tuple[int, ...]] = (
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28,
     28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 28,
     6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6,
