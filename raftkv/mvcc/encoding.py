@@ -81,13 +81,7 @@ def _after_varint(data: bytes, offset: int) -> int:
 
 def _after_key(encoded_kv: bytes) -> int:
     """Return the offset of the create revision. It is followed by mod revision and version, each with its tag."""
-    at = 3
-    while encoded_kv[at - 2] > 127:
-        at += 1
-    length = encoded_kv[at]
-    if length < 128:
-        return at + length + 2
-    length, at = decode_varint(encoded_kv, at)
+    length, at = decode_varint(encoded_kv, _after_varint(encoded_kv, 1) + 1)
     return at + length + 1
 
 
