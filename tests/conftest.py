@@ -7,9 +7,16 @@ import sys
 from collections.abc import Generator, Iterator
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 from raftkv.observe.build_info import COMPILED
 from tests.support import measuring, secrets, skips
+
+# Hypothesis would fail an example that takes 200 ms, and try other examples in each run. To search with new examples,
+# pass --hypothesis-profile=search.
+settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False)
+settings.register_profile("repeat", settings.get_profile("search"), derandomize=True)
+settings.load_profile("repeat")
 
 
 def pytest_configure(config: pytest.Config) -> None:

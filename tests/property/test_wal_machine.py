@@ -309,9 +309,9 @@ LIMITS = settings(
 
 
 def test_the_log_keeps_all_acknowledged_records() -> None:
-    run_state_machine_as_test(WalMachine, settings=settings(LIMITS, derandomize=True))
+    run_state_machine_as_test(WalMachine, settings=LIMITS)
 
 
 @pytest.mark.soak
 def test_the_log_keeps_all_acknowledged_records_soak() -> None:
-    run_state_machine_as_test(WalMachine, settings=settings(LIMITS, max_examples=10_000))
+    run_state_machine_as_test(WalMachine, settings=settings(LIMITS, max_examples=10_000, derandomize=False))
