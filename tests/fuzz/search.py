@@ -60,27 +60,25 @@ def memory_bytes() -> int:
 
 def failure(target: Target, data: bytes) -> str | None:
     """Run one input, and return the traceback of an unexpected error. A hang must happen twice, because the machine may
-    stall. In that case the alarm also goes off when the input has already been processed."""
-    found: str | None = None
-    for _ in range(2):
-        try:
-            found = _try(target, data)
-        except Hang:
-            continue
-        if found is None or Hang.__name__ not in found:
-            return found
-    return found
+    stall."""
+    found = _try(target, data)
+    return _try(target, data) if found is not None and Hang.__name__ in found else found
 
 
 def _try(target: Target, data: bytes) -> str | None:
+    def check() -> None:
+        target.check(data)
+
     def hang(number: int, frame: FrameType | None) -> None:
-        raise Hang(f"no result after {HANG_SECONDS:.0f} s")
+        # After a stall, the alarm may go off after the check has ended, for example while its error is formatted.
+        if any(caller.f_code is check.__code__ for caller, _ in traceback.walk_stack(frame)):
+            raise Hang(f"no result after {HANG_SECONDS:.0f} s")
 
     before = signal.signal(signal.SIGALRM, hang)
     # The alarm repeats, because an event loop catches errors that are raised in its callbacks.
     signal.setitimer(signal.ITIMER_REAL, HANG_SECONDS, HANG_SECONDS)
     try:
-        target.check(data)
+        check()
     except (Exception, Hang):
         return traceback.format_exc()
     finally:

@@ -1,7 +1,9 @@
 """A short run of every target, the corpus, and tests of the search."""
 
 import contextlib
+import mmap
 import time
+import traceback
 from pathlib import Path
 
 import pytest
@@ -48,9 +50,14 @@ def test_a_failure_is_found_and_recorded_once(tmp_path: Path, monkeypatch: pytes
 
 
 def test_a_memory_leak_is_found() -> None:
-    kept: list[bytes] = []
-    outcome = search(Target("failing", lambda data: kept.append(bytes(200_000 + len(data))), (b"a",)), 801, seed=1)
-    assert outcome.leaks
+    kept: list[mmap.mmap] = []
+
+    def leak(data: bytes) -> None:
+        # The allocator might reuse memory that earlier tests have freed, and the process would not grow.
+        kept.append(mmap.mmap(-1, 200_000))
+        kept[-1].write(b"x" * 200_000)
+
+    assert search(Target("failing", leak, (b"a",)), 801, seed=1).leaks
     assert not search(Target("failing", lambda data: None, (b"a",)), 801, seed=1).leaks
 
 
@@ -79,6 +86,16 @@ def test_a_hang_is_found_even_if_the_first_alarm_is_caught(monkeypatch: pytest.M
     problem = failure(Target("failing", catching, (b"",)), b"")
     assert problem is not None
     assert "Hang" in problem
+
+
+def test_an_alarm_after_the_check_does_not_hide_its_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    def slow_format() -> str:
+        time.sleep(0.05)
+        return "the traceback"
+
+    monkeypatch.setattr(search_module, "HANG_SECONDS", 0.01)
+    monkeypatch.setattr(traceback, "format_exc", slow_format)
+    assert failure(Target("failing", failing, (b"",)), b"\xff\xff") == "the traceback"
 
 
 def test_a_stall_of_the_machine_is_not_a_hang(monkeypatch: pytest.MonkeyPatch) -> None:
