@@ -1,7 +1,6 @@
 """Authentication is enabled and disabled during partitions and writes. All members end with the same users and keys."""
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from tests.partition.cluster import FaultyCluster, faulty_cluster
 from tests.support.users import PASSWORD, hashes, set_up, stored
 
 SURE_SECONDS = 240.0
+EXPECTED = {"ann wrote /ann", f"ann: {errors.PermissionDenied.TEXT}", f"nobody: {errors.UserEmpty.TEXT}"}
 
 
 async def surely(work: Callable[[], Awaitable[object]]) -> None:
@@ -78,6 +78,8 @@ def test_members_agree_after_auth_is_switched_during_partitions(tmp_path: Path, 
         writers = [asyncio.create_task(write(running, user, name, done, outcomes)) for user, name in who]
         try:
             await change(running, turns)
+            # On a slow machine, all calls of a writer may have timed out so far.
+            await asyncio.to_thread(until, lambda: outcomes >= EXPECTED, f"the outcomes include {EXPECTED}")
         finally:
             done.set()
             await asyncio.gather(*writers)
@@ -87,18 +89,8 @@ def test_members_agree_after_auth_is_switched_during_partitions(tmp_path: Path, 
             set_up(client)
         running.log_in("root", PASSWORD)
         asyncio.run(main())
-
-        def answers() -> bool:
-            with contextlib.suppress(ClientError):
-                return bool(hashes(root, running.members))
-            return False
-
         with Client(running.endpoints, user="root", password=PASSWORD, timeout=20.0) as root:
-            until(answers, "every member responds to root")
-            assert len(hashes(root, running.members)) == 1
+            assert len(until(lambda: hashes(root, running.members), "every member responds to root")) == 1
         running.stop()
         states = [stored(member) for member in running.members]
         assert states[0] == states[1] == states[2]
-    assert "ann wrote /ann" in outcomes
-    assert f"ann: {errors.PermissionDenied.TEXT}" in outcomes
-    assert f"nobody: {errors.UserEmpty.TEXT}" in outcomes

@@ -9,11 +9,12 @@ import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from raftkv.checkers.history import History
+from raftkv.checkers.history import ClientOperation, History
 from raftkv.checkers.linearizability import FOREVER, Access
 from raftkv.checkers.violation import Violation
 from raftkv.client import ClientError
@@ -53,7 +54,7 @@ def directory() -> Iterator[Path]:
 
 
 def run(
-    name: str, kind: str, running: FaultyCluster, recorder: Recorder, also: Callable[[], None] = lambda: None
+    name: str, kind: str, running: FaultyCluster, recorder: Recorder, also: Callable[[], object] = lambda: None
 ) -> Settled:
     """Run a scenario with a second fault, call `also` during it, wait until the members agree, and stop them."""
     recorder.start()
@@ -109,11 +110,16 @@ def lost_write(recorder: Recorder, settled: Settled) -> None:
     writes[-1].number = 1 << 30
 
 
+def register_reads(recorder: Recorder) -> list[ClientOperation]:
+    """Return the successful reads of the register that was read first. They are all linearizable."""
+    reads = [op for op in recorder.history.operations if op.ok and op.kind == "range"]
+    reads = [op for op in reads if op.request.key.startswith(b"r/")]
+    return [op for op in reads if op.request.key == reads[0].request.key]
+
+
 def stale_read(recorder: Recorder, settled: Settled) -> None:
     """The last read has the response of the first one."""
-    reads = [op for op in recorder.history.operations if op.ok and op.kind == "range" and not op.request.range_end]
-    reads = [op for op in reads if op.request.key.startswith(b"r/")]
-    reads = [op for op in reads if not op.request.serializable and op.request.key == reads[0].request.key]
+    reads = register_reads(recorder)
     reads[-1].response = reads[0].response
 
 
@@ -124,13 +130,13 @@ def effect_of_a_refusal(recorder: Recorder, settled: Settled) -> None:
 
 def unordered_register(recorder: Recorder, settled: Settled) -> None:
     """A read returns a value that was never written."""
-    accesses = next(iter(recorder.accesses.values()))
+    accesses = (access for register in recorder.accesses.values() for access in register)
     next(access for access in accesses if access.kind == "get" and access.returned < FOREVER).seen = b"nobody's"
 
 
 def missed_event(recorder: Recorder, settled: Settled) -> None:
     """A watcher misses one revision."""
-    del recorder.history.watches[0].segments[-1].responses[-2]
+    del max((segment.responses for segment in recorder.history.watches[0].segments), key=len)[-2]
 
 
 def missing_key(recorder: Recorder, settled: Settled) -> None:
@@ -139,11 +145,12 @@ def missing_key(recorder: Recorder, settled: Settled) -> None:
 
 
 def early_end(recorder: Recorder, settled: Settled) -> None:
-    """A lease ends one second after a renewal."""
+    """A lease expires although it was renewed for an hour."""
     history = recorder.history
     revoked = {op.request.ID for op in history.operations if op.kind == "revoke"}
     gone = next(op for op in history.operations if is_gone(op) and op.request.ID not in revoked)
-    history.renewals.append((gone.request.ID, gone.invoked - 10**9, 3))
+    grant = next(op for op in history.operations if op.ok and op.kind == "grant" and op.response.ID == gone.request.ID)
+    history.renewals.append((gone.request.ID, grant.invoked, 3600))
 
 
 def renewed_after_its_end(recorder: Recorder, settled: Settled) -> None:
@@ -163,17 +170,26 @@ def time_left_after_its_end(recorder: Recorder, settled: Settled) -> None:
     operations.append(again)
 
 
+def acquisitions(recorder: Recorder) -> list[ClientOperation]:
+    """Return the successful requests for the lock."""
+    return [op for op in recorder.history.operations if op.ok and op.kind == "lock"]
+
+
 def shared_lock(recorder: Recorder, settled: Settled) -> None:
     """Two clients hold the lock at the same revision."""
-    locks = [op for op in recorder.history.operations if op.ok and op.kind == "lock"]
+    locks = acquisitions(recorder)
     locks[-1].response = v3lock_pb2.LockResponse(header=locks[-1].response.header, key=locks[0].response.key)
+
+
+def fenced_writes(recorder: Recorder) -> list[ClientOperation]:
+    """Return the successful writes under the lock."""
+    txns = [op for op in recorder.history.operations if op.kind == "txn" and op.ok and op.response.succeeded]
+    return [op for op in txns if op.request.success[0].request_put.key == GUARDED]
 
 
 def outdated_token(recorder: Recorder, settled: Settled) -> None:
     """A write under the lock has an older fencing token than the previous one."""
-    history = recorder.history
-    txns = [op for op in history.operations if op.kind == "txn" and op.ok and op.response.succeeded]
-    fenced = [op for op in txns if op.request.success[0].request_put.key == GUARDED]
+    fenced = fenced_writes(recorder)
     request = type(fenced[-1].request).FromString(fenced[-1].request.SerializeToString())
     request.compare[0].create_revision = 1
     fenced[-1].request = request
@@ -192,6 +208,12 @@ DAMAGES = [
     (shared_lock, "I18 lock"),
     (outdated_token, "I18: token"),
 ]
+
+
+def can_be_damaged(recorder: Recorder) -> bool:
+    """Return whether the history contains what the damages change. On a slow machine, this takes longer."""
+    revisions = {op.response.header.revision for op in register_reads(recorder)}
+    return recorder.loses() and min(map(len, (revisions, acquisitions(recorder), fenced_writes(recorder)))) >= 2
 
 
 Seen = tuple[History, dict[bytes, list[Access]], set[int], Settled]
@@ -216,8 +238,9 @@ def test_a_damaged_history_is_found(directory: Path) -> None:
     """The recorded history of real members is changed in one place at a time, and each change must be detected."""
     with faulty_cluster(directory, 3) as running:
         recorder = Recorder([member.endpoint for member in running.members], "damages")
+        wait = partial(until, lambda: can_be_damaged(recorder), "the history has operations of all kinds")
         try:
-            settled = run("leader isolated", "", running, recorder, lambda: until(recorder.loses, "a lease ends"))
+            settled = run("leader isolated", "", running, recorder, wait)
         finally:
             recorder.close()
         kept = recorder.history, recorder.accesses, recorder.definite, settled

@@ -37,6 +37,12 @@ class Busy:
         fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
+    def share(self) -> float:
+        """Return the fraction of the next `SECONDS` in which the process runs."""
+        began, before = time.monotonic(), self.used()
+        time.sleep(SECONDS)
+        return (self.used() - before) / (time.monotonic() - began)
+
 
 @pytest.fixture
 def busy() -> Iterator[Busy]:
@@ -63,19 +69,16 @@ def test_a_starved_process_gets_only_a_part_of_the_cpu_time(
             outcomes.append(f"not permitted here: {error}")
 
     thread = threading.Thread(target=work)
-    before, began = busy.used(), time.monotonic()
     thread.start()
     try:
-        time.sleep(SECONDS)
-        used, seconds = busy.used() - before, time.monotonic() - began
+        # The limit starts late, or lapses, while this process does not run. Other work can only reduce the share.
+        until(lambda: busy.share() < 0.4 or outcomes, "the process gets only a part of the CPU time")
     finally:
         done.set()
         thread.join()
     (outcome,) = outcomes
     if outcome.startswith("not permitted"):
         pytest.skip(outcome)
-    # Other work on this machine can only reduce the CPU time further.
-    assert used < 0.4 * seconds, outcome
     assert outcome.startswith("starved by")
     before = busy.used()
     until(lambda: busy.used() > before + 0.2, "it runs again")

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.client import ClientError
+from raftkv.client import Client, ClientError
 from raftkv.testing import CLIENTS, Cluster, Envelope, MemberExited, MemberProcess, until
 
 
@@ -148,11 +148,19 @@ def test_a_write_waits_for_slow_disks(cluster: Cluster) -> None:
     assert write(cluster.leader()) >= 0.2
 
 
+def outcome_of_put(client: Client) -> str:
+    """Raise ClientError if an election interrupts the put."""
+    try:
+        client.put("key", "")
+    except errors.NoSpace:
+        return "no space"
+    return "accepted"
+
+
 def test_a_full_disk_refuses_puts_until_it_is_undone(cluster: Cluster) -> None:
     member = cluster.members[0]
     with cluster.full_disk(member), member.client(timeout=60) as client:
-        with pytest.raises(errors.NoSpace):
-            client.put("key", "")
+        assert until(lambda: outcome_of_put(client), "a put has a definite outcome") == "no space"
         until(lambda: "No space left on device" in member.log(), "a flush fails")
     write(member)
 
