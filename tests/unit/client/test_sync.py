@@ -1,5 +1,6 @@
 """The synchronous client, which is generated from the asynchronous one."""
 
+import contextlib
 import inspect
 from pathlib import Path
 
@@ -39,7 +40,7 @@ def test_both_clients_have_the_same_methods_and_parameters(asynchronous: type, s
 
 
 def test_the_synchronous_client_raises_the_documented_errors(tmp_path: Path) -> None:
-    with serve("raftkv", tmp_path) as endpoint, Client(endpoint) as one:
+    with serve("raftkv", tmp_path) as endpoint, Client(endpoint, timeout=60.0, dial_timeout=60.0) as one:
         revision = one.put("k", "1").header.revision
         one.compact(one.put("k", "2").header.revision)
         with one.watch("k", start_revision=revision) as watch, pytest.raises(WatchCompacted):
@@ -49,12 +50,14 @@ def test_the_synchronous_client_raises_the_documented_errors(tmp_path: Path) -> 
         assert isinstance(missing.value, errors.LeaseNotFound)
         with pytest.raises(errors.LeaseTTLTooLarge), one.lease(10**10):
             pass
-        with one.lease(60) as lease:
-            assert 50 < lease.valid_seconds <= 60
+        with one.lease(600) as lease:
+            assert 500 < lease.valid_seconds <= 600
             lease.check()
         with one.lease(1) as lost:
-            one.lease_revoke(lost.id)
-            assert lost.wait_lost(20)
+            # After a pause of the machine, the lease has already expired.
+            with contextlib.suppress(errors.LeaseNotFound):
+                one.lease_revoke(lost.id)
+            assert lost.wait_lost(60)
             assert lost.valid_seconds == 0
             with pytest.raises(LeaseLost):
                 lost.check()

@@ -90,7 +90,7 @@ def test_requests_with_endless_bodies_count_as_streams(method: str, path: str) -
 
 @pytest.mark.parametrize(("method", "path"), PATHS)
 def test_requests_with_endless_bodies_time_out(method: str, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftkv.rpc.inflight.BODY_SECONDS", 0.2)
+    monkeypatch.setattr("raftkv.rpc.inflight.BODY_SECONDS", 0.05)
 
     async def scenario() -> None:
         async with serving(10) as (load, _, wire):

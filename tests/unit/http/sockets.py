@@ -44,14 +44,10 @@ async def get(server: HttpServer) -> bytes:
     return answer
 
 
-async def send_all(dialling: socket.socket, data: bytes) -> bool:
-    """Return True after sending everything; False if the server stops reading or closes the connection."""
-    loop = asyncio.get_running_loop()
-    with contextlib.suppress(ConnectionError, TimeoutError):
-        async with asyncio.timeout(1.0):
-            await loop.sock_sendall(dialling, data)
-            return True
-    return False
+async def send_all(dialling: socket.socket, data: bytes) -> None:
+    """Send everything, unless the server closes the connection."""
+    with contextlib.suppress(ConnectionError):
+        await asyncio.get_running_loop().sock_sendall(dialling, data)
 
 
 async def read_to_end(dialling: socket.socket) -> bytes:

@@ -163,7 +163,7 @@ def test_a_stopping_server_closes_connections_that_are_just_accepted(
     factory = asyncio.new_event_loop if name == "asyncio" else pytest.importorskip("uvloop").new_event_loop
 
     async def scenario(later: int) -> None:
-        server = HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=0.3)
+        server = HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS)
         await server.start()
         dials = [socket.create_connection(server.address.split(":")) for _ in range(5)]
         for dial in dials:

@@ -63,7 +63,9 @@ def test_a_flood_does_not_affect_others(name: str) -> None:
                     flood = asyncio.create_task(send_all(wild, HANDSHAKE + FLOODS[name]))
                     for _ in range(20):
                         assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
-                    await flood
+                    # The server may stop reading for good. A pause of the machine merely shortens the flood.
+                    with contextlib.suppress(TimeoutError):
+                        await asyncio.wait_for(flood, 1.0)
                     assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
             assert app.ended >= 21
 
@@ -126,41 +128,43 @@ async def ask_securely(server: HttpServer, context: ssl.SSLContext) -> bytes:
     return answer
 
 
-def test_ghsa_6vch_q96h_7gc3_an_incomplete_handshake_is_closed_and_delays_no_other(
-    tls: Tls, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 1.0)
+async def half_open(server: HttpServer, stack: contextlib.AsyncExitStack, count: int) -> list[socket.socket]:
+    """Open connections that send at most the first bytes of a TLS handshake."""
+    halves = [await stack.enter_async_context(connect(server)) for _ in range(count)]
+    for number, half in enumerate(halves):
+        await send_all(half, b"\x16\x03\x01\x02\x00"[: number % 6])
+    return halves
 
+
+def test_ghsa_6vch_q96h_7gc3_an_incomplete_handshake_is_closed(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
-            halves = [await stack.enter_async_context(connect(server)) for _ in range(50)]
-            for number, half in enumerate(halves):
-                await send_all(half, b"\x16\x03\x01\x02\x00"[: number % 6])
-            context = secure(tls)
-            for _ in range(3):
-                assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
-            async with asyncio.timeout(WAIT_SECONDS):
-                await asyncio.gather(*[read_to_end(half) for half in halves])
+            with monkeypatch.context() as patch:
+                patch.setattr(module, "FIRST_BYTES_SECONDS", 0.2)
+                await asyncio.gather(*[read_to_end(half) for half in await half_open(server, stack, 50)])
+            await counted(server.load, 0)
+            assert (await ask_securely(server, secure(tls))).endswith(b"ok\r\n0\r\n\r\n")
 
     run(scenario)
 
 
-def test_a_thousand_half_open_handshakes(tls: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Meanwhile, others are served and memory use is limited. The connections are closed after a timeout."""
-    monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 8.0)
+def test_ghsa_6vch_q96h_7gc3_a_thousand_incomplete_handshakes_delay_no_other(
+    tls: Tls, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They never time out here, so a request that waited for them would not complete. Memory use is limited."""
+    monkeypatch.setattr(module, "FIRST_BYTES_SECONDS", 3600.0)
 
     async def scenario() -> None:
         context = secure(tls)
-        async with serving(App(), tls) as server, contextlib.AsyncExitStack() as stack:
+        async with serving(App(), tls) as server:
             assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
-            with bounded(200):
-                halves = [await stack.enter_async_context(connect(server)) for _ in range(1000)]
-                for number, half in enumerate(halves):
-                    await send_all(half, b"\x16\x03\x01\x02\x00"[: number % 6])
-                for _ in range(5):
-                    assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
-            async with asyncio.timeout(2 * WAIT_SECONDS):
-                await asyncio.gather(*[read_to_end(half) for half in halves])
+            async with contextlib.AsyncExitStack() as stack:
+                with bounded(200):
+                    await half_open(server, stack, 1000)
+                    for _ in range(5):
+                        assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
+                assert server.load.connections >= module.MAX_HANDSHAKES - 5
+            await counted(server.load, 0)
             assert (await ask_securely(server, context)).endswith(b"ok\r\n0\r\n\r\n")
 
     run(scenario)
@@ -382,8 +386,8 @@ def test_a_stopping_server_does_not_wait_for_a_client_that_never_reads() -> None
                 while len(app.requests) < 20:
                     await asyncio.sleep(0)
                 await server.stop()
-        assert app.ended == 20
-        assert not server._connections
+            await counted(server.load, 0)
+            assert app.ended == 20
 
     run(scenario)
 

@@ -114,7 +114,7 @@ def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) 
 
     async def scenario() -> None:
         load = ServerLoad()
-        server = HttpServer(App(plain(b"x" * 1000)), listen("127.0.0.1", 0), grace_seconds=1.0, load=load)
+        server = HttpServer(App(plain(b"x" * 1000)), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load)
         await server.start()
         async with connect(server) as wild:
             closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
@@ -148,7 +148,7 @@ def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
 def test_connections_over_the_limit_are_refused(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         load = ServerLoad(max_connections=3)
-        servers = [HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=1.0, load=load) for _ in range(2)]
+        servers = [HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load) for _ in range(2)]
         for server in servers:
             await server.start()
         async with connect(servers[0]) as first, connect(servers[1]) as second:

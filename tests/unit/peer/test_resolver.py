@@ -66,6 +66,16 @@ def test_the_time_to_connect_excludes_the_lookup_and_applies_to_each_address(
     names: NameServer, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:
+        loop = asyncio.get_running_loop()
+        create_connection = loop.create_connection
+
+        def connect(factory: Any, address: str, *arguments: Any, **options: Any) -> Any:
+            if address == "127.0.0.1":
+                # The attempt that must succeed may take as long as the machine needs.
+                monkeypatch.setattr(connection, "CONNECT_SECONDS", WAIT_SECONDS)
+            return create_connection(factory, address, *arguments, **options)
+
+        monkeypatch.setattr(loop, "create_connection", connect)
         listener = listen("127.0.0.1", 0)
         port = listener.getsockname()[1]
         server = HttpServer(App({}), listener, grace_seconds=1.0)
@@ -76,11 +86,11 @@ def test_the_time_to_connect_excludes_the_lookup_and_applies_to_each_address(
             socket.create_connection(("127.0.0.2", port)),
             contextlib.closing(UnaryConnection("peer")) as opened,
         ):
-            asyncio.get_running_loop().call_later(1.1, names.answers.put, ["127.0.0.3", "127.0.0.2", "127.0.0.1"])
+            loop.call_later(0.1, names.answers.put, ["127.0.0.3", "127.0.0.2", "127.0.0.1"])
             try:
                 await asyncio.wait_for(Dialer().connect(f"http://peer:{port}", opened), WAIT_SECONDS)
             finally:
                 await server.stop()
 
-    monkeypatch.setattr(connection, "CONNECT_SECONDS", 1.0)
+    monkeypatch.setattr(connection, "CONNECT_SECONDS", 0.05)
     run(scenario)

@@ -285,10 +285,7 @@ def test_the_second_url_is_tried_when_the_first_fails() -> None:
             finally:
                 await asyncio.gather(a.stop(), b.stop())
 
-    monkey = pytest.MonkeyPatch()
-    with monkey.context() as patch:
-        patch.setattr("raftkv.peer.connection.CONNECT_SECONDS", 0.2)
-        run(scenario())
+    run(scenario())
 
 
 def test_closing_a_transport_ends_incoming_streams_before_the_server_stops(caplog: pytest.LogCaptureFixture) -> None:
@@ -326,7 +323,9 @@ def test_members_can_be_added_and_removed() -> None:
     run(scenario())
 
 
-def test_the_connection_to_a_removed_member_is_closed() -> None:
+def test_the_connection_to_a_removed_member_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transport, "LEAVE_SECONDS", 0.01)
+
     async def scenario() -> None:
         opened, closed = asyncio.Event(), asyncio.Event()
 

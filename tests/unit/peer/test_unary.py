@@ -196,6 +196,8 @@ def test_a_call_that_times_out_is_reset_and_others_continue(run: Run) -> None:
     async def scenario() -> None:
         async with served() as (pool, peer):
             patient = start_call(pool, peer, b"patient")
+            # The short timeout must not include the time to connect.
+            await peer.until(lambda: 1 in peer.ended)
             with pytest.raises(ConnectionError, match=r"no response within 0\.2 s"):
                 await start_call(pool, peer, b"late", 0.2)
             await peer.until(lambda: peer.reset == {3})

@@ -9,6 +9,7 @@ import grpc
 import grpc.aio
 import pytest
 
+from raftkv.rpc.cancellation import NEAR_SECONDS
 from tests.unit.rpc.hosting import hosted, through_asgi
 from tests.unit.rpc.service import LIMIT, Service
 
@@ -142,20 +143,30 @@ def test_a_request_may_be_refused_before_it_is_read(asgi: bool) -> None:
     asyncio.run(scenario())
 
 
-def test_a_deadline_ends_a_call_of_every_kind(asgi: bool) -> None:
+@pytest.mark.parametrize("seconds", [NEAR_SECONDS - 5, 1000], ids=["near", "distant"])
+@pytest.mark.parametrize("path", ["Echo", "Promise", "Forever", "Talk"])
+def test_a_deadline_ends_a_call_of_every_kind(
+    asgi: bool, path: str, seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the server's clock reaches the deadline, and only after the handler has started."""
+
     async def scenario() -> None:
         async with serving(asgi) as (service, channel):
-            for path in ("Echo", "Promise"):
-                code, _ = await refusal(channel.unary_unary(f"/test.Service/{path}")(b"wait", timeout=1.0))
-                assert code == grpc.StatusCode.DEADLINE_EXCEEDED
-                await asyncio.wait_for(service.cancelled.wait(), 90)
-                service.cancelled.clear()
-            for path in ("Forever", "Talk"):
-                service.cancelled.clear()
-                call = channel.stream_stream(f"/test.Service/{path}")(timeout=1.0)
+            if path in ("Echo", "Promise"):
+                call = channel.unary_unary(f"/test.Service/{path}")(b"wait", timeout=seconds)
+                await asyncio.wait_for(service.entered.wait(), 90)
+            else:
+                call = channel.stream_stream(f"/test.Service/{path}")(timeout=seconds)
                 await call.write(b"1")
-                assert await call.code() == grpc.StatusCode.DEADLINE_EXCEEDED
-                await asyncio.wait_for(service.cancelled.wait(), 90)
+                await call.read()
+            assert not service.cancelled.is_set()
+            loop = asyncio.get_running_loop()
+            clock = loop.time
+            # grpcio rounds timeouts up.
+            monkeypatch.setattr(loop, "time", lambda: clock() + 1.1 * seconds)
+            assert await call.code() == grpc.StatusCode.DEADLINE_EXCEEDED
+            assert await call.details() == "context deadline exceeded", "the client has ended the call"
+            await asyncio.wait_for(service.cancelled.wait(), 90)
 
     asyncio.run(scenario())
 

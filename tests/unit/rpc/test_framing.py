@@ -73,8 +73,8 @@ def gathered(*parts: list[bytes]) -> ChunkedMessage:
         [[b"k%d" % number * 100 for number in range(2000)]] * 5,
         [[b"x" * (PIECE_BYTES - 10)], [b""]],
         [[b"x" * PIECE_BYTES] * 3, [], [b"tail"]],
-        [[b"small"] * 1000 + [random.randbytes(5 * PIECE_BYTES)] + [b"small"] * 1000, [b"", b"tail"]],
-        [[random.randbytes(random.randrange(20_000)) for _ in range(200)] for _ in range(5)],
+        [[b"small"] * 1000 + [random.Random(1).randbytes(5 * PIECE_BYTES)] + [b"small"] * 1000, [b"", b"tail"]],
+        [[rng.randbytes(rng.randrange(20_000)) for _ in range(200)] for rng in map(random.Random, range(5))],
     ],
     ids=["even", "just too large", "large", "one is larger than all", "any"],
 )

@@ -14,7 +14,10 @@ from raftkv.client import Client
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.processes import Cluster, cluster
-from tests.support.watching import PATH, Stream
+from tests.support.watching import PATH, SECONDS, Stream
+
+WRITES = 150
+"""Number of writes of each concurrent client."""
 
 
 @pytest.fixture(scope="module")
@@ -28,9 +31,13 @@ def endpoint(running: Cluster) -> str:
     return running.endpoints
 
 
+def connect(endpoint: str) -> Client:
+    return Client(endpoint, timeout=SECONDS, dial_timeout=SECONDS)
+
+
 @pytest.fixture
 def client(endpoint: str) -> Iterator[Client]:
-    with Client(endpoint) as client:
+    with connect(endpoint) as client:
         yield client
 
 
@@ -185,17 +192,18 @@ def test_paused_readers_delay_nobody_and_use_little_memory(running: Cluster, cli
 def test_no_event_follows_the_progress_that_covers_it_under_load(running: Cluster) -> None:
     """With progress requests between writes, on a stream that reads and on one that pauses."""
     endpoint = running.endpoints
-    with Stream(endpoint) as quick, Stream(endpoint, read=False) as slow, Client(endpoint) as client:
+    with Stream(endpoint) as quick, Stream(endpoint, read=False) as slow, connect(endpoint) as client:
         for stream in (quick, slow):
             stream.create(key=b"fence", range_end=b"fencf", start_revision=revision_of(client) + 1)
         assert quick.next().created
-        writers = [threading.Thread(target=write, args=(endpoint, number)) for number in range(4)]
+        written = threading.Semaphore(0)
+        writers = [threading.Thread(target=write, args=(endpoint, number, written)) for number in range(4)]
         for writer in writers:
             writer.start()
-        while any(writer.is_alive() for writer in writers):
+        for _ in range(len(writers) * WRITES):
+            assert written.acquire(timeout=SECONDS)
             for stream in (quick, slow):
                 stream.progress()
-            writers[0].join(0.001)
         for writer in writers:
             writer.join()
         last = client.put("fence/last", "").header.revision
@@ -215,7 +223,8 @@ def test_no_event_follows_the_progress_that_covers_it_under_load(running: Cluste
             assert (response.watch_id, response.header.revision) == (-1, last)
 
 
-def write(endpoint: str, number: int) -> None:
-    with Client(endpoint) as client:
-        for count in range(150):
+def write(endpoint: str, number: int, written: threading.Semaphore) -> None:
+    with connect(endpoint) as client:
+        for count in range(WRITES):
             client.put(f"fence/{number}/{count}", bytes(2000))
+            written.release()
