@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import signal
 import tempfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, ClassVar
@@ -141,16 +142,13 @@ class MemberGroup(Endpoints):
         """Wait for a leader that a majority follows, and return it. Raises TimeoutError after `timeout` seconds."""
         voters = [member for member in self.members if member not in self._learners]
         asked = [member for member in voters if other_than is None or member is not self[other_than]]
-        seconds = 1.0
+        began = time.monotonic()
 
         def found() -> MemberProcess | None:
-            nonlocal seconds
-            options = {"timeout": seconds, **self._client_options}
+            # The timeout grows, because links or the machine may be slow.
+            options = {"timeout": 1.0 + (time.monotonic() - began) / 4, **self._client_options}
             leader = reported_leader(asked, len(voters), **options)
-            if leader is None:
-                return None
-            seconds *= 1.25  # Links may be slow.
-            return leader if self._still_leads(leader, options) else None
+            return leader if leader is not None and self._still_leads(leader, options) else None
 
         return until(found, f"one of {asked} leads a quorum", timeout)
 

@@ -11,7 +11,7 @@ from raftkv.client import AsyncClient, Client, ClientError, access
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
 from tests.partition.cluster import FaultyCluster, faulty_cluster
-from tests.support.users import PASSWORD, hashes, set_up, stored
+from tests.support.users import CHEAP, PASSWORD, hashes, set_up, stored
 
 SURE_SECONDS = 240.0
 EXPECTED = {"ann wrote /ann", f"ann: {errors.PermissionDenied.TEXT}", f"nobody: {errors.UserEmpty.TEXT}"}
@@ -67,6 +67,12 @@ async def change(running: FaultyCluster, turns: int) -> None:
             await surely(lambda: root.put("turn", "x"))
 
 
+def cheap_passwords(running: FaultyCluster) -> None:
+    """Let logins take little CPU time. On a busy machine, they would all time out and be repeated."""
+    for member in running.members:
+        member.set_flag(*CHEAP)
+
+
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("turns", [2, pytest.param(12, marks=pytest.mark.soak)])
 def test_members_agree_after_auth_is_switched_during_partitions(tmp_path: Path, turns: int) -> None:
@@ -84,7 +90,7 @@ def test_members_agree_after_auth_is_switched_during_partitions(tmp_path: Path, 
             done.set()
             await asyncio.gather(*writers)
 
-    with faulty_cluster(tmp_path, 3) as running:
+    with faulty_cluster(tmp_path, 3, cheap_passwords) as running:
         with Client(running.endpoints, timeout=20.0) as client:
             set_up(client)
         running.log_in("root", PASSWORD)
