@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import AsyncIterator, Callable
 
 import h2.config
@@ -82,8 +83,8 @@ async def connected(
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         server = Server(reader, writer, window, frame)
         servers.put_nowait(server)
-        await server.run()
-        writer.close()
+        with contextlib.closing(writer):
+            await server.run()
 
     async with asyncio.timeout(BOUND_SECONDS), await asyncio.start_server(accept, "127.0.0.1", 0) as listener:
         call = ClientStream("/s/M", "there", [("some-name", "value")], lambda: writable.append(True), on_round_trip)
@@ -243,10 +244,11 @@ def test_a_call_can_be_closed_after_waiting_for_its_end_has_timed_out() -> None:
 
 def test_a_call_closed_before_it_connects_closes_its_connection() -> None:
     async def scenario() -> None:
-        async with connected() as (_, server, _), await asyncio.start_server(lambda r, w: None, "127.0.0.1", 0):
+        # Nothing accepts the connection, so no socket of a server is left open when the loop ends.
+        with socket.create_server(("127.0.0.1", 0)) as listener:
             late = ClientStream("/s/M", "there", [], lambda: None)
             late.close()
-            host, port = server.writer.get_extra_info("sockname")
+            host, port = listener.getsockname()
             transport, _ = await asyncio.get_running_loop().create_connection(lambda: late, host, port)
             assert transport.is_closing()
 
@@ -266,8 +268,8 @@ def test_a_call_can_be_closed_after_connecting_was_cancelled() -> None:
 
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
-        async with await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0) as server:
-            host, port = server.sockets[0].getsockname()
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            host, port = listener.getsockname()
             call = Interrupted("/s/M", "there", [], lambda: None)
             call.task = asyncio.ensure_future(loop.create_connection(lambda: call, host, port))
             with pytest.raises(asyncio.CancelledError):

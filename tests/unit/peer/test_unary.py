@@ -55,13 +55,12 @@ class Peer:
         self.h2.local_settings = h2.settings.Settings(client=False, initial_values=values)
         self.h2.initiate_connection()
         self.flush()
-        with contextlib.suppress(ConnectionError):
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
             while data := await reader.read(1 << 16):
                 for event in self.h2.receive_data(data):
                     self.take(event)
                 self.flush()
                 self.activity.set()
-        writer.close()
 
     def take(self, event: h2.events.Event) -> None:
         match event:
