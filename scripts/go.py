@@ -15,7 +15,11 @@ class GoError(Exception):
 
 
 def go(*arguments: str, cwd: Path | None = None, **environment: str) -> str:
-    """Run a command of Go and return its output, or raise GoError."""
+    """Run a command of Go and return its output.
+
+    Raises:
+        GoError: the command fails.
+    """
     environment = {**os.environ, "GOTOOLCHAIN": TOOLCHAIN, "CGO_ENABLED": "0", **environment}
     try:
         done = subprocess.run(["go", *arguments], cwd=cwd, env=environment, capture_output=True, text=True, check=False)

@@ -75,7 +75,11 @@ def caller(context: Context) -> Caller:
 
 
 async def authenticate(replica: ReplicaApi, context: Context) -> Caller:
-    """Identify the caller by its token or client certificate, and record it in the context. Raises InvalidAuthToken."""
+    """Identify the caller by its token or client certificate, and record it in the context.
+
+    Raises:
+        InvalidAuthToken: the token is invalid or has expired.
+    """
     context.caller = await replica.authenticator.identify(context.metadata, context.certificate_user)
     return caller(context)
 
@@ -100,8 +104,14 @@ async def call_authorized(
 
 
 async def authorize(replica: ReplicaApi, rule: Rule, context: Context) -> None:
-    """Authenticate the caller, and check what can be checked before the request takes effect. Raises InvalidAuthToken,
-    UserEmpty, AuthOldRevision or PermissionDenied."""
+    """Authenticate the caller, and check what can be checked before the request takes effect.
+
+    Raises:
+        InvalidAuthToken: the token is invalid or has expired.
+        UserEmpty: the caller has not authenticated.
+        AuthOldRevision: the user has changed since it authenticated.
+        PermissionDenied: the user does not exist, or lacks the root role that the rule requires.
+    """
     user = await authenticate(replica, context)
     if not replica.state.auth.enabled:
         return
@@ -114,8 +124,13 @@ async def authorize(replica: ReplicaApi, rule: Rule, context: Context) -> None:
 
 
 async def check_user(replica: ReplicaApi, user: Caller) -> None:
-    """Check that the user still exists: signed tokens and certificates remain valid after it is deleted. Raises
-    UserEmpty, AuthOldRevision or PermissionDenied."""
+    """Check that the user still exists: signed tokens and certificates remain valid after it is deleted.
+
+    Raises:
+        UserEmpty: the caller has not authenticated.
+        AuthOldRevision: the user has changed since it authenticated.
+        PermissionDenied: the user does not exist.
+    """
     try:
         replica.state.auth.check_user(user)
     except errors.PermissionDenied:
@@ -125,8 +140,12 @@ async def check_user(replica: ReplicaApi, user: Caller) -> None:
 
 
 async def reauthenticate(replica: ReplicaApi, context: Context) -> None:
-    """Authenticate the caller again, after users or roles have changed. Raises InvalidAuthToken, or AuthOldRevision if
-    the token was issued for an older auth revision."""
+    """Authenticate the caller again, after users or roles have changed.
+
+    Raises:
+        InvalidAuthToken: the token is invalid or has expired.
+        AuthOldRevision: the token was issued for an older auth revision.
+    """
     before = caller(context)
     if (await authenticate(replica, context)).revision <= before.revision:
         raise errors.AuthOldRevision

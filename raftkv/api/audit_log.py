@@ -35,7 +35,11 @@ class RotatingFile:
     """
 
     def __init__(self, path: str, *, max_bytes: int, backups: int) -> None:
-        """Open or create the file, readable only by its owner. Raises OSError."""
+        """Open or create the file, readable only by its owner.
+
+        Raises:
+            OSError: the file cannot be opened or created.
+        """
         self._path = path
         self._max_bytes = max_bytes
         self._backups = backups
@@ -44,7 +48,11 @@ class RotatingFile:
         self._open()
 
     def append(self, data: bytes) -> None:
-        """Append all of the data, or raise OSError and append nothing."""
+        """Append all of the data.
+
+        Raises:
+            OSError: the write fails. Nothing is appended.
+        """
         if self._moved():
             self._open()
         if self._size and self._size + len(data) > self._max_bytes:

@@ -105,8 +105,12 @@ class QueuePlace:
         """Whether this call created the key. If not, another call with the same lease did, and will delete it."""
 
     async def enter(self, value: bytes) -> rpc_pb2.TxnResponse:
-        """Create the key, unless it exists, and return the response of the transaction. Raises LeaseNotFound, or any
-        error of a proposal."""
+        """Create the key, unless it exists, and return the response of the transaction.
+
+        Raises:
+            LeaseNotFound: the lease does not exist.
+            StatusError: the proposal failed for any other reason.
+        """
         if not self.lease_id:
             grant = rpc_pb2.LeaseGrantRequest(TTL=SESSION_TTL_SECONDS).SerializeToString()
             granted = await LeaseService(self._replica).lease_grant(grant, self._context)
@@ -207,8 +211,13 @@ def owner_txn(key: bytes, create_revision: int) -> rpc_pb2.TxnRequest:
 
 
 async def check_read(replica: ReplicaApi, prefix: bytes, context: Context) -> None:
-    """Check that the caller may read all keys under a prefix that ends in a slash. Raises UserEmpty, AuthOldRevision or
-    PermissionDenied."""
+    """Check that the caller may read all keys under a prefix that ends in a slash.
+
+    Raises:
+        UserEmpty: the caller has not authenticated.
+        AuthOldRevision: users or roles have changed since the caller authenticated.
+        PermissionDenied: the user does not exist, or may not read these keys.
+    """
     if replica.state.auth.enabled:
         await replica.consensus.linearizable()
         replica.state.auth.check_read(access.caller(context), _below(prefix))
@@ -266,7 +275,11 @@ def encode_response(replica: ReplicaApi, response: Message, revision: int) -> by
 
 
 def decode_bounded(kind: type[M], request: bytes, limits: RequestLimits) -> M:
-    """Decode a request that leads to a proposal. Raises StatusError if it is malformed or too large."""
+    """Decode a request that leads to a proposal.
+
+    Raises:
+        StatusError: the request is malformed or too large.
+    """
     if len(request) > limits.max_request_bytes:
         raise error_without_code(errors.RequestTooLarge.TEXT)
     return decode(kind, request)

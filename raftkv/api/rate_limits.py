@@ -56,7 +56,11 @@ def with_rate_limit(replica: ReplicaApi, path: str, method: Method, rates: RateL
 
 
 def count(rates: RateLimiter, method: str, context: Context) -> None:
-    """Count a call towards the limits of its caller, or raise StatusError (RESOURCE_EXHAUSTED) if it exceeds one."""
+    """Count a call towards the limits of its caller.
+
+    Raises:
+        StatusError: RESOURCE_EXHAUSTED if the call exceeds a limit.
+    """
     user = caller(context).user or context.certificate_user
     # Callers without a user name are distinguished by their IP addresses.
     name = user or context.peer.rpartition(":")[0]

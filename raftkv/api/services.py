@@ -28,8 +28,11 @@ from raftkv.rpc.timing import with_timing
 
 
 def client_methods(config: Config, replica: ReplicaApi, *, audit: AuditLog | None = None) -> dict[str, Method]:
-    """Return the methods by path, with all interceptors that the settings ask for. Raises RuntimeError if a method
-    cannot be served safely, for example because it has no access rule."""
+    """Return the methods by path, with all interceptors that the settings ask for.
+
+    Raises:
+        RuntimeError: a method cannot be served safely, for example because it has no access rule.
+    """
     limits = RequestLimits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
     services = {
         "etcdserverpb.KV": KVService(replica, limits),

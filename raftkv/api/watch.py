@@ -117,11 +117,13 @@ class _Stream:
         self._reader.add_done_callback(lambda _: self._wake.set())
 
     async def responses(self) -> FramedMessages | None:
-        """Wait for the next responses and return them, or None when there can be no more. Raises StatusError after a
-        malformed request.
+        """Wait for the next responses and return them, or None when there can be no more.
 
         etcd keeps a call open after its client has half-closed it and its last watcher has ended. Some clients (jetcd)
         leave such calls open until they disconnect, so here they would use up `--max-streams`.
+
+        Raises:
+            StatusError: the client has sent a malformed request.
         """
         push = self._context.push
         while True:

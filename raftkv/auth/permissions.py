@@ -32,8 +32,9 @@ NOBODY = Caller()
 class RangeSet:
     """A union of intervals.
 
-    Invariant: `_bounds` holds the first key and the end of disjoint, non-adjacent intervals, in ascending order. The
-    last interval may have no end. A key is therefore covered if an odd number of bounds are at or below it.
+    Invariants:
+    1. `_bounds` holds the first key and the end of disjoint, non-adjacent intervals, in ascending order. The last
+       interval may have no end. A key is therefore covered if an odd number of bounds are at or below it.
 
     >>> granted = RangeSet([(b"a", b"c"), (b"c", b"e"), (b"x", None)])
     >>> granted.covers((b"b", b"d")), granted.covers((b"d", b"f")), granted.covers((b"y", None))

@@ -115,8 +115,10 @@ class AuthStore:
     def permissions(self, caller: Caller) -> Permissions:
         """Return what a caller may do now.
 
-        Raises UserEmpty if it has not authenticated, AuthOldRevision if users or roles have changed since it did, and
-        PermissionDenied if the user does not exist.
+        Raises:
+            UserEmpty: the caller has not authenticated.
+            AuthOldRevision: users or roles have changed since the caller authenticated.
+            PermissionDenied: the user does not exist.
         """
         if not caller.user or not caller.revision:
             raise errors.UserEmpty
@@ -125,7 +127,11 @@ class AuthStore:
         return self.user_permissions(caller.user)
 
     def user_permissions(self, name: str) -> Permissions:
-        """Return what a user may do now. Raises PermissionDenied if the user does not exist."""
+        """Return what a user may do now.
+
+        Raises:
+            PermissionDenied: the user does not exist.
+        """
         permissions = self._permissions.get(name)
         if permissions is None:
             user = self._users.get(name)
@@ -137,20 +143,36 @@ class AuthStore:
         return permissions
 
     def check_read(self, caller: Caller, span: Interval) -> None:
-        """Raises: UserEmpty, AuthOldRevision, PermissionDenied."""
+        """Check that the caller may read an interval.
+
+        Raises:
+            UserEmpty: the caller has not authenticated.
+            AuthOldRevision: users or roles have changed since the caller authenticated.
+            PermissionDenied: the user does not exist, or may not read these keys.
+        """
         if not self.permissions(caller).may_read(span):
             raise errors.PermissionDenied
 
     def recheck_read(self, user: str, span: Interval) -> None:
-        """Check that a user still has the permission to read, however long ago it was authenticated. Raises UserEmpty
-        or PermissionDenied."""
+        """Check that a user still has the permission to read, however long ago it was authenticated.
+
+        Raises:
+            UserEmpty: the name is empty.
+            PermissionDenied: the user does not exist, or may not read these keys.
+        """
         if not user:
             raise errors.UserEmpty
         if not self.user_permissions(user).may_read(span):
             raise errors.PermissionDenied
 
     def check_user(self, caller: Caller) -> None:
-        """Raises: UserEmpty, AuthOldRevision (the user has changed), PermissionDenied (it does not exist)."""
+        """Check that the caller is an existing user that has not changed.
+
+        Raises:
+            UserEmpty: the caller has not authenticated.
+            AuthOldRevision: the user has changed since it authenticated.
+            PermissionDenied: the user does not exist.
+        """
         if not caller.user:
             raise errors.UserEmpty
         if caller.user not in self._users:
@@ -159,13 +181,23 @@ class AuthStore:
             raise errors.AuthOldRevision
 
     def check_root(self, caller: Caller) -> None:
-        """Raises: UserEmpty, AuthOldRevision (the user has changed), PermissionDenied."""
+        """Check that the caller has the root role.
+
+        Raises:
+            UserEmpty: the caller has not authenticated.
+            AuthOldRevision: the user has changed since it authenticated.
+            PermissionDenied: the user does not exist or lacks the role.
+        """
         self.check_user(caller)
         if ROOT not in self._users[caller.user].roles:
             raise errors.PermissionDenied
 
     def password_hash(self, name: str) -> bytes | None:
-        """Return the bcrypt hash of a user's password, or None if the user does not exist. Raises NoPasswordUser."""
+        """Return the bcrypt hash of a user's password, or None if the user does not exist.
+
+        Raises:
+            NoPasswordUser: the user was created without a password.
+        """
         user = self._users.get(name)
         if user is None:
             return None
@@ -186,11 +218,19 @@ class AuthStore:
         return sorted(self._roles)
 
     def user_roles(self, name: str) -> Sequence[str]:
-        """Return the roles of a user. Raises UserNotFound."""
+        """Return the roles of a user.
+
+        Raises:
+            UserNotFound: the user does not exist.
+        """
         return self._user(name).roles
 
     def role_permissions(self, name: str) -> Sequence[auth_pb2.Permission]:
-        """Return the permissions of a role. Raises RoleNotFound."""
+        """Return the permissions of a role.
+
+        Raises:
+            RoleNotFound: the role does not exist.
+        """
         role = self._role(name)
         if name == ROOT:
             return [auth_pb2.Permission(permType=READWRITE, range_end=b"\0")]
@@ -213,8 +253,12 @@ class AuthStore:
     # Changes, made by applying log entries
 
     def enable(self) -> None:
-        """Require authentication from now on. Raises RootUserNotExist or RootRoleNotExist if nobody could disable it
-        again."""
+        """Require authentication from now on.
+
+        Raises:
+            RootUserNotExist, RootRoleNotExist: the user root is missing or lacks the root role, so nobody could disable
+                authentication again.
+        """
         if self.enabled:
             return
         root = self._users.get(ROOT)
@@ -237,7 +281,12 @@ class AuthStore:
         self._store.backend.put(AUTH, _ENABLED, b"\1" if on else b"\0")
 
     def user_add(self, request: rpc_pb2.AuthUserAddRequest, password_hash: bytes) -> None:
-        """Raises: UserEmpty, UserAlreadyExist."""
+        """Add a user.
+
+        Raises:
+            UserEmpty: the name is empty.
+            UserAlreadyExist: a user has this name.
+        """
         if not request.name:
             raise errors.UserEmpty
         if request.name in self._users:
@@ -249,7 +298,12 @@ class AuthStore:
         self._commit()
 
     def user_delete(self, name: str) -> None:
-        """Raises: InvalidAuthMgmt (root, while authentication is enabled), UserNotFound."""
+        """Delete a user.
+
+        Raises:
+            InvalidAuthMgmt: the user is root, and authentication is enabled.
+            UserNotFound: the user does not exist.
+        """
         if self.enabled and name == ROOT:
             raise errors.InvalidAuthMgmt
         self._user(name)
@@ -259,7 +313,11 @@ class AuthStore:
         self._commit()
 
     def user_change_password(self, name: str, password_hash: bytes) -> None:
-        """Change a password. Users created without a password stay without one. Raises UserNotFound."""
+        """Change a password. Users created without a password stay without one.
+
+        Raises:
+            UserNotFound: the user does not exist.
+        """
         user = self._user(name)
         if not user.options.no_password:
             user.password = password_hash
@@ -268,7 +326,12 @@ class AuthStore:
         self._commit()
 
     def user_grant_role(self, name: str, role: str) -> None:
-        """Raises: UserNotFound, RoleNotFound (except for root, which need not exist)."""
+        """Grant a role to a user.
+
+        Raises:
+            UserNotFound: the user does not exist.
+            RoleNotFound: the role does not exist. The root role need not exist.
+        """
         user = self._user(name)
         if role != ROOT:
             self._role(role)
@@ -279,7 +342,13 @@ class AuthStore:
         self._commit()
 
     def user_revoke_role(self, name: str, role: str) -> None:
-        """Raises: InvalidAuthMgmt (root's own role, while authentication is enabled), UserNotFound, RoleNotGranted."""
+        """Revoke a role from a user.
+
+        Raises:
+            InvalidAuthMgmt: root would lose the root role while authentication is enabled.
+            UserNotFound: the user does not exist.
+            RoleNotGranted: the user does not have the role.
+        """
         if self.enabled and name == role == ROOT:
             raise errors.InvalidAuthMgmt
         user = self._user(name)
@@ -290,7 +359,12 @@ class AuthStore:
         self._commit()
 
     def role_add(self, name: str) -> None:
-        """Raises: RoleEmpty, RoleAlreadyExist."""
+        """Add a role.
+
+        Raises:
+            RoleEmpty: the name is empty.
+            RoleAlreadyExist: a role has this name.
+        """
         if not name:
             raise errors.RoleEmpty
         if name in self._roles:
@@ -299,8 +373,12 @@ class AuthStore:
         self._commit()
 
     def role_delete(self, name: str) -> None:
-        """Delete a role and revoke it from all users. Raises InvalidAuthMgmt (root, while authentication is enabled) or
-        RoleNotFound."""
+        """Delete a role and revoke it from all users.
+
+        Raises:
+            InvalidAuthMgmt: the role is root, and authentication is enabled.
+            RoleNotFound: the role does not exist.
+        """
         if self.enabled and name == ROOT:
             raise errors.InvalidAuthMgmt
         self._role(name)
@@ -314,8 +392,13 @@ class AuthStore:
         self._commit()
 
     def role_grant_permission(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> None:
-        """Add a permission, or replace the one for the same range. Raises PermissionNotGiven, InvalidAuthMgmt (the
-        range is empty) or RoleNotFound."""
+        """Add a permission, or replace the one for the same range.
+
+        Raises:
+            PermissionNotGiven: the request contains no permission.
+            InvalidAuthMgmt: the range is empty.
+            RoleNotFound: the role does not exist.
+        """
         if not request.HasField("perm"):
             raise errors.PermissionNotGiven
         wanted = request.perm
@@ -328,7 +411,12 @@ class AuthStore:
         self._commit()
 
     def role_revoke_permission(self, name: str, key: bytes, range_end: bytes) -> None:
-        """Raises: RoleNotFound, PermissionNotGranted (for exactly this range)."""
+        """Remove a permission from a role.
+
+        Raises:
+            RoleNotFound: the role does not exist.
+            PermissionNotGranted: the role has no permission for exactly this range.
+        """
         role = self._role(name)
         kept = [one for one in role.keyPermission if (one.key, one.range_end) != (key, range_end)]
         if len(kept) == len(role.keyPermission):

@@ -42,7 +42,8 @@ class TokenError(ValueError):
 class SimpleTokens:
     """The simple tokens known to one member. Times are seconds of `clock`.
 
-    Invariant: `_tokens` is ordered by expiry, because each use moves a token to the end.
+    Invariants:
+    1. `_tokens` is ordered by expiry, because each use moves a token to the end.
     """
 
     def __init__(self, ttl_seconds: float, clock: Clock) -> None:
@@ -154,7 +155,10 @@ class JwtTokens:
 
 def parse_auth_token(setting: str, *, ttl_seconds: float, clock: Clock, now: Clock) -> SimpleTokens | JwtTokens:
     """Parse the value of `--auth-token`: `simple`, or `jwt,pub-key=FILE,priv-key=FILE,sign-method=METHOD,ttl=10m`.
-    Raises TokenError."""
+
+    Raises:
+        TokenError: the value is invalid.
+    """
     kind, *pairs = setting.split(",")
     options: dict[str, str] = {}
     for pair in pairs:
@@ -208,8 +212,9 @@ def _read(path: str | None) -> bytes | None:
 def _keys(method: str, private: bytes | None, public: bytes | None) -> tuple[Key | None, Key]:
     """Return the keys for signing and for verifying. The public key is derived from the private one if it is not given.
 
-    Raises ValueError, TypeError, UnsupportedAlgorithm or jwt.PyJWTError if the keys are missing, damaged, of the wrong
-    type for this method, or do not match.
+    Raises:
+        ValueError, TypeError, UnsupportedAlgorithm, jwt.PyJWTError: the keys are missing, damaged, of the wrong type
+            for this method, or do not match.
     """
     import jwt
 

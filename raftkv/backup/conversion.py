@@ -22,8 +22,9 @@ _TELL_RECORDS = 1000
 def convert(file: EtcdFile, backend: Backend, span: Interval = ALL_KEYS, progress: Progress = no_progress) -> None:
     """Write the contents of a file to an empty store, durably; only keys in `span`.
 
-    Raises OfflineError if the file is damaged, and OSError or lmdb.Error if the store cannot be written. The store is
-    incomplete then.
+    Raises:
+        OfflineError: the file is damaged. The store is incomplete then.
+        OSError, lmdb.Error: the store cannot be written, and is incomplete.
     """
     revision = max(file.compacted_revision, 1)
     done = 0
@@ -62,7 +63,8 @@ def range_of_file(file: EtcdFile, request: rpc_pb2.RangeRequest) -> rpc_pb2.Rang
     """Answer a range request from a file, reading it once and keeping only keys in the requested range in memory. The
     header only contains the revision.
 
-    Raises OfflineError if the file is damaged, or the revision is compacted or in the future.
+    Raises:
+        OfflineError: the file is damaged, or the revision is compacted or in the future.
     """
     backend = MemoryBackend()
     convert(file, backend, interval(request.key, request.range_end))
@@ -77,6 +79,10 @@ def range_of_file(file: EtcdFile, request: rpc_pb2.RangeRequest) -> rpc_pb2.Rang
 
 
 def examine(path: str, progress: Progress = no_progress, *, skip_hash_check: bool = False) -> Summary:
-    """Verify a snapshot and return its summary, or raise OfflineError; `progress` reports the verification."""
+    """Verify a snapshot and return its summary; `progress` reports the verification.
+
+    Raises:
+        OfflineError: the snapshot cannot be read or is damaged.
+    """
     with EtcdFile(path, skip_hash_check=skip_hash_check, progress=progress) as file:
         return file.summary()

@@ -36,9 +36,13 @@ STORAGE_VERSION = b"3.6.0"
 
 
 def back_up(view: View, directory: str) -> BinaryIO:
-    """Write a store to an unnamed file in a directory, and close the view. Blocks, and raises OSError or lmdb.Error.
+    """Write a store to an unnamed file in a directory, and close the view. Blocks.
 
     The space of the file is freed as soon as it is closed, even by a crash.
+
+    Raises:
+        OSError: the file cannot be written.
+        lmdb.Error: the store cannot be read.
     """
     with closing(view), contextlib.ExitStack() as failing:
         os.makedirs(directory, mode=0o700, exist_ok=True)
@@ -50,7 +54,11 @@ def back_up(view: View, directory: str) -> BinaryIO:
 
 
 def write_etcd_file(tables: Tables, file: BinaryIO) -> None:
-    """Write a store to an empty file that can seek, or raise OSError. Blocks, and does not sync."""
+    """Write a store to an empty file that can seek. Blocks, and does not sync.
+
+    Raises:
+        OSError: the file cannot be written.
+    """
     auth = stored_auth(tables)
     members, removed = stored_members(tables)
     writer = Writer(file)

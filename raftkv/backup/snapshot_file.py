@@ -45,7 +45,11 @@ class Summary(NamedTuple):
 
 
 def check_digest(path: str, progress: Progress = no_progress) -> int:
-    """Verify the digest at the end of a file, or raise OfflineError. Return the size of the file without it."""
+    """Verify the digest at the end of a file. Return the size of the file without it.
+
+    Raises:
+        OfflineError: the file cannot be read, or its digest is missing or wrong.
+    """
     try:
         with open(path, "rb") as file:
             size = os.fstat(file.fileno()).st_size - DIGEST_BYTES
@@ -62,15 +66,22 @@ def check_digest(path: str, progress: Progress = no_progress) -> int:
 
 
 def content_bytes(path: str, *, skip_hash_check: bool, progress: Progress = no_progress) -> int:
-    """Return the size of a file without its digest, after verifying it unless `skip_hash_check` is set. Raises
-    OfflineError."""
+    """Return the size of a file without its digest, after verifying it unless `skip_hash_check` is set.
+
+    Raises:
+        OfflineError: the file cannot be read, or fails the verification.
+    """
     if not skip_hash_check:
         return check_digest(path, progress)
     return _size(path) - DIGEST_BYTES * has_digest(path)
 
 
 def has_digest(path: str) -> bool:
-    """Whether a file has the size of whole pages and a digest. Raises OfflineError if it cannot be read."""
+    """Whether a file has the size of whole pages and a digest.
+
+    Raises:
+        OfflineError: the file cannot be read.
+    """
     return _size(path) % _PAGE_BYTES == DIGEST_BYTES
 
 

@@ -20,7 +20,7 @@ def check_watches(history: History, model: Model, *, drained: bool) -> None:
     `drained` says that the watchers had time to receive the last revision.
 
     Raises:
-        Violation
+        Violation: a watcher's responses break this guarantee.
     """
     for number, watch in enumerate(history.watches):
         for start, compacted in watch.gaps:
@@ -73,7 +73,7 @@ def check_leases(history: History, model: Model, committed_at: Sequence[int], *,
     is the rate of the fastest clock.
 
     Raises:
-        Violation
+        Violation: a lease expired early or was renewed after its end.
     """
     requests = _lease_requests(history, model)
     for lease_id, ends in model.ended.items():

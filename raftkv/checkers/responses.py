@@ -27,7 +27,7 @@ def check(history: History, model: Model, committed_at: Sequence[int]) -> None:
     """Check a history against the replayed log. `committed_at` contains the commit time (ns) of each entry.
 
     Raises:
-        Violation
+        Violation: the history contradicts the log.
     """
     if model.repeated:
         raise Violation(f"I21 at most once: operation {model.repeated[0]} is in the log twice")

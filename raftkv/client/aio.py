@@ -95,7 +95,9 @@ class AsyncClient(Connections):
         Only the last chunk has the header, `count` and `more`.
 
         Raises:
-            NotConnected, Unavailable, Refused
+            NotConnected: no endpoint could be reached.
+            Unavailable: no response arrived, or the stream broke.
+            Refused: the server refused the request.
         """
         timeout = self.timeout
         async for chunk in self._stream(req.RANGE_STREAM, request, rpc_pb2.RangeStreamResponse, timeout):
@@ -173,7 +175,9 @@ class AsyncClient(Connections):
         """Renew a lease once.
 
         Raises:
-            NotConnected, Unavailable, Refused
+            NotConnected: no endpoint could be reached.
+            Unavailable: no response arrived, or the stream broke.
+            Refused: the server refused the request.
             LeaseNotFound: the lease does not exist (also an instance of Refused).
         """
         return await leases.keep_alive_once(self, lease_id)
@@ -257,8 +261,13 @@ class AsyncClient(Connections):
     async def snapshot(self) -> AsyncIterator[rpc_pb2.SnapshotResponse]:
         """Yield the store of a member in pieces. The last one is the SHA-256 of the others.
 
-        If the pieces have a header, the member had no quorum, and acknowledged writes may be missing.
-        The timeout does not apply. Raises: NotConnected, Unavailable, Refused.
+        If the pieces have a header, the member had no quorum, and acknowledged writes may be missing. The timeout does
+        not apply.
+
+        Raises:
+            NotConnected: no endpoint could be reached.
+            Unavailable: no response arrived, or the stream broke.
+            Refused: the server refused the request.
         """
         async for piece in self._stream(req.SNAPSHOT, rpc_pb2.SnapshotRequest(), rpc_pb2.SnapshotResponse):
             yield piece

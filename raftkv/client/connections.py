@@ -182,11 +182,19 @@ class Stream(Generic[Q, A]):
         self._call = method(None, metadata=metadata(self._token, leader=True))
 
     async def send(self, request: Q) -> None:
-        """Send a message. Raises a `ClientError` if the stream has ended."""
+        """Send a message.
+
+        Raises:
+            ClientError: the stream has ended.
+        """
         await self._guard(self._opened().write(request))
 
     async def receive(self) -> A:
-        """Wait for the next message. Raises a `ClientError` if the stream ends."""
+        """Wait for the next message.
+
+        Raises:
+            ClientError: the stream ends.
+        """
         response = await self._guard(self._opened().read())
         if isinstance(response, self._response):
             return response

@@ -87,7 +87,13 @@ class KeepAlive(Stream[rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResp
             raise Unavailable(Code.DEADLINE_EXCEEDED, "the lease was not renewed in time") from error
 
     async def renew_within(self, seconds: float) -> rpc_pb2.LeaseKeepAliveResponse:
-        """Renew once, at any endpoint that responds in this time. Raises: NotConnected, Unavailable, Refused."""
+        """Renew once, at any endpoint that responds in this time.
+
+        Raises:
+            NotConnected: no endpoint could be reached.
+            Unavailable: no response arrived, or the stream broke.
+            Refused: the server refused the request.
+        """
         deadline = self._loop.time() + seconds
         while True:
             try:

@@ -112,7 +112,11 @@ class QueuePlace:
             await self._deletion(predecessor.key)
 
     async def _predecessor(self) -> kv_pb2.KeyValue | None:
-        """Return the key before this one, and set `revision` to that of the response. Raises: QueuePlaceLost."""
+        """Return the key before this one, and set `revision` to that of the response.
+
+        Raises:
+            QueuePlaceLost: this key has been deleted.
+        """
         first, end = queue(self._name)
         request = rpc_pb2.TxnRequest()
         request.success.add().request_range.key = self.key

@@ -119,7 +119,9 @@ class Client:
         Only the last chunk has the header, `count` and `more`.
 
         Raises:
-            NotConnected, Unavailable, Refused
+            NotConnected: no endpoint could be reached.
+            Unavailable: no response arrived, or the stream broke.
+            Refused: the server refused the request.
         """
         return self._loop.iterate(self._async.range_stream(request))
 
@@ -196,7 +198,9 @@ class Client:
         """Renew a lease once.
 
         Raises:
-            NotConnected, Unavailable, Refused
+            NotConnected: no endpoint could be reached.
+            Unavailable: no response arrived, or the stream broke.
+            Refused: the server refused the request.
             LeaseNotFound: the lease does not exist (also an instance of Refused).
         """
         return self._loop.run(self._async.lease_keep_alive_once(lease_id))
@@ -282,8 +286,13 @@ class Client:
     def snapshot(self) -> Iterator[rpc_pb2.SnapshotResponse]:
         """Yield the store of a member in pieces. The last one is the SHA-256 of the others.
 
-        If the pieces have a header, the member had no quorum, and acknowledged writes may be missing.
-        The timeout does not apply. Raises: NotConnected, Unavailable, Refused.
+        If the pieces have a header, the member had no quorum, and acknowledged writes may be missing. The timeout does
+        not apply.
+
+        Raises:
+            NotConnected: no endpoint could be reached.
+            Unavailable: no response arrived, or the stream broke.
+            Refused: the server refused the request.
         """
         return self._loop.iterate(self._async.snapshot())
 

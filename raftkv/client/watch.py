@@ -38,7 +38,8 @@ class WatchCompacted(Refused, errors.Compacted):
 class ResumePoint:
     """Where a watcher resumes, and which events of a response are new. Without I/O.
 
-    Invariant: if `next_revision` is not 0, every event below it has been delivered, and none at or above it.
+    Invariants:
+    1. If `next_revision` is not 0, every event below it has been delivered, and none at or above it.
     """
 
     def __init__(self, request: rpc_pb2.WatchCreateRequest) -> None:

@@ -114,7 +114,11 @@ def with_sources(problem: str, sources: Mapping[str, str]) -> str:
 
 
 def _value(flag: str, text: str) -> Any:
-    """Parse a setting. Raises ValueError if it is malformed, or if raftkv can neither honour nor ignore it."""
+    """Parse a setting.
+
+    Raises:
+        ValueError: the setting is malformed, or raftkv can neither honour nor ignore it.
+    """
     value = FLAGS[flag].parse(text)
     if flag in etcd_flags.REFUSED:
         accepted, reason = etcd_flags.REFUSED[flag]
@@ -210,7 +214,11 @@ def _file_settings(file: str, node: Any, section: str = "") -> Iterator[tuple[st
 
 
 def _build(given: dict[str, Any]) -> Config:
-    """Fill in the defaults that depend on other settings. Raises ConfigError if a required setting is missing."""
+    """Fill in the defaults that depend on other settings.
+
+    Raises:
+        ConfigError: a required setting is missing.
+    """
     ignored = tuple(
         f"--{flag}"
         for flag in sorted({*etcd_flags.IGNORED_SWITCHES, *etcd_flags.IGNORED} & given.keys())

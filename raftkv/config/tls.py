@@ -189,7 +189,11 @@ def check_files(config: Config) -> None:
 
 
 def make_files(config: Config) -> None:
-    """Create the certificates that the member makes itself, unless valid ones exist. Raises OSError."""
+    """Create the certificates that the member makes itself, unless valid ones exist.
+
+    Raises:
+        OSError: the files cannot be written.
+    """
     advertised = {"client": config.advertise_client_urls, "peer": config.initial_advertise_peer_urls}
     for port in PREFIXES:
         if needs_own(config, port):

@@ -29,7 +29,11 @@ class Overview:
         self._tls = tls
 
     async def overview(self) -> list[Json]:
-        """Return the members by name. Raises the client's errors if none of them responds."""
+        """Return the members by name.
+
+        Raises:
+            ClientError: no member responds.
+        """
         listed = (await self._client.member_list()).members
         probes = await asyncio.gather(*map(self._probe, self._endpoints))
         by_id = {probe.get("id"): probe for probe in probes}

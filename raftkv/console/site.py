@@ -196,7 +196,11 @@ def _arguments(function: Callable[..., Any], text: str | bytes) -> Json:
 
 
 def bind(address: str) -> socket.socket:
-    """Listen on [HOST:]PORT; the default host is loopback. Raise ValueError if that is not possible."""
+    """Listen on [HOST:]PORT; the default host is loopback.
+
+    Raises:
+        ValueError: it is not possible to listen there.
+    """
     host, _, port = address.rpartition(":")
     if not port.isdecimal() or int(port) > 65535:
         raise ValueError(f"--listen {address}: expected PORT or HOST:PORT, such as 127.0.0.1:8080")

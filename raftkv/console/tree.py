@@ -38,9 +38,12 @@ class TreePage(NamedTuple):
 async def list_children(
     client: AsyncClient, prefix: bytes, start: bytes = b"", known: RangeResponse | None = None
 ) -> TreePage:
-    """Return the children of `prefix` in key order, beginning at the key `start`. Raises the client's errors.
+    """Return the children of `prefix` in key order, beginning at the key `start`.
 
     `known` is the response to the first request, if the caller has it.
+
+    Raises:
+        ClientError: a request fails.
     """
 
     async def count(key: bytes, range_end: bytes) -> int:

@@ -17,7 +17,11 @@ class ObjectFormat(NamedTuple):
     to_yaml: Callable[[bytes], str | None]
     """Returns None for a value that is not an object."""
     from_yaml: Callable[[str, bytes], bytes]
-    """Takes the edited text and the stored value. Raises ValueError if the text is invalid."""
+    """Takes the edited text and the stored value.
+
+    Raises:
+        ValueError: the text is invalid.
+    """
 
 
 def key_text(key: bytes) -> str:
@@ -44,7 +48,11 @@ def show(value: bytes, objects: ObjectFormat | None) -> tuple[str, str]:
 
 
 def parse(text: str, stored: bytes, objects: ObjectFormat | None) -> bytes:
-    """Return the value for an edited text of `stored`. Raise `SiteError` if the text is invalid."""
+    """Return the value for an edited text of `stored`.
+
+    Raises:
+        SiteError: the text is invalid.
+    """
     form, _ = show(stored, objects)
     try:
         if objects and form == "yaml":

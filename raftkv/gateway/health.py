@@ -15,7 +15,11 @@ from raftkv.status import Code, StatusError
 logger = logging.getLogger(__name__)
 
 Check = Callable[[], Awaitable[None]]
-"""Raises `StatusError` if it fails; the message says why."""
+"""A health check.
+
+Raises:
+    StatusError: the check fails. The message says why.
+"""
 
 _FIRST_KEY = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", limit=1, keys_only=True, serializable=True)
 

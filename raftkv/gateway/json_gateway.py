@@ -130,7 +130,9 @@ class _Requests:
     async def begin(self) -> None:
         """Wait for the only request, or for the first one of a stream, which may be empty. Then the call begins.
 
-        Raise InvalidJson if the body does not begin with a request, and StatusError if it is late or too large.
+        Raises:
+            InvalidJson: the body does not begin with a request.
+            StatusError: the request is late or too large.
         """
         deadline = body_deadline()
         if self._streams:
@@ -264,8 +266,11 @@ async def _convert(size: int, conversion: Callable[[], T]) -> T:
 
 
 def _metadata(headers: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the metadata of the call: the token, the timeout, and all headers that begin with `grpc-metadata-`. Raise
-    StatusError if the timeout is invalid."""
+    """Yield the metadata of the call: the token, the timeout, and all headers that begin with `grpc-metadata-`.
+
+    Raises:
+        StatusError: the timeout is invalid.
+    """
     for name, value in headers:
         if name == b"authorization":
             yield name, value

@@ -116,7 +116,11 @@ def _varint(encoded: memoryview, offset: int) -> tuple[int, int]:
 
 
 def decode(kind: type[M], body: bytes) -> M:
-    """Decode a message from the first JSON value of a body, or raise InvalidJson. An empty body is an empty message."""
+    """Decode a message from the first JSON value of a body. An empty body is an empty message.
+
+    Raises:
+        InvalidJson: the value is malformed or is not such a message.
+    """
     message = kind()
     _fill(message, parse_first_value(body), MAX_DEPTH)
     return message

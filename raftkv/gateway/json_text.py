@@ -38,9 +38,12 @@ def dumps(value: object) -> bytes:
 
 
 def parse_first_value(body: bytes) -> Any:
-    """Parse the first JSON value of a body, or raise InvalidJson. Ignore the rest. Only whitespace is an empty object.
+    """Parse the first JSON value of a body. Ignore the rest. Only whitespace is an empty object.
 
     Objects are tuples of their names and values, because a name may occur twice.
+
+    Raises:
+        InvalidJson: the value is malformed.
     """
     text = body.decode("utf-8", "replace")
     start = _skip_space(text)
@@ -101,10 +104,12 @@ class JsonSplitter:
         return len(self._buffer)
 
     def feed(self, data: bytes, *, last: bool = False) -> Iterator[bytes]:
-        """Add bytes and yield the values that are now complete; after the last bytes, also the rest. Raise InvalidJson
-        if a value is too large.
+        """Add bytes and yield the values that are now complete; after the last bytes, also the rest.
 
         Text that can never become a valid value is also yielded, so that parsing it reports the error.
+
+        Raises:
+            InvalidJson: a value is too large.
         """
         self._buffer += data
         yield from self._complete()

@@ -46,8 +46,9 @@ class Http2Connection(asyncio.Protocol, Generic[StreamT]):
 
     The methods that process frames raise `ProtocolError` if the connection must end.
 
-    Invariant: `_ready` holds, in round-robin order, every stream that has unsent data and an open window of its own.
-    These streams wait only for the connection's window or for the socket.
+    Invariants:
+    1. `_ready` holds, in round-robin order, every stream that has unsent data and an open window of its own. These
+       streams wait only for the connection's window or for the socket.
     """
 
     def __init__(self, load: ServerLoad) -> None:

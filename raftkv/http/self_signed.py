@@ -13,8 +13,11 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 
 def ensure_certificate(certificate: Path, key: Path, hosts: Iterable[str], *, years: int) -> bool:
-    """Create a certificate for these host names and addresses, unless there is a valid one. Return whether it did, or
-    raise OSError if the files cannot be written."""
+    """Create a certificate for these host names and addresses, unless there is a valid one. Return whether it did.
+
+    Raises:
+        OSError: the files cannot be written.
+    """
     if key.exists() and _is_current(certificate):
         return False
     certificate.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -59,10 +59,13 @@ class HttpServer:
         load: ServerLoad | None = None,
         ping_seconds: float = 0.0,
     ) -> None:
-        """Take ownership of a bound socket, or raise ValueError if a TLS file is missing or invalid.
+        """Take ownership of a bound socket.
 
         `max_concurrent_streams` applies to each connection. `grace_seconds` is how long `stop` waits for requests.
         `load` can be shared with other servers. `ping_seconds` is the minimum time between a client's pings (0: none).
+
+        Raises:
+            ValueError: a TLS file is missing or invalid.
         """
         name = listener.getsockname()
         host = f"[{name[0]}]" if ":" in name[0] else name[0]
@@ -272,9 +275,12 @@ class _NewConnection(asyncio.Protocol):
 
 
 def listen(host: str, port: int) -> socket.socket:
-    """Bind a TCP listener; port 0 selects a free port. Raise OSError if the address is in use or not local.
+    """Bind a TCP listener; port 0 selects a free port.
 
     As in Go, an empty host means all addresses of IPv4 and IPv6, and a name means its IPv4 address if it has one.
+
+    Raises:
+        OSError: the address is in use or not local.
     """
     both = not host and socket.has_dualstack_ipv6()
     found = socket.getaddrinfo("::" if both else host or "0.0.0.0", port, type=socket.SOCK_STREAM)
@@ -288,7 +294,11 @@ def listen(host: str, port: int) -> socket.socket:
 
 
 def listen_unix(path: str) -> socket.socket:
-    """Bind a Unix socket, which replaces that of a dead process. Raise OSError if the path is in use."""
+    """Bind a Unix socket, which replaces that of a dead process.
+
+    Raises:
+        OSError: the path is in use.
+    """
     # Without the lock, two members that start at once could both find a dead socket, and one remove the other's. It is
     # private, because everyone who can read the file could hold the lock.
     with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock:

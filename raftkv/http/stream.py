@@ -163,8 +163,9 @@ class Stream(SendQueue):
     async def send(self, event: MutableMapping[str, Any]) -> None:
         """Send the next ASGI event of the response. Wait while too much of the response waits for the client.
 
-        Raise ConnectionError if the client disconnected or the response is complete, and RuntimeError if the event is
-        out of order.
+        Raises:
+            ConnectionError: the client disconnected, or the response is complete.
+            RuntimeError: the event is out of order.
         """
         if self.closed:
             raise ConnectionResetError("the client disconnected")

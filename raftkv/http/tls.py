@@ -98,8 +98,11 @@ class Tls(_Versions):
         return self.client_ca is not None or self.client_certificates
 
     def context(self) -> ssl.SSLContext:
-        """Return the context of a listener, or raise ValueError if a file is missing or not PEM, or if the key does not
-        match the certificate."""
+        """Return the context of a listener.
+
+        Raises:
+            ValueError: a file is missing or not PEM, or the key does not match the certificate.
+        """
         # Since Python 3.13, create_default_context rejects certificates that etcd and older versions of Python accept.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.set_alpn_protocols(["h2", "http/1.1"])
@@ -195,7 +198,11 @@ class ListenerTls:
     """Authenticates the clients of a listener, and reloads its files when they change."""
 
     def __init__(self, tls: Tls) -> None:
-        """Load the files, or raise ValueError if one is missing or invalid."""
+        """Load the files.
+
+        Raises:
+            ValueError: a file is missing or invalid.
+        """
         self._tls = tls
         self._files = [path for path in (tls.certificate, tls.key, tls.client_ca) if path is not None]
         self._stamps = list(map(_stamp, self._files))
@@ -218,8 +225,11 @@ class ListenerTls:
         connection.context = self._current
 
     def authenticate(self, connection: ssl.SSLObject) -> str:
-        """Return the user named by the client's certificate, or an empty string. Raise CertificateRefused if the
-        certificate is missing, revoked or not allowed. Call it after the handshake."""
+        """Return the user named by the client's certificate, or an empty string. Call it after the handshake.
+
+        Raises:
+            CertificateRefused: the certificate is missing, revoked or not allowed.
+        """
         if not self._tls.requires_certificate:
             return ""
         certificate = connection.getpeercert()
@@ -244,7 +254,11 @@ class Revocations:
     """Serial numbers of revoked certificates. As in etcd, the issuer is not compared."""
 
     def __init__(self, path: Path) -> None:
-        """Load the list, or raise ValueError if the file is missing or invalid."""
+        """Load the list.
+
+        Raises:
+            ValueError: the file is missing or invalid.
+        """
         self._path = path
         self._stamp: object = None
         self._numbers: frozenset[int] = frozenset()
@@ -307,8 +321,11 @@ def matches_host(certificate: Mapping[str, Any], host: str) -> bool:
 
 
 async def fetch_certificate(host: str, port: int, context: ssl.SSLContext) -> tuple[bytes, str]:
-    """Return a listener's current certificate as PEM, and a name for which it is valid. Raise OSError if the connection
-    or the TLS handshake fails."""
+    """Return a listener's current certificate as PEM, and a name for which it is valid.
+
+    Raises:
+        OSError: the connection or the TLS handshake fails.
+    """
     from cryptography import x509
 
     _, writer = await asyncio.open_connection(host, port, ssl=context)

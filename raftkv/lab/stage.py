@@ -75,7 +75,11 @@ class Stage:
 
 
 def perform(scene: Scene, cluster: LabCluster, traffic: Traffic) -> None:
-    """Heal the cluster and run a scene, with its progress in the track `scene`. Raises `SiteError` if it fails."""
+    """Heal the cluster and run a scene, with its progress in the track `scene`.
+
+    Raises:
+        SiteError: the scene fails.
+    """
     journal = cluster.journal
     state: Json = {"title": scene.title, "running": True}
 

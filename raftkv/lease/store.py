@@ -140,7 +140,8 @@ class LeaseStore:
 
         Raises:
             LeaseNotFound: the id is 0.
-            LeaseTTLTooLarge, LeaseExist
+            LeaseTTLTooLarge: the TTL exceeds the maximum.
+            LeaseExist: a lease has this id.
         """
         if not lease_id:
             raise errors.LeaseNotFound
@@ -162,7 +163,7 @@ class LeaseStore:
         """Remove a lease and delete its keys, in key order and at one revision.
 
         Raises:
-            LeaseNotFound
+            LeaseNotFound: the lease does not exist.
         """
         lease = self.leases.pop(lease_id, None)
         if lease is None:

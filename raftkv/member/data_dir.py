@@ -41,7 +41,8 @@ class DataDir:
     """A member's directory. `root` is --data-dir, `path` its `member_directory`, and `wal` and `store` are the paths of
     the two parts in there.
 
-    Invariant: between `lock` and `close`, no other process that takes the lock uses the directory.
+    Invariants:
+    1. Between `lock` and `close`, no other process that takes the lock uses the directory.
     """
 
     def __init__(self, path: str, import_command: str = "") -> None:
@@ -73,8 +74,11 @@ class DataDir:
         return [f"ignoring other files in {self.root}: {', '.join(self.other_files)}"] if self.other_files else []
 
     def lock(self) -> None:
-        """Create the directory if it is missing, and lock it. If it is locked, not writable, not a directory or holds
-        other data, raise StartError and change nothing."""
+        """Create the directory if it is missing, and lock it.
+
+        Raises:
+            StartError: the path is locked, not writable, not a directory or holds other data. Nothing is changed.
+        """
         try:
             self._make()
             self._fd = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

@@ -40,7 +40,8 @@ def bootstrap(
     """Write a new member's identity and the founders of the cluster, durably. A member that joins later also gets the
     current members (`introduced`).
 
-    Raises StartError if the disk is full or not writable, or the store has been used but its log is missing.
+    Raises:
+        StartError: the disk is full or not writable, or the store has been used but its log is missing.
     """
     index, _ = applied_position(store.backend)
     if index:

@@ -40,8 +40,11 @@ class Identity:
 
 
 def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
-    """Derive this member's identity and all founders from the settings of a first start. Raises StartError if they do
-    not describe a cluster that contains this member."""
+    """Derive this member's identity and all founders from the settings of a first start.
+
+    Raises:
+        StartError: the settings do not describe a cluster that contains this member.
+    """
     check_first_start(config)
     token = config.initial_cluster_token
     ids = {name: member_id(urls, token) for name, urls in config.initial_cluster}
@@ -52,7 +55,11 @@ def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
 
 def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> list[str]:
     """Return a warning for each setting of a later start that differs from the data directory. Default values are not
-    compared. Raise StartError if the settings are those of another one of `members`."""
+    compared.
+
+    Raises:
+        StartError: the settings are those of another one of `members`.
+    """
     ignored = f"is ignored: it only applies to the first start. According to {config.data_dir},"
     found = [f"ignored, because this is not the first start: {problem}" for problem in config.first_start_problems]
     if config.initial_cluster_token not in (DEFAULT_TOKEN, identity.cluster_token):

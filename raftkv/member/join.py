@@ -34,8 +34,11 @@ def fits(config: Config, known: peer_pb2.KnownMembers) -> bool:
 
 
 def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
-    """Return this member's identity, found by its peer URLs among the members that another one knows. Raises StartError
-    if the members differ from the settings, or this one has started before."""
+    """Return this member's identity, found by its peer URLs among the members that another one knows.
+
+    Raises:
+        StartError: the members differ from the settings, or this one has started before.
+    """
     if not fits(config, known):
         listed = ", ".join(",".join(sorted(member.peerURLs)) for member in known.members)
         count = " member count is unequal," if len(known.members) != len(config.initial_cluster) else ""
@@ -67,8 +70,10 @@ async def ask_members(config: Config, dial: Dialer) -> tuple[Config, peer_pb2.Kn
     """Ask the members of --initial-cluster for the member list, until a response matches the settings or time is up.
 
     Return the settings with their URLs spelled as in the response, and the response. A member that lags may not know of
-    this one yet; the last response is returned then. Raises StartError if nobody responded, or if the settings do not
-    name this member and another one.
+    this one yet; the last response is returned then.
+
+    Raises:
+        StartError: nobody responded, or the settings do not name this member and another one.
     """
     check_first_start(config)
     urls = sorted(url for name, urls in config.initial_cluster if name != config.name for url in urls)

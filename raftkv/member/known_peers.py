@@ -33,12 +33,16 @@ def note_heard(disk: Disk, directory: str, members: Iterable[NodeId]) -> None:
 class KnownPeers:
     """The members in the file `heard` of a data directory.
 
-    Invariant: a member is in `_noted` before its first message is considered, and in `_durable` before Raft processes
-    it.
+    Invariants:
+    1. A member is in `_noted` before its first message is considered, and in `_durable` before Raft processes it.
     """
 
     def __init__(self, disk: Disk, directory: str) -> None:
-        """Read the file; a missing one means no members. Raises StartError if it is damaged."""
+        """Read the file; a missing one means no members.
+
+        Raises:
+            StartError: the file is damaged.
+        """
         self._disk = disk
         self._directory = directory
         self._durable: frozenset[NodeId] = frozenset()

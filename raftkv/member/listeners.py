@@ -28,8 +28,11 @@ class Listeners:
     """The sockets of one kind of port, one for each URL of a --listen-... flag."""
 
     def __init__(self, config: Config, flag: str, port: Port, closing: contextlib.AsyncExitStack) -> None:
-        """Bind every URL of `flag`, such as `listen-client-urls`, or raise StartError. `closing` closes the sockets and
-        stops the servers."""
+        """Bind every URL of `flag`, such as `listen-client-urls`. `closing` closes the sockets and stops the servers.
+
+        Raises:
+            StartError: a URL cannot be served.
+        """
         self._config = config
         self._port = port
         self._closing = closing

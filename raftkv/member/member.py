@@ -251,7 +251,11 @@ class Member:
         return await asyncio.shield(self.replica.lifecycle.failed)
 
     def _open_audit_log(self) -> AuditLog | None:
-        """Raises StartError if the file cannot be written."""
+        """Open the audit log.
+
+        Raises:
+            StartError: the file cannot be written.
+        """
         path = self.config.audit_log
         if not path:
             return None

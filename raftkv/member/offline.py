@@ -22,8 +22,10 @@ from raftkv.status import StatusError
 def defragment(path: str) -> tuple[int, int]:
     """Replace the store in a data directory with a compact copy. Return its size before and after (bytes).
 
-    After a crash at any moment there is one of two files with the same contents. Raises OfflineError if the directory
-    is in use or holds no member, or if the copy fails.
+    After a crash at any moment there is one of two files with the same contents.
+
+    Raises:
+        OfflineError: the directory is in use or holds no member, or the copy fails.
     """
     with _stopped_member(path) as (data_dir, backend):
         before = backend.size_bytes
@@ -52,8 +54,10 @@ def _keep_owner(store: str, copy: str) -> None:
 def hash_offline(path: str, revision: int = 0) -> EtcdHash:
     """Return what HashKV would for a file in etcd's format, or for the data directory of a stopped member.
 
-    `revision` is the last one to hash; 0: the newest. Raises OfflineError if the data cannot be read, or the revision
-    is compacted or in the future.
+    `revision` is the last one to hash; 0: the newest.
+
+    Raises:
+        OfflineError: the data cannot be read, or the revision is compacted or in the future.
     """
     if os.path.isdir(path):
         with _stopped_member(path) as (_, backend):

@@ -51,8 +51,11 @@ def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
 
 
 async def check_rejoin(config: Config, identity: Identity, voters: Sequence[Member], dial: Dialer) -> None:
-    """Ask the other voters until this member, which has no data, may take part, however long it takes. Raises
-    StartError if it has taken part before."""
+    """Ask the other voters until this member, which has no data, may take part, however long it takes.
+
+    Raises:
+        StartError: this member has taken part before.
+    """
     cluster_id, member_id = identity.cluster_id, identity.member_id
     peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
     timeout = replica_options(config).request_seconds

@@ -68,7 +68,11 @@ class Restored:
 
 
 def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress = no_progress) -> Restored:
-    """Create a data directory, or raise OfflineError and change nothing."""
+    """Create a data directory.
+
+    Raises:
+        OfflineError: the snapshot cannot be restored. Nothing is changed.
+    """
     with contextlib.ExitStack() as stack:
         try:
             config = asyncio.run(with_listed_urls(parse(plan.flags, {})))

@@ -49,7 +49,11 @@ class Writes:
 
 
 def check_duplicates(branch: Writes) -> Steps[None]:
-    """Raises: DuplicateKey."""
+    """Check a branch of a transaction for conflicting writes.
+
+    Raises:
+        DuplicateKey: a key would be put twice, or both put and deleted.
+    """
     return _Written().check(branch)
 
 

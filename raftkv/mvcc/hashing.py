@@ -67,7 +67,10 @@ def hash_as_etcd(tables: Tables, revision: int = 0) -> EtcdHash:
 
     This is the CRC-32C of the bucket's name and its keys and values. Of the versions up to the compacted revision, it
     includes only those that are still current at `revision`, or all if no key exists then. It never includes a deletion
-    at the compacted revision. Raises: Compacted.
+    at the compacted revision.
+
+    Raises:
+        Compacted: the revision has been compacted.
     """
     compacted = stored_compaction(tables)
     if 0 < revision < compacted:
@@ -123,9 +126,13 @@ class HistoryHash(NamedTuple):
 
 
 def hash_history(store: Store, revision: int = 0) -> HistoryHash:
-    """Prepare the hash of the history up to a revision (0: the newest). Raises: Compacted, FutureRev.
+    """Prepare the hash of the history up to a revision (0: the newest).
 
     No compaction may be in progress, because the records that it has yet to remove would be included.
+
+    Raises:
+        Compacted: the revision has been compacted.
+        FutureRev: the revision is in the future.
     """
     store.check_revision(revision)
     assert not store.compacting, "a compaction is in progress"

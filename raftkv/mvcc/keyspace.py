@@ -181,7 +181,10 @@ class Keyspace:
     def replace(self, other: "Keyspace") -> None:
         """Take over the state of a newer store of the same cluster, which must not be used afterwards.
 
-        The caller closes the previous backend. Raises: RevisionRegression.
+        The caller closes the previous backend.
+
+        Raises:
+            RevisionRegression: the other store is at a lower revision.
         """
         if other.revision < self.revision:
             raise RevisionRegression(f"a store at revision {other.revision} replaces one at {self.revision}")
@@ -230,7 +233,12 @@ class Keyspace:
     # Reads
 
     def check_put(self, request: rpc_pb2.PutRequest) -> None:
-        """Raises: LeaseNotFound, KeyNotFound; in etcd's order."""
+        """Check that a put can be applied, in the same order as etcd.
+
+        Raises:
+            LeaseNotFound: the lease does not exist.
+            KeyNotFound: `ignore_value` or `ignore_lease` is set, and the key does not exist.
+        """
         if request.lease and not self.leases.exists(request.lease):
             raise errors.LeaseNotFound
         needs_key = request.ignore_value or request.ignore_lease
@@ -239,7 +247,12 @@ class Keyspace:
             raise errors.KeyNotFound
 
     def check_revision(self, revision: int) -> None:
-        """Raises: FutureRev, Compacted. A revision of 0 or less means the newest."""
+        """Check that a revision can be read. A revision of 0 or less means the newest.
+
+        Raises:
+            FutureRev: the revision is in the future.
+            Compacted: the revision has been compacted.
+        """
         if revision > self.revision:
             raise errors.FutureRev
         if 0 < revision < self.compacted_revision:
@@ -397,7 +410,12 @@ class Keyspace:
     # Compaction
 
     def compact(self, revision: int) -> None:
-        """Make history below `revision` unreadable. `compaction_step` removes it. Raises: Compacted, FutureRev."""
+        """Make history below `revision` unreadable. `compaction_step` removes it.
+
+        Raises:
+            Compacted: the history is already compacted to this revision or a later one.
+            FutureRev: the revision is in the future.
+        """
         if revision <= self.compacted_revision:
             raise errors.Compacted
         if revision > self.revision:

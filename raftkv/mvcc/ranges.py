@@ -41,9 +41,13 @@ MAX_PART_KEYS: Final = 4096
 def read_range(
     view: ReadView, request: rpc_pb2.RangeRequest, position: Position, response: ChunkedMessage
 ) -> Steps[None]:
-    """Append the body of the RangeResponse to `response`. Raises: FutureRev, Compacted.
+    """Append the body of the RangeResponse to `response`.
 
     A request without a revision sees the keyspace before `position`.
+
+    Raises:
+        FutureRev: the revision is in the future.
+        Compacted: the revision has been compacted.
     """
     if request.revision > 0:
         view.check_revision(request.revision)
@@ -122,7 +126,12 @@ class RangeStream:
     """
 
     def __init__(self, keyspace: Keyspace, request: rpc_pb2.RangeRequest, max_bytes: int) -> None:
-        """Raises: FutureRev, Compacted."""
+        """Prepare to read a range.
+
+        Raises:
+            FutureRev: the revision is in the future.
+            Compacted: the revision has been compacted.
+        """
         keyspace.counts.ranges += 1
         keyspace.check_revision(request.revision)
         self._keyspace = keyspace

@@ -25,7 +25,13 @@ class Store(Keyspace):
     """The keyspace of one member and its operations."""
 
     def read_range(self, request: rpc_pb2.RangeRequest, response: ChunkedMessage) -> Steps[None]:
-        """Append the body of the RangeResponse to `response`. Raises: FutureRev, Compacted, StoreReplacedError."""
+        """Append the body of the RangeResponse to `response`.
+
+        Raises:
+            FutureRev: the revision is in the future.
+            Compacted: the revision has been compacted.
+            StoreReplacedError: a snapshot has replaced the store during the read.
+        """
         self.counts.ranges += 1
         view = ReadView(self)
         try:
@@ -34,7 +40,12 @@ class Store(Keyspace):
             view.close()
 
     def range(self, request: rpc_pb2.RangeRequest) -> list[bytes]:
-        """Return the body of the RangeResponse, in pieces, without pausing. Raises: FutureRev, Compacted."""
+        """Return the body of the RangeResponse, in pieces, without pausing.
+
+        Raises:
+            FutureRev: the revision is in the future.
+            Compacted: the revision has been compacted.
+        """
         if is_plain_get(request):
             self.counts.ranges += 1
             encoded_kv = self.newest(request.key)
@@ -83,8 +94,12 @@ class Store(Keyspace):
         return b"".join(response)
 
     def start_txn(self, request: rpc_pb2.TxnRequest | CompareAndPut) -> bytes | Txn:
-        """Return a prepared transaction, which the caller commits, or the response of a `CompareAndPut` that has
-        run already. Raises: as `txn`."""
+        """Return a prepared transaction, which the caller commits, or the response of a `CompareAndPut` that has run
+        already.
+
+        Raises:
+            LeaseNotFound, KeyNotFound, Compacted, FutureRev: as in `txn`.
+        """
         if not isinstance(request, CompareAndPut):
             simple = as_compare_and_put(request)
             return self._prepared(request) if simple is None else self.start_txn(simple)

@@ -52,7 +52,8 @@ class ShardedDict(Generic[V]):
 class SortedTable(Generic[V]):
     """A mapping in key order.
 
-    Invariant: `_order` holds each key of the shards once, in order.
+    Invariants:
+    1. `_order` holds each key of the shards once, in order.
     """
 
     __slots__ = ("_order", "_shards", "bisect_left", "irange", "islice")
@@ -84,7 +85,11 @@ class SortedTable(Generic[V]):
         shard[key] = value
 
     def pop(self, key: bytes) -> V:
-        """Remove a key and return its value. Raises: KeyError."""
+        """Remove a key and return its value.
+
+        Raises:
+            KeyError: the key is missing.
+        """
         value = self._shards[hash(key) & _MASK].pop(key)
         self._order.remove(key)
         return value
@@ -101,7 +106,11 @@ class SortedTable(Generic[V]):
         return low, max(low, len(self._order) if end is None else self.bisect_left(end))
 
     def values(self, keys: Iterable[bytes]) -> list[V]:
-        """Return the values of keys. Raises: KeyError."""
+        """Return the values of keys.
+
+        Raises:
+            KeyError: a key is missing.
+        """
         shards = self._shards
         return [shards[hash(key) & _MASK][key] for key in keys]
 
@@ -119,8 +128,9 @@ class KeyLifetimes:
     The number of keys at an old revision is the current number minus the difference since then. Puts of existing keys
     are not recorded.
 
-    Invariant: `_marks[i]` is the main revision * 2, plus 1 for a creation, of `_keys[i]`, and `_subs[i]` is its sub
-    revision. These positions ascend.
+    Invariants:
+    1. `_marks[i]` is the main revision * 2, plus 1 for a creation, of `_keys[i]`, and `_subs[i]` is its sub revision.
+       These positions ascend.
     """
 
     __slots__ = ("_forgotten", "_keys", "_marks", "_subs")

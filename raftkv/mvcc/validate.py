@@ -22,7 +22,12 @@ decodes a value of any size."""
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:
-    """Raises: EmptyKey, InvalidSortOption."""
+    """Check a range request.
+
+    Raises:
+        EmptyKey: the key is empty.
+        InvalidSortOption: the sort order or target is unknown.
+    """
     if not request.key:
         raise errors.EmptyKey
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
@@ -30,7 +35,13 @@ def check_range(request: rpc_pb2.RangeRequest) -> None:
 
 
 def check_range_stream(request: rpc_pb2.RangeRequest) -> None:
-    """Raises: as `check_range`; UNIMPLEMENTED for sorts and revision filters, which need the whole result at once."""
+    """Check a request for a streamed range.
+
+    Raises:
+        EmptyKey: the key is empty.
+        InvalidSortOption: the sort order or target is unknown.
+        StatusError: UNIMPLEMENTED for sorts and revision filters, which need the whole result at once.
+    """
     check_range(request)
     ascending = request.sort_target == rpc_pb2.RangeRequest.KEY and request.sort_order == rpc_pb2.RangeRequest.ASCEND
     if request.sort_order != rpc_pb2.RangeRequest.NONE and not ascending:
@@ -57,7 +68,13 @@ def is_plain_get(request: rpc_pb2.RangeRequest) -> bool:
 
 
 def check_put(request: rpc_pb2.PutRequest) -> None:
-    """Raises: EmptyKey, ValueProvided, LeaseProvided."""
+    """Check a put request.
+
+    Raises:
+        EmptyKey: the key is empty.
+        ValueProvided: the request has both a value and `ignore_value`.
+        LeaseProvided: the request has both a lease and `ignore_lease`.
+    """
     if not request.key:
         raise errors.EmptyKey
     if request.ignore_value and request.value:
@@ -67,7 +84,11 @@ def check_put(request: rpc_pb2.PutRequest) -> None:
 
 
 def check_delete_range(request: rpc_pb2.DeleteRangeRequest) -> None:
-    """Raises: EmptyKey."""
+    """Check a request to delete a range.
+
+    Raises:
+        EmptyKey: the key is empty.
+    """
     if not request.key:
         raise errors.EmptyKey
 
@@ -94,10 +115,16 @@ class TxnSummary:
 
 
 def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[TxnSummary]:
-    """Check a transaction. Raises: TooManyOps, EmptyKey, DuplicateKey, and the errors of the operations.
+    """Check a transaction.
 
     As in etcd, a transaction uses as many of `max_ops` as its longest list (compares, success or failure) has elements.
     Each nested transaction may use the rest, so the total is only limited by the size of the request.
+
+    Raises:
+        TooManyOps: the transaction exceeds `max_ops`.
+        EmptyKey: a compare or an operation has an empty key.
+        DuplicateKey: a key would be put twice, or both put and deleted.
+        StatusError: an operation fails its own checks.
     """
     summary = TxnSummary()
     success, failure = yield from _check_operations(request, max_ops, summary)

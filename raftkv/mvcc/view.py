@@ -39,7 +39,12 @@ class ReadView:
         self.keyspace.release_history(self._compacted)
 
     def check_revision(self, revision: int) -> None:
-        """Raises: FutureRev, Compacted. A revision of 0 or less means the newest."""
+        """Check that a revision can be read. A revision of 0 or less means the newest.
+
+        Raises:
+            FutureRev: the revision is in the future.
+            Compacted: the revision has been compacted.
+        """
         if revision > self.revision:
             raise errors.FutureRev
         if 0 < revision < self._compacted:

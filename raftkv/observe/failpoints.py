@@ -19,7 +19,11 @@ _ERRORS = {"enospc": errno.ENOSPC, "eio": errno.EIO}
 
 
 def parse(text: str) -> list[tuple[str, str]]:
-    """Return the name and the action of each item. Raises ValueError if one is malformed."""
+    """Return the name and the action of each item.
+
+    Raises:
+        ValueError: an item is malformed.
+    """
     armed = []
     for item in text.replace(",", " ").split():
         found = re.fullmatch(r"([^=]+)=(exit|enospc|eio|delay\(\d+(\.\d+)?\))", item)
@@ -30,7 +34,12 @@ def parse(text: str) -> list[tuple[str, str]]:
 
 
 def armed() -> list[tuple[str, str]]:
-    """Return the failpoints that are armed now. A missing file arms none. Raises ValueError or OSError."""
+    """Return the failpoints that are armed now. A missing file arms none.
+
+    Raises:
+        ValueError: an item is malformed.
+        OSError: the file cannot be read.
+    """
     if not SETTING.startswith("@"):
         return parse(SETTING)
     try:

@@ -16,7 +16,10 @@ _STDERR = ("default", "stderr", "systemd/journal")
 def set_up(level: str, log_format: str, outputs: Sequence[str] = ()) -> None:
     """Log everything from `level` (debug, info, warn, error) up, as "text" or "json" lines.
 
-    Each of `outputs` is stderr (the default), stdout, or the path of a file. Raises OSError if a file cannot be opened.
+    Each of `outputs` is stderr (the default), stdout, or the path of a file.
+
+    Raises:
+        OSError: a file cannot be opened.
     """
     distinct = dict.fromkeys("stderr" if output in _STDERR else output for output in outputs or ("stderr",))
     handlers = [_handler(output) for output in distinct]

@@ -49,8 +49,12 @@ class PeerAuthenticator:
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
 
     def sender(self, context: Context) -> NodeId:
-        """Return the member that makes this call. Raise ClusterIDMismatch, and log it occasionally, if the caller
-        belongs to another cluster or addresses another member."""
+        """Return the member that makes this call.
+
+        Raises:
+            ClusterIDMismatch: the caller belongs to another cluster or addresses another member. This is logged
+                occasionally.
+        """
         cluster, sender, to = (_hexadecimal(context.metadata.get(name)) for name in (CLUSTER_ID, FROM, TO))
         if cluster == self._cluster_id and to == self._member_id and sender not in (0, self._member_id):
             return sender

@@ -25,8 +25,11 @@ def encode_framed(message: Message) -> bytes:
 
 
 def decode_batch(batch: bytes) -> list[Message]:
-    """Decode the messages of a batch in order, and skip kinds that this version does not know. Raise DecodeError if the
-    bytes are not a batch."""
+    """Decode the messages of a batch in order, and skip kinds that this version does not know.
+
+    Raises:
+        DecodeError: the bytes are not a batch.
+    """
     messages = []
     for wire in peer_pb2.MessageBatch.FromString(batch).messages[:]:
         try:
@@ -67,7 +70,11 @@ def _fill(wire: peer_pb2.Message, message: Message) -> None:
 
 
 def decode(wire: peer_pb2.Message) -> Message:
-    """Convert a message from its wire format, or raise ValueError if this version does not know its kind."""
+    """Convert a message from its wire format.
+
+    Raises:
+        ValueError: this version does not know the kind of the message.
+    """
     sender, to, term, kind = wire.sender, wire.to, wire.term, wire.WhichOneof("kind")
     if kind == "append_entries":
         append = wire.append_entries

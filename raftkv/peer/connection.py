@@ -286,8 +286,12 @@ class UnaryConnection(PeerConnection):
     """A connection for concurrent unary calls."""
 
     async def call(self, path: str, request: bytes, metadata: Metadata) -> bytes:
-        """Call a method and return its response. Raise StatusError if the call fails, and ConnectionError if there is
-        no response or an invalid one."""
+        """Call a method and return its response.
+
+        Raises:
+            StatusError: the call fails.
+            ConnectionError: there is no response, or an invalid one.
+        """
         if not self.open:
             raise ConnectionError("the connection was lost")
         self._last_stream += 2 if self._last_stream else 1
@@ -321,8 +325,12 @@ class Dialer:
         self._resolver = Resolver()
 
     async def connect(self, url: str, connection: PeerConnection) -> None:
-        """Connect to a URL, and wait until requests can be sent. Raise OSError if the member is unreachable or
-        does not respond in time, its certificate is not valid, or it does not speak HTTP/2."""
+        """Connect to a URL, and wait until requests can be sent.
+
+        Raises:
+            OSError: the member is unreachable or does not respond in time, its certificate is not valid, or it does not
+                speak HTTP/2.
+        """
         parts = urlsplit(url)
         secure, host = parts.scheme == "https", parts.hostname or ""
         port = parts.port or (443 if secure else 80)

@@ -39,10 +39,12 @@ async def send_snapshot(
     bytes_per_second: float,
     dial: Dialer | None = None,
 ) -> None:
-    """Send an InstallSnapshot message and its file. The receiver has installed the store when this returns. Raise
-    ConnectionError if the stream is interrupted, or if the receiver cannot use the store.
+    """Send an InstallSnapshot message and its file. The receiver has installed the store when this returns.
 
     `read` returns bytes of the file at an offset, up to a length.
+
+    Raises:
+        ConnectionError: the stream is interrupted, or the receiver cannot use the store.
     """
     writable = asyncio.Event()
     call = ClientStream(SNAPSHOT, urlsplit(url).netloc, metadata, writable.set)
@@ -105,8 +107,11 @@ class Sink(Protocol):
 async def receive_snapshot(
     parts: Requests, sender: NodeId, member_id: NodeId, begin: Callable[[InstallSnapshot], Sink]
 ) -> bytes:
-    """Receive a store from another member, and return the encoded response. Raise StatusError if the data is damaged or
-    does not belong to the message, or if the sink fails."""
+    """Receive a store from another member, and return the encoded response.
+
+    Raises:
+        StatusError: the data is damaged or does not belong to the message, or the sink fails.
+    """
     try:
         head = peer_pb2.SnapshotPart.FromString(await anext(aiter(parts), b""))
         message = codec.decode(head.message)

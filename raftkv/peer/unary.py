@@ -33,8 +33,12 @@ class ConnectionPool:
         self._closed = False
 
     async def call(self, url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
-        """Call a method and return its response; `timeout` in seconds. Raise StatusError if the call fails, and OSError
-        if there is no response or an invalid one."""
+        """Call a method and return its response; `timeout` in seconds.
+
+        Raises:
+            StatusError: the call fails.
+            OSError: there is no response, or an invalid one.
+        """
         limit = ("grpc-timeout", f"{max(int(timeout * 1000), 1)}m")
         try:
             async with asyncio.timeout(timeout):
@@ -96,8 +100,12 @@ class PeerClient:
         self._connections = ConnectionPool(dial or Dialer())
 
     async def call(self, peer: NodeId, path: str, request: bytes, timeout: float) -> bytes:
-        """Call a method of a member; `timeout` in seconds. Raise NotLeader if that member does not lead, and
-        ConnectionError if there is no response or an invalid one."""
+        """Call a method of a member; `timeout` in seconds.
+
+        Raises:
+            NotLeader: that member does not lead.
+            ConnectionError: there is no response, or an invalid one.
+        """
         url = self._url(peer)
         if url is None:
             raise ConnectionError(f"member {peer:x} is not known")

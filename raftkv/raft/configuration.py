@@ -81,7 +81,8 @@ class ConfigurationHistory:
     A configuration takes effect when it is applied. A snapshot must contain the configuration at its own point in the
     log, because the member that installs it applies the later changes itself.
 
-    Invariant: `_history` is ordered by index. Its first item is in force at the snapshot point, and its last item now.
+    Invariants:
+    1. `_history` is ordered by index. Its first item is in force at the snapshot point, and its last item now.
     """
 
     def __init__(self, conf_state: ConfState, index: int) -> None:

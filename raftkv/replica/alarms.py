@@ -90,7 +90,8 @@ class Alarms:
         """Refuse an operation that an alarm forbids, before it changes anything.
 
         Raises:
-            NoSpace, Corrupt
+            NoSpace: the NOSPACE alarm is active, and the operation contains a put or grants a lease.
+            Corrupt: the CORRUPT alarm is active, and the operation is a write.
         """
         if self._on:
             finish(self.check_in_steps(name, proposal))

@@ -268,7 +268,11 @@ class LeaseManager:
             raise (errors.Timeout if self._node.leader else errors.NoLeader) from error
 
     async def _attempt(self, leader: NodeId, here: Callable[[], Awaitable[bytes]], path: str, request: bytes) -> bytes:
-        """Call one leader. Raise TimeoutError as soon as another member leads."""
+        """Call one leader.
+
+        Raises:
+            TimeoutError: another member leads. This ends the call at once.
+        """
         async with asyncio.timeout(None) as attempt:
             self._attempts[attempt] = leader
             try:

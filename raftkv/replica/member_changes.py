@@ -40,7 +40,8 @@ PROMOTE_LAG = 100
 class MemberChanges:
     """The membership changes that go through one member.
 
-    Invariant: at most one change proposed by this leader has not been applied yet.
+    Invariants:
+    1. At most one change proposed by this leader has not been applied yet.
     """
 
     def __init__(

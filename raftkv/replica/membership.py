@@ -42,7 +42,8 @@ def stored_members(tables: Tables) -> tuple[Sequence[rpc_pb2.Member], Sequence[N
 class Membership:
     """The current members and Raft's configuration.
 
-    Invariant: the IDs of `members` are those of the configuration, and none of them was ever removed.
+    Invariants:
+    1. The IDs of `members` are those of the configuration, and none of them was ever removed.
     """
 
     def __init__(self, store: Store) -> None:
@@ -150,7 +151,7 @@ class Membership:
         """Return the member with this ID.
 
         Raises:
-            MemberNotFound
+            MemberNotFound: no member has this ID.
         """
         found = self._members.get(member)
         if found is None:

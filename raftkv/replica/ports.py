@@ -32,7 +32,11 @@ class Ports:
     """Call a unary method of another member: member ID, path, request, timeout (seconds)."""
     send_snapshot: SendSnapshot
     """Send a copy of the store with its message, and return when the follower has installed it. The function reads
-    bytes of the copy at an offset, up to a length. Raises ConnectionError."""
+    bytes of the copy at an offset, up to a length.
+
+    Raises:
+        ConnectionError: the transfer fails.
+    """
     wal_thread: Blocking
     """Writes the log."""
     flush_thread: Blocking

@@ -66,7 +66,11 @@ class Proposal:
 
 
 def decode_proposals(data: bytes) -> list[Proposal]:
-    """Return the proposals of a log entry. Raise UnknownEntry if this version does not know one of them."""
+    """Return the proposals of a log entry.
+
+    Raises:
+        UnknownEntry: this version does not know one of the proposals.
+    """
     proposals = []
     # Iterating over a repeated field ends with an IndexError, which costs more than a copy.
     for message in log_pb2.Batch.FromString(data).proposals[:]:
@@ -139,10 +143,13 @@ class Proposals:
         return proposal_id in self._waiting
 
     def prepare(self, operation: str, request: bytes, caller: Caller | None = None) -> Proposal:
-        """Wrap and decode a request, so that it can be checked before it is queued. Raise INTERNAL if it is malformed.
+        """Wrap and decode a request, so that it can be checked before it is queued.
 
         It is decoded as part of an entry, where it is nested two messages deeper. A request that exceeds protobuf's
         limit only there would be committed but could not be applied, and every member would stop for good.
+
+        Raises:
+            StatusError: INTERNAL if the request is malformed.
         """
         self._next_id += 1
         framed = encode_proposal(self._next_id, operation, request, caller)

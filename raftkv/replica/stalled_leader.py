@@ -24,7 +24,8 @@ MAX_RETRY_ELECTIONS = 16
 class StallHandover:
     """Transfers leadership away from a stalled disk.
 
-    Invariant: the probe, the attempts and the pause belong to one late write of one term's leader.
+    Invariants:
+    1. The probe, the attempts and the pause belong to one late write of one term's leader.
     """
 
     def __init__(self, node: RaftNode) -> None:

@@ -318,7 +318,11 @@ def _context(
     cancel_scope: TaskCancelScope | None = None,
     push: StreamResponses | None = None,
 ) -> Context:
-    """Return the context of a call. Raise StatusError if its timeout is 0 or malformed."""
+    """Return the context of a call.
+
+    Raises:
+        StatusError: the timeout of the call is 0 or malformed.
+    """
     timeout = headers.get(b"grpc-timeout")
     deadline = None if timeout is None else deadline_of(timeout)
     return Context(scope["headers"], scope.get("client"), deadline, scope.get(CERTIFICATE_USER, ""), cancel_scope, push)

@@ -104,7 +104,11 @@ class Deadlines:
 
 
 def deadline_of(timeout: bytes) -> float:
-    """Return the loop time at which a call with this grpc-timeout ends. Raise StatusError if it is 0 or malformed."""
+    """Return the loop time at which a call with this grpc-timeout ends.
+
+    Raises:
+        StatusError: the timeout is 0 or malformed.
+    """
     seconds = parse_timeout(timeout)
     if not seconds:
         raise deadline_exceeded()

@@ -33,7 +33,11 @@ Response = bytes | list[bytes] | ChunkedMessage
 
 
 def frame(message: bytes, max_bytes: int) -> bytes:
-    """Add the prefix to a message, without compression. Raise RESOURCE_EXHAUSTED if it is larger than `max_bytes`."""
+    """Add the prefix to a message, without compression.
+
+    Raises:
+        StatusError: RESOURCE_EXHAUSTED if the message is larger than `max_bytes`.
+    """
     if len(message) > max_bytes:
         raise _too_large("trying to send message larger", len(message), max_bytes)
     return _PREFIX.pack(0, len(message)) + message
@@ -139,7 +143,11 @@ def _too_large(what: str, size: int, max_bytes: int) -> StatusError:
 
 
 def decode(kind: type[M], message: bytes) -> M:
-    """Decode a request message. Like other gRPC servers, raise INTERNAL if the bytes are not such a message."""
+    """Decode a request message.
+
+    Raises:
+        StatusError: INTERNAL, as in other gRPC servers, if the bytes are not such a message.
+    """
     try:
         return kind.FromString(message)
     except DecodeError as error:
@@ -147,7 +155,11 @@ def decode(kind: type[M], message: bytes) -> M:
 
 
 def parse_timeout(value: bytes) -> float:
-    """Return the seconds of a grpc-timeout header, or raise INTERNAL if it is malformed."""
+    """Return the seconds of a grpc-timeout header.
+
+    Raises:
+        StatusError: INTERNAL if the header is malformed.
+    """
     text = value.decode("latin-1")
     digits, unit = text[:-1], text[-1:]
     if unit not in _UNITS or not digits.isascii() or not digits.isdigit() or len(digits) > 8:

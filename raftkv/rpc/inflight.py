@@ -25,7 +25,11 @@ class ByteReservation:
     bytes: int = 0
 
     def resize(self, size: int) -> None:
-        """Change the reservation to `size` bytes; 0 releases it. Raise RESOURCE_EXHAUSTED if the limit is exceeded."""
+        """Change the reservation to `size` bytes; 0 releases it.
+
+        Raises:
+            StatusError: RESOURCE_EXHAUSTED if the limit is exceeded.
+        """
         more = size - self.bytes
         self.bytes = size
         self._load.bytes += more
@@ -56,13 +60,21 @@ def body_deadline() -> float:
 
 
 async def within(seconds: float, work: Awaitable[T]) -> T:
-    """Wait for `work`, or raise TimeoutError. For compiled modules, which cannot use `async with`."""
+    """Wait for `work`. For compiled modules, which cannot use `async with`.
+
+    Raises:
+        TimeoutError: the work does not finish in time.
+    """
     async with asyncio.timeout(seconds):
         return await work
 
 
 async def in_time(deadline: float, part: Awaitable[T]) -> T:
-    """Wait for a part of a message, or raise DEADLINE_EXCEEDED if the message is not complete in time."""
+    """Wait for a part of a message.
+
+    Raises:
+        StatusError: DEADLINE_EXCEEDED if the message is not complete in time.
+    """
     try:
         async with asyncio.timeout_at(deadline):
             return await part

@@ -108,7 +108,10 @@ class Method:
 
     def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
         """Return this method with the interceptor for its kind in place of its handler. Interceptors call the handler.
-        Raise RuntimeError if there is no interceptor for this kind."""
+
+        Raises:
+            RuntimeError: there is no interceptor for this kind.
+        """
         interceptor: Any = {Kind.UNARY: unary, Kind.SERVER_STREAM: server_stream, Kind.BIDI: bidi}.get(self.kind)
         if interceptor is None:
             name = getattr(self.handler, "__qualname__", "a handler")

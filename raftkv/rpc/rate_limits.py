@@ -19,8 +19,11 @@ class Rate:
 
 
 def parse_rate(text: str) -> Rate:
-    """Parse `USER[/METHOD]=RATE[:BURST]`, or raise ValueError. `*` as the user means each user separately, `*` as the
-    method all together."""
+    """Parse `USER[/METHOD]=RATE[:BURST]`. `*` as the user means each user separately, `*` as the method all together.
+
+    Raises:
+        ValueError: the text is malformed.
+    """
     subject, equals, numbers = text.rpartition("=")
     user, slash, method = subject.rpartition("/")
     if not slash:
@@ -68,8 +71,11 @@ class RateLimiter:
         return any(named == method or (named == EVERY and method not in self._separate) for _, named in self._rates)
 
     def acquire(self, user: str, who: str, method: str) -> None:
-        """Count a call of a user ("" if there is none), or raise RateExceeded. `who` distinguishes callers to which the
-        same rule applies."""
+        """Count a call of a user ("" if there is none). `who` distinguishes callers to which the same rule applies.
+
+        Raises:
+            RateExceeded: the call exceeds a limit.
+        """
         now = self._clock()
         used = {}
         for name in (method,) if method in self._separate else (method, EVERY):

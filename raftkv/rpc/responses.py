@@ -54,10 +54,12 @@ async def send_response(send: Send, response: bytes | ChunkedMessage, load: Serv
 
 
 async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) -> bytes:
-    """Send a large body in pieces, as fast as the client reads. Return the last piece, which is not sent. Raise OSError
-    if the client disconnects or stops reading.
+    """Send a large body in pieces, as fast as the client reads. Return the last piece, which is not sent.
 
     The body counts as in flight until then.
+
+    Raises:
+        OSError: the client disconnects or stops reading.
     """
     size = len(body)
     load.bytes += size

@@ -76,7 +76,11 @@ class StreamResponses:
         return self._busy or self._direct is None or self._direct.closed or bool(self._direct.unsent)
 
     async def drained(self) -> None:
-        """Wait until earlier responses are sent. Raise Disconnected if the client disconnects."""
+        """Wait until earlier responses are sent.
+
+        Raises:
+            Disconnected: the client disconnects.
+        """
         assert self._direct is not None
         await self._direct.drained()
         if self._direct.closed:

@@ -161,7 +161,7 @@ class SimulatedCluster:
         """Let virtual time pass.
 
         Raises:
-            Violation
+            Violation: the cluster has broken an invariant.
         """
         self.scheduler.run(self.scheduler.now + int(seconds * SECOND))
         if self.violation:
@@ -171,7 +171,7 @@ class SimulatedCluster:
         """Let time pass until `done()` is true, for at most `seconds`. Return whether it became true.
 
         Raises:
-            Violation
+            Violation: the cluster has broken an invariant.
         """
         until = self.scheduler.now + int(seconds * SECOND)
         while not done():

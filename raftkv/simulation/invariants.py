@@ -101,7 +101,7 @@ class Invariants:
         """Check a process after an iteration of its event loop.
 
         Raises:
-            Violation
+            Violation: the process breaks an invariant.
         """
         replica = process.replica
         node = replica.node

@@ -65,10 +65,8 @@ class Network:
     ) -> None:
         """Send a message.
 
-        Args:
-            deliver: Called when the message arrives, possibly twice unless `once` is set.
-            lost: Called if the link is cut, which a sender notices as a broken connection. Random losses are not
-                reported.
+        `deliver` is called when the message arrives, possibly twice unless `once` is set. `lost` is called if the link
+        is cut, which a sender notices as a broken connection. Random losses are not reported.
         """
         self.sent += 1
         conditions = self.conditions

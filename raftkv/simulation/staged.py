@@ -85,7 +85,7 @@ class StagedFaults:
     @fault
     def short_terms(self, rng: random.Random, seconds: float) -> int:
         """Isolate or crash every new leader almost immediately, so that entries of several terms compete for the same
-        indexes (dissertation, figure 3.7)."""
+        indexes (dissertation figure 3.7)."""
         cluster = self._cluster
         waiting: set[int] = set()
 

@@ -81,7 +81,7 @@ class StallTrial:
         """Stall the leader's disk, or make all disks slow.
 
         Raises:
-            Violation
+            Violation: the cluster breaks an invariant, or does not handle the slow disks as it must.
         """
         self.prepare()
         if rng.random() < 0.7:
@@ -93,7 +93,7 @@ class StallTrial:
         """Wait until nothing is left of earlier faults, and grant the lease that probes renew.
 
         Raises:
-            Violation
+            Violation: the cluster breaks an invariant, or does not become idle or grant the lease in time.
         """
         cluster = self._cluster
         cluster.run_for(QUIET_SECONDS)

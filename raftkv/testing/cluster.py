@@ -111,7 +111,11 @@ class Cluster(MemberGroup):
         self.history.append((time.monotonic_ns(), event))
 
     def heal(self) -> None:
-        """End all faults, and wait until every member is ready. Raises MemberExited if one has exited by itself."""
+        """End all faults, and wait until every member is ready.
+
+        Raises:
+            MemberExited: a member has exited by itself.
+        """
         # Members start with working disks and links. Only then is there a quorum to replace members and disarm alarms.
         order = {"kill": 1, "failpoint": 1, "wipe": 2, "full_disk": 3}
         for member in self.members:
@@ -125,7 +129,8 @@ class Cluster(MemberGroup):
     def close(self) -> None:
         """Kill all members, and remove the network and the temporary directory. Safe to call twice.
 
-        Raises the first exception of an observer or a `where` function, if there was one.
+        Raises:
+            Exception: an observer or a `where` function has failed. This is the first such exception.
         """
         for fault in self._faults:
             fault.dismiss()
@@ -157,7 +162,11 @@ class Cluster(MemberGroup):
         return self.kill(self.leader())
 
     def restart(self, member: MemberRef) -> None:
-        """Start a member, after killing it if it runs, and wait until it responds. Raises MemberExited."""
+        """Start a member, after killing it if it runs, and wait until it responds.
+
+        Raises:
+            MemberExited: the member has exited.
+        """
         process = self[member]
         self._kill(process)
         self.note(f"restart {process}")

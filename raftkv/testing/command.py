@@ -106,7 +106,11 @@ def cluster(members: int | None, data_dir: Path, port: int | None, restart_after
 
 
 def _run(group: MemberGroup, supervisors: list[Supervisor], signals: list[int], restart_seconds: float) -> None:
-    """Start and supervise the members until there is a signal. Raises ClickException if the cluster fails."""
+    """Start and supervise the members until there is a signal.
+
+    Raises:
+        ClickException: the cluster fails.
+    """
     for member in group.members:
         member.start()
     ready = False

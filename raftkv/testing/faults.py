@@ -25,7 +25,11 @@ class ActiveFault:
 
     @property
     def member(self) -> MemberProcess:
-        """The affected member. Raises AttributeError if the fault is not one of a single member."""
+        """The affected member.
+
+        Raises:
+            AttributeError: the fault does not belong to a single member.
+        """
         if self._member is None:
             raise AttributeError(f"the fault '{self}' does not belong to a single member")
         return self._member

@@ -107,7 +107,11 @@ class MemberGroup(Endpoints):
         member.set_flag("--initial-cluster", ",".join(f"{one.name}={one.peer_url}" for one in self.members))
 
     def start(self) -> None:
-        """Start all members that are not running, and wait until all are ready. Raises MemberExited."""
+        """Start all members that are not running, and wait until all are ready.
+
+        Raises:
+            MemberExited: a member has exited.
+        """
         for member in self.members:
             if not member.running():
                 member.start()
@@ -123,7 +127,11 @@ class MemberGroup(Endpoints):
             member.wait()
 
     def __getitem__(self, member: MemberRef) -> MemberProcess:
-        """Return the member with this name. Raises KeyError if there is none."""
+        """Return the member with this name.
+
+        Raises:
+            KeyError: no member has this name.
+        """
         for one in self.members:
             if member in (one, one.name):
                 return one
@@ -139,7 +147,11 @@ class MemberGroup(Endpoints):
         return [member for member in self.members if member not in excluded]
 
     def leader(self, *, other_than: MemberRef | None = None, timeout: float = PATIENCE_SECONDS) -> MemberProcess:
-        """Wait for a leader that a majority follows, and return it. Raises TimeoutError after `timeout` seconds."""
+        """Wait for a leader that a majority follows, and return it.
+
+        Raises:
+            TimeoutError: there is no such leader after `timeout` seconds.
+        """
         voters = [member for member in self.members if member not in self._learners]
         asked = [member for member in voters if other_than is None or member is not self[other_than]]
         began = time.monotonic()
@@ -157,11 +169,20 @@ class MemberGroup(Endpoints):
         return True
 
     def followers(self) -> list[MemberProcess]:
-        """Wait for a leader, and return the other members. Raises TimeoutError."""
+        """Wait for a leader, and return the other members.
+
+        Raises:
+            TimeoutError: no leader is elected in time.
+        """
         return self.others(self.leader())
 
     def wait_ready(self, *members: MemberRef) -> None:
-        """Wait until these members, or all, serve linearizable reads. Raises MemberExited or TimeoutError."""
+        """Wait until these members, or all, serve linearizable reads.
+
+        Raises:
+            MemberExited: a member has exited.
+            TimeoutError: a member is not ready in time.
+        """
         for member in [self[one] for one in members] or self.members:
             if member in self._learners:
                 member.wait_started()
@@ -171,13 +192,21 @@ class MemberGroup(Endpoints):
     # Membership. A change whose response is lost may have taken effect, so each attempt allows for that.
 
     def add_member(self, *, learner: bool = False) -> MemberProcess:
-        """Add a learner, start it, and promote it unless `learner` is set. Raises TimeoutError without a quorum."""
+        """Add a learner, start it, and promote it unless `learner` is set.
+
+        Raises:
+            TimeoutError: the cluster has no quorum.
+        """
         member = self._new_member(next(self._names))
         self._join(member, learner=learner)
         return member
 
     def promote(self, member: MemberRef) -> None:
-        """Make a learner a voter as soon as it has caught up. Raises TimeoutError without a quorum."""
+        """Make a learner a voter as soon as it has caught up.
+
+        Raises:
+            TimeoutError: the cluster has no quorum.
+        """
         learner = self[member]
 
         def promoted() -> bool:
@@ -190,7 +219,11 @@ class MemberGroup(Endpoints):
         self.wait_ready(learner)
 
     def remove_member(self, member: MemberRef) -> None:
-        """Remove a member from the cluster and end its process. Raises TimeoutError if the cluster refuses."""
+        """Remove a member from the cluster and end its process.
+
+        Raises:
+            TimeoutError: the cluster refuses.
+        """
         removed = self[member]
         self._leave(removed)
         self.members = self.others(removed)

@@ -40,7 +40,11 @@ class Namespaces:
     """`Links` made of a bridge and a namespace for each member. Clients stay in the namespace of the test."""
 
     def __init__(self) -> None:
-        """Create the bridge. Raises OSError if a program or a permission is missing."""
+        """Create the bridge.
+
+        Raises:
+            OSError: a program or a permission is missing.
+        """
         self._bridge = _new_name()
         self._namespaces: dict[str, str] = {}
         self._rules: list[tuple[str, str]] = []

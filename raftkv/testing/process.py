@@ -74,7 +74,11 @@ class MemberProcess:
             self.arguments += [flag, value]
 
     def flag(self, flag: str) -> str:
-        """Return the value of a flag. Raises ValueError if it is not set."""
+        """Return the value of a flag.
+
+        Raises:
+            ValueError: the flag is not set.
+        """
         return self.arguments[self.arguments.index(flag) + 1]
 
     def set_variable(self, name: str, value: str) -> None:
@@ -102,7 +106,11 @@ class MemberProcess:
         return Client(self.direct_endpoint if direct else self.endpoint, **options)
 
     def status(self, **options: Any) -> rpc_pb2.StatusResponse:
-        """Return the member's leader, term, indexes and alarms. Raises ClientError if it does not respond."""
+        """Return the member's leader, term, indexes and alarms.
+
+        Raises:
+            ClientError: the member does not respond.
+        """
         with self.client(direct=True, **options) as client:
             return client.status()
 
@@ -146,7 +154,12 @@ class MemberProcess:
         self.start()
 
     def wait_listening(self) -> None:
-        """Wait until the member accepts connections. Raises MemberExited or TimeoutError."""
+        """Wait until the member accepts connections.
+
+        Raises:
+            MemberExited: the member has exited.
+            TimeoutError: the member does not listen in time.
+        """
         target = self._address.host, self._address.ports.client
 
         def accepts() -> bool:
@@ -158,7 +171,12 @@ class MemberProcess:
         until(accepts, f"{self} listens (see {self.log_file})", pause=_POLL_SECONDS)
 
     def wait_started(self) -> None:
-        """Wait until the member responds, which needs no quorum. Raises MemberExited or TimeoutError."""
+        """Wait until the member responds, which needs no quorum.
+
+        Raises:
+            MemberExited: the member has exited.
+            TimeoutError: the member does not respond in time.
+        """
 
         def started() -> bool:
             self._check_running()
@@ -177,7 +195,12 @@ class MemberProcess:
         return False
 
     def wait_ready(self, **options: Any) -> None:
-        """Wait until the member serves linearizable reads. Raises MemberExited or TimeoutError."""
+        """Wait until the member serves linearizable reads.
+
+        Raises:
+            MemberExited: the member has exited.
+            TimeoutError: the member is not ready in time.
+        """
         # A client would wait longer between its attempts to connect.
         self.wait_listening()
         with self.client(direct=True, timeout=5.0, dial_timeout=5.0, **options) as client:
@@ -205,7 +228,11 @@ class MemberProcess:
         until(lambda: not self.running() or _stopped(self.pid), f"{self} is paused", pause=0.002)
 
     def wait(self, seconds: float = PATIENCE_SECONDS) -> int:
-        """Wait until the process exits, and return its status. Raises subprocess.TimeoutExpired."""
+        """Wait until the process exits, and return its status.
+
+        Raises:
+            subprocess.TimeoutExpired: the process still runs after `seconds`.
+        """
         assert self._process is not None, "call start() first"
         return self._process.wait(seconds)
 

@@ -82,7 +82,8 @@ class Watcher:
 class WatchStream:
     """The watchers of one client, and the queue of its responses.
 
-    Invariant: a watcher is either in `unsynced` or in the hub's index.
+    Invariants:
+    1. A watcher is either in `unsynced` or in the hub's index.
     """
 
     __slots__ = ("_hub", "_ids", "_send_now", "_sending", "events_sent", "queue", "unsynced", "watchers")

@@ -139,7 +139,11 @@ class IntervalTree(Generic[T]):
         self._root = _join(_join(low, _Node((first, end), value, self._random.random())), high)
 
     def remove(self, first: bytes, end: bytes) -> None:
-        """Remove an interval. Raises: KeyError."""
+        """Remove an interval.
+
+        Raises:
+            KeyError: the interval is missing.
+        """
         low, rest = _split(self._root, (first, end))
         removed, high = _split(rest, (first, end + b"\0"))
         self._root = _join(low, high)

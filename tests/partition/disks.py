@@ -48,7 +48,7 @@ class Ext4:
         """Create and mount the file system.
 
         Raises:
-            NotPermitted
+            NotPermitted: a program or a permission is missing.
         """
         self.place = directory / "ext4"
         self.place.mkdir()
@@ -94,7 +94,7 @@ class Small:
         """Mount the file system.
 
         Raises:
-            NotPermitted
+            NotPermitted: a program or a permission is missing.
         """
         self.place = directory / "small"
         self.place.mkdir()
@@ -141,7 +141,7 @@ def syncs(target: Target, does: str) -> Iterator[None]:
     """Let strace modify each sync of a process, for example with `delay_exit=300000` (µs) or `error=EIO`.
 
     Raises:
-        NotPermitted
+        NotPermitted: strace is missing or cannot attach to the process.
     """
     if shutil.which("strace") is None:
         raise NotPermitted("no strace")

@@ -56,7 +56,11 @@ class Method(Protocol):
         ...
 
     def outcome(self) -> str:
-        """Describe the effect. Raises AssertionError if there was none. Call it before `close`."""
+        """Describe the effect. Call it before `close`.
+
+        Raises:
+            AssertionError: there was no effect.
+        """
         ...
 
 
@@ -67,7 +71,7 @@ class Quota:
         """Create the control group.
 
         Raises:
-            NotPermitted
+            NotPermitted: the system does not allow it.
         """
         self._parent, self._second = _own_group()
         self._group = self._parent / f"{PREFIX}{os.getpid()}"
@@ -171,7 +175,7 @@ class Neighbours:
         """Start the busy processes.
 
         Raises:
-            NotPermitted
+            NotPermitted: there is only one processor.
         """
         self._all = os.sched_getaffinity(0)
         if len(self._all) < 2:

@@ -153,7 +153,7 @@ def counts_replaced_writes(original: Any) -> Any:
 
 @_replaces(Leader, "_maybe_commit")
 def commits_old_terms_by_counting(original: Any) -> Any:
-    """A leader commits an entry of an earlier term because a majority stores it (dissertation, figure 3.7)."""
+    """A leader commits an entry of an earlier term because a majority stores it (dissertation figure 3.7)."""
 
     def maybe_commit(self: Any) -> bool:
         log = self._log
@@ -195,7 +195,7 @@ def leaks_inflight_bytes(original: Any) -> Any:
 
 @_replaces(RaftLog, "is_up_to_date")
 def votes_for_outdated_logs(original: Any) -> Any:
-    """A voter does not compare the candidate's log with its own (dissertation, section 3.6.1)."""
+    """A voter does not compare the candidate's log with its own (dissertation section 3.6.1)."""
     return lambda self, last_index, last_term: True
 
 
@@ -259,7 +259,7 @@ def skips_between_pages(original: Any) -> Any:
 
 @_replaces(MemberChanges, "__init__")
 def concurrent_member_changes(original: Any) -> Any:
-    """A leader proposes a change before an earlier one is committed (dissertation, section 4.1 and its erratum)."""
+    """A leader proposes a change before an earlier one is committed (dissertation section 4.1 and its erratum)."""
 
     def init(self: Any, *args: Any, **options: Any) -> None:
         original(self, *args, **options)
@@ -324,7 +324,7 @@ def accepts_removed_members(original: Any) -> Any:
 
 @_replaces(Leader, "read")
 def reads_without_quorum(original: Any) -> Any:
-    """A leader serves reads without confirming that it still leads (dissertation, section 6.4)."""
+    """A leader serves reads without confirming that it still leads (dissertation section 6.4)."""
     return lambda self, context, requester: self._answer_read(Read(context, requester, self._log.commit))
 
 

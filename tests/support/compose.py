@@ -23,7 +23,11 @@ LONG_TIMEOUTS = ("--command-timeout", "80s", "--dial-timeout", "80s")
 
 
 def run(*command: str, env: Mapping[str, str] | None = None, seconds: float = 300.0) -> str:
-    """Run a command and return its output. If it fails, raise AssertionError with all its output."""
+    """Run a command and return its output.
+
+    Raises:
+        AssertionError: the command fails. The message contains all its output.
+    """
     done = subprocess.run(
         command, cwd=ROOT, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=seconds
     )

@@ -21,10 +21,8 @@ def module(name: str, version: str) -> Path:
 def program(name: str, version: str, command: str = "", *, pinned_by: Path | None = None) -> Path:
     """Return a program of a module. It is built once per machine.
 
-    Args:
-        name, version: the module.
-        command: the directory of the program in the module, if it is not the root.
-        pinned_by: a directory whose go.mod pins the dependencies, for a module that has no go.mod of its own.
+    `name` and `version` identify the module. `command` is the directory of the program in the module, if it is not the
+    root. `pinned_by` is a directory whose go.mod pins the dependencies, for a module that has no go.mod of its own.
 
     Raises:
         GoError: the program does not compile.

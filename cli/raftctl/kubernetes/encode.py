@@ -100,7 +100,11 @@ def _check_fields(shown: Json, current: Json) -> None:
 
 
 def _fill_known(message: Any, shown: Json, accepted: set[str]) -> None:
-    """Set the message of an object. Raise ValueError for an unknown field whose path is not `accepted`."""
+    """Set the message of an object.
+
+    Raises:
+        ValueError: a field is unknown, and its path is not `accepted`.
+    """
     root = _Path("", [])
     _fill_object(message, shown, root)
     for path in root.unknown:

@@ -27,7 +27,8 @@ _Child = tuple[bytes, int]
 class Writer:
     """A bbolt file that is being written. Methods raise OSError if this fails.
 
-    Invariant: `_next_page` is the page at the end of the file.
+    Invariants:
+    1. `_next_page` is the page at the end of the file.
     """
 
     def __init__(self, file: BinaryIO) -> None:
@@ -40,13 +41,20 @@ class Writer:
         self._next_page = _FREE_LIST_PAGE + 1
 
     def add_bucket(self, name: bytes, items: Iterable[tuple[bytes, bytes]]) -> None:
-        """Write a bucket. Raises ValueError if a key is empty or not greater than the one before it."""
+        """Write a bucket.
+
+        Raises:
+            ValueError: a key is empty or not greater than the one before it.
+        """
         root = self._write_tree(items, 0)
         self._buckets.append((name, pages.BUCKET_HEADER.pack(root, 0)))
 
     def finish(self) -> None:
-        """Complete the file; it is not synced. Raises ValueError if the name of a bucket is empty or not greater than
-        the one before it."""
+        """Complete the file; it is not synced.
+
+        Raises:
+            ValueError: the name of a bucket is empty or not greater than the one before it.
+        """
         root = self._write_tree(self._buckets, pages.BUCKET)
         self._file.seek(0)
         for place in (0, 1):

@@ -202,7 +202,7 @@ def check_left(history: History, model: Model, known: Sequence[int]) -> None:
     """Check that a lease has no time left after it has ended (I16).
 
     Raises:
-        Violation
+        Violation: time was reported for a lease that had ended.
     """
     for operation in history.operations:
         left = left_of(operation)
@@ -217,7 +217,7 @@ def check_fenced(history: History, model: Model) -> None:
     """Check that the fencing tokens of writes under the lock never decrease (I18).
 
     Raises:
-        Violation
+        Violation: a token was used after a greater one.
     """
     newest = 0, 0
     for revision, version in model.versions.get(GUARDED, ()):

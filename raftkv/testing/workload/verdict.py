@@ -188,7 +188,7 @@ def check(cluster: CheckedCluster, recorder: Recorder, settled: Settled, summary
     """Compare everything with the log. The members must have stopped.
 
     Raises:
-        Violation
+        Violation: the workload recorded a problem, or a response or a member's state contradicts the log.
     """
     if recorder.problems:
         raise Violation(recorder.problems[0])
