@@ -172,6 +172,7 @@ static: $(READY)
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports --no-cache
+	@$(BIN)/python scripts/docstrings.py
 	@$(BIN)/python scripts/proto.py --check
 	@$(BIN)/python scripts/settings.py --check
 	@$(BIN)/python scripts/sync_client.py --check
