@@ -1,7 +1,8 @@
 """One member's replicated state machine: Raft, the log and the stores, connected on the event loop.
 
-Each module is one part. A part receives what it uses through its constructor and reaches nothing else, so it can be
-read and tested alone. `wiring` builds the parts in the order of their dependencies. docs/architecture.md has a picture.
+Each module is one part. Apart from the running event loop and its logger, a part receives what it uses through its
+constructor, so it can be read and tested alone. `wiring` builds the parts in the order of their dependencies.
+docs/architecture.md has a picture.
 
 From the outside:
     replica             `Replica`: start and close

@@ -45,7 +45,7 @@ class Alarms:
     """The active alarms, stored beside the keys."""
 
     def __init__(self, store: Store) -> None:
-        """Load the alarms of a store."""
+        """Load the alarms of a store. Changes are saved in its metadata."""
         self._store = store
         self._on: set[tuple[rpc_pb2.AlarmType, int]] = set()
         self.load()

@@ -48,6 +48,8 @@ class Applier:
         """`budget` is the work of one event loop iteration (see `ReplicatedState.apply`).
 
         `on_puts` gets the number of puts that were just applied. `on_term` gets the term of the last applied entry.
+        `node`, `hub` and `reads` learn how far entries are applied. `quota` proposes its alarm if they have filled the
+        store. `proposals` only reports to `slow_requests` here, because `state` answers the calls.
         """
         self._loop = asyncio.get_running_loop()
         self._node = node

@@ -38,6 +38,7 @@ class KeyReader:
         slow_requests: SlowRequestLog,
         clock: Callable[[], float],
     ) -> None:
+        """`state` is only read. `consensus` makes reads linearizable; nothing is proposed."""
         self._store = state.store
         self._auth = state.auth
         self._authorizer = state.authorizer

@@ -21,7 +21,8 @@ class Leadership:
     def __init__(
         self, node: RaftNode, wake: Callable[[], None], *, timeout_seconds: float, election_ticks: int
     ) -> None:
-        """`wake` schedules the pump. `timeout_seconds` is the timeout of a request."""
+        """`node` is read, and asked to transfer leadership. `wake` schedules the pump. `timeout_seconds` is the timeout
+        of a request."""
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._wake = wake

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from typing import TypeVar
@@ -32,14 +31,17 @@ class Maintenance:
         jobs: BackgroundJobs,
         thread: Blocking,
         timings: Timings,
+        clock: Callable[[], float],
         data_dir: str,
     ) -> None:
+        """`store` is only read. `flusher` is asked to flush it, and to defragment its file."""
         self._store = store
         self._flusher = flusher
         self._wait_for_compaction = wait_for_compaction
         self._jobs = jobs
         self._thread = thread
         self._timings = timings
+        self._clock = clock
         self.scratch_dir = os.path.join(data_dir, SENDING)
         """Directory for temporary copies of the store, which is emptied at each start."""
 
@@ -91,10 +93,10 @@ class Maintenance:
         store.check_revision(revision)
         while store.compacting:
             await self._wait_for_compaction()
-        started = time.perf_counter()
+        started = self._clock()
         hashed = hash_history(store, revision)
         crc = await self.in_thread(hashed.compute)
-        (self._timings.hash_kv if revision else self._timings.hash).observe(time.perf_counter() - started)
+        (self._timings.hash_kv if revision else self._timings.hash).observe(self._clock() - started)
         return hashed, crc
 
     async def hash_once_applied(self, revision: int) -> tuple[HistoryHash, int]:
@@ -107,7 +109,7 @@ class Maintenance:
     async def etcd_hash(self, revision: int) -> EtcdHash:
         """Hash the history up to a revision as etcd does, with the errors of `hash` and `settled_view`."""
         self._store.check_revision(revision)
-        started = time.perf_counter()
+        started = self._clock()
         view = await self.settled_view()
 
         def compute() -> EtcdHash:
@@ -115,5 +117,5 @@ class Maintenance:
                 return hash_as_etcd(view, revision)
 
         found = await self.in_thread(compute)
-        self._timings.hash_kv.observe(time.perf_counter() - started)
+        self._timings.hash_kv.observe(self._clock() - started)
         return found

@@ -47,7 +47,7 @@ class Membership:
     """
 
     def __init__(self, store: Store) -> None:
-        """Load the members from a store."""
+        """Load the members from a store. Changes are saved in its metadata."""
         self._store = store
         self._members: dict[NodeId, rpc_pb2.Member] = {}
         self.founders: tuple[rpc_pb2.Member, ...] = ()

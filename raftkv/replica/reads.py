@@ -33,6 +33,7 @@ class LinearizableReads:
     def __init__(
         self, node: RaftNode, rng: random.Random, slow: SlowRequestLog, timings: Timings, timeout_seconds: float
     ) -> None:
+        """`node` is only asked for its leader and for read indexes."""
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._slow = slow

@@ -29,6 +29,7 @@ class StallHandover:
     """
 
     def __init__(self, node: RaftNode) -> None:
+        """`node` is asked to append an empty entry, and to transfer leadership."""
         self._node = node
         self._election_ticks = node.config.election_ticks
         self._probe_index = 0

@@ -26,6 +26,7 @@ class Ticker:
         disk: DiskMonitor,
         others: Sequence[Ticked],
         *,
+        stall_handover: StallHandover,
         tick_seconds: float,
         rng: random.Random,
         proposals: Proposals,
@@ -46,7 +47,7 @@ class Ticker:
         self._update_addresses = update_addresses
         self._lifecycle = lifecycle
         self._wakeup = wakeup
-        self._stall_handover = StallHandover(node)
+        self._stall_handover = stall_handover
         self._timer: asyncio.TimerHandle | None = None
         self._delay = 0.0
         """Fraction of a tick by which the scheduled one is late. The next one makes up for it."""

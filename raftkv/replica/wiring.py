@@ -40,6 +40,7 @@ from raftkv.replica.quota import Quota
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots
+from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import ReplicatedState
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.ticker import Ticker
@@ -230,6 +231,7 @@ def connect(
         jobs=jobs,
         thread=ports.background_thread,
         timings=timings,
+        clock=clock,
         data_dir=options.data_dir,
     )
 
@@ -270,6 +272,7 @@ def connect(
         node,
         disk,
         (reads, leadership, leases, quota, flusher),
+        stall_handover=StallHandover(node),
         tick_seconds=options.tick_seconds,
         rng=rng,
         proposals=proposals,
