@@ -1,6 +1,7 @@
-"""What the services see of a replica. `make lint` checks that they see nothing else.
+"""What the services see of a replica.
 
-None of these names leads to the Raft node, the log or the pump.
+No public attribute of these parts leads to the Raft node, the log or the pump. `make lint` keeps the services from
+importing `Replica`, its wiring, the pump, the log writer, the applier and the inbox.
 """
 
 from dataclasses import dataclass

@@ -1,7 +1,7 @@
 """Builds the parts of a replica and connects them: the one place that knows who receives what.
 
-Each part is complete when it is passed to the next, so the order below is that of the dependencies. The only call in
-the other direction is the pump's subscription to the `Wakeup`, at the end.
+Each part is complete when it is passed to the next, so the order below is that of the dependencies. Calls in the
+other direction go through subscriptions, such as that of the pump to the `Wakeup`. docs/decisions/0019 lists them.
 """
 
 import asyncio
