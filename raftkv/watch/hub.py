@@ -147,8 +147,7 @@ class WatchStream:
 
     def request_progress(self) -> None:
         """Report the store's revision as soon as all watchers are synced."""
-        self._hub.progress_requests[self] = None
-        self._hub.answer_progress(self)
+        self._hub.request_progress(self)
 
     def periodic_progress(self) -> None:
         """Send progress notifications to watchers that asked for them and have received nothing since the last call."""
@@ -254,7 +253,7 @@ class Hub:
         self._index: WatcherIndex[Watcher] = WatcherIndex(rng)
         self._streams: dict[WatchStream, None] = {}
         self._resumable: dict[WatchStream, None] = {}
-        self.progress_requests: dict[WatchStream, None] = {}
+        self._progress_requests: dict[WatchStream, None] = {}
         store.subscribe(self.committed)
 
     def open(
@@ -275,7 +274,7 @@ class Hub:
             del self._streams[stream]
             self._closed_events += stream.events_sent
         self._resumable.pop(stream, None)
-        self.progress_requests.pop(stream, None)
+        self._progress_requests.pop(stream, None)
 
     def count(self) -> WatchCounters:
         streams = self._streams
@@ -374,18 +373,23 @@ class Hub:
 
     # Progress requests
 
+    def request_progress(self, stream: WatchStream) -> None:
+        """Record a stream's progress request, and answer it now if possible."""
+        self._progress_requests[stream] = None
+        self.answer_progress(stream)
+
     def answer_progress(self, stream: WatchStream) -> None:
         """Answer the stream's progress request, if it has one and is synced."""
-        if stream not in self.progress_requests:
+        if stream not in self._progress_requests:
             return
         if stream.watchers:
             if stream.queue.full or not all(map(self.is_synced, stream.watchers.values())):
                 return
             stream.queue.add(wire.encode_response(self.header(), wire.NO_ID))
-        del self.progress_requests[stream]
+        del self._progress_requests[stream]
 
     def _answer_all_progress(self) -> None:
-        for stream in tuple(self.progress_requests):
+        for stream in tuple(self._progress_requests):
             self.answer_progress(stream)
 
     # Unsynced watchers

@@ -47,6 +47,14 @@ class WatchMemory:
         """Stop counting a watcher."""
         self.watcher_bytes -= size_bytes
 
+    def add_queued(self, size_bytes: int) -> None:
+        """Count small buffers that were added to a queue."""
+        self.queued_bytes += size_bytes
+
+    def remove_queued(self, size_bytes: int) -> None:
+        """Stop counting small buffers that were removed from a queue."""
+        self.queued_bytes -= size_bytes
+
     def hold(self, buffer: bytes) -> None:
         """Count a large buffer that was added to a queue."""
         queues = self._queues.get(id(buffer), 0)
@@ -107,18 +115,17 @@ class ResponseQueue:
         if not self.size:
             self._on_ready()
         self.responses += 1
-        memory = self._memory
         if head:
             self._buffers.append(head)
-            self.size += len(head)
-            memory.queued_bytes += len(head)
         self._buffers.append(data)
-        self.size += len(data)
+        size = len(head) + len(data)
+        self.size += size
         if len(data) < SHARED_BYTES:
-            memory.queued_bytes += len(data)
+            self._memory.add_queued(size)
         else:
             self._shared += 1
-            memory.hold(data)
+            self._memory.add_queued(len(head))
+            self._memory.hold(data)
 
     def take(self, max_bytes: int = 0) -> bytes:
         """Remove and return the next bytes of length-prefixed messages: about `max_bytes`, by default `SEND_BYTES`, and
@@ -128,7 +135,7 @@ class ResponseQueue:
         if self.size <= max_bytes and not self._shared and not self._offset:
             data = b"".join(buffers)
             buffers.clear()
-            memory.queued_bytes -= self.size
+            memory.remove_queued(self.size)
             self.size = 0
             return data
         taken = []
