@@ -15,11 +15,11 @@ CHECK_SECONDS = 0.05
 
 async def hold_first_election(node: RaftNode, is_connected: Callable[[NodeId], bool], wake: Callable[[], None]) -> None:
     """Campaign until the node has its first term. `wake` sends the messages of a campaign."""
-    voters = node.conf_state.voters
-    if node.id != min(voters, default=None):
+    conf_state = node.conf_state
+    if node.id != min(conf_state.voters, default=None):
         return
     while node.term == 0:
-        if 2 * sum(voter == node.id or is_connected(voter) for voter in voters) > len(voters):
+        if conf_state.has_quorum({node.id, *filter(is_connected, conf_state.voters)}):
             node.campaign()
             wake()
         await asyncio.sleep(CHECK_SECONDS)
