@@ -1,8 +1,8 @@
 """`raftkv sim`: simulate clusters for one seed or many.
 
 Violations go to stderr, with a progress bar on a terminal, and the results to stdout as one JSON object. The exit
-status is 0 if every check passed, 1 after a violation, and 2 for invalid arguments. An exception is a violation of its
-seed only.
+status is 0 if every check passed, 1 after a violation, 2 for invalid arguments, and 130 after Ctrl-C. An exception is a
+violation of its seed only.
 """
 
 import argparse
@@ -35,6 +35,14 @@ DrawOptions = Callable[[int], Options]
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command and return its exit status."""
+    try:
+        return _simulate(arguments)
+    except KeyboardInterrupt:
+        _tell("interrupted")
+        return 128 + signal.SIGINT
+
+
+def _simulate(arguments: Sequence[str]) -> int:
     parser = _parser()
     given = parser.parse_args(arguments)
     _exit_on_sigterm()
@@ -148,11 +156,17 @@ def _results(options: DrawOptions, seeds: range, jobs: int) -> Iterator[Result]:
     runs = max(1, min(MAX_RUNS, int(MAX_RUN_SECONDS // options(seeds.start).seconds)))
     # The pool waits for workers that it terminates. With our handler, one that is still starting would ignore SIGTERM.
     os.register_at_fork(after_in_child=_die_on_sigterm)
-    with multiprocessing.get_context("fork").Pool(jobs, gc.disable, maxtasksperchild=runs) as pool:
+    with multiprocessing.get_context("fork").Pool(jobs, _start_worker, maxtasksperchild=runs) as pool:
         yield from pool.imap_unordered(_run_seed, map(options, seeds))
         # Workers exit by themselves, instead of being terminated by the pool.
         pool.close()
         pool.join()
+
+
+def _start_worker() -> None:
+    gc.disable()
+    # Ctrl-C reaches the whole process group. Only the parent handles it, and terminates the workers.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
 def _run_seed(options: Options) -> Result:
