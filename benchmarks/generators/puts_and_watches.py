@@ -19,6 +19,7 @@ from benchmarks.clients.http2 import DATA, END_STREAM, HEADERS, RECEIVE_BYTES, R
 from benchmarks.generators.child_process import NANOSECONDS_PER_MS, BadResponse, serve_plan, timed
 from benchmarks.generators.load import p50_and_p99_ms
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.prefix import prefix_end
 
 MARK = b"#event#"
 VALUE_BYTES = 64
@@ -172,7 +173,7 @@ def _create(plan: Watching, number: int) -> bytes:
     request = pb.WatchRequest()
     request.create_request.key = plan.key(number)
     if plan.prefix:
-        request.create_request.range_end = plan.key(number)[:-1] + b"0"
+        request.create_request.range_end = prefix_end(plan.key(number))
     return request.SerializeToString()
 
 

@@ -8,6 +8,7 @@ from benchmarks.clients.grpc_protocol import TXN
 from benchmarks.generators.load import CheckFailed
 from benchmarks.generators.reads_and_puts import PREFIX, key_of
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.prefix import prefix_end
 
 SMALL = b"v" * 256
 """The usual value."""
@@ -16,7 +17,8 @@ PUTS_PER_TXN = 100
 
 HOT = b"/registry/hot"
 """The key of scenarios that need only one."""
-MANY, MANY_END = b"/registry/pods/", b"/registry/pods0"
+MANY = b"/registry/pods/"
+MANY_END = prefix_end(MANY)
 """The range of the keys of 1 KiB."""
 
 
