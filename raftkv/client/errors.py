@@ -69,7 +69,11 @@ def _by_status() -> dict[tuple[Code, str], type[errors.EtcdError]]:
 
 @cache
 def _combined(bases: tuple[type[ClientError], type[errors.EtcdError]]) -> type[ClientError]:
-    """Return the class that is caught as either of two others. Programs catch those two, and never name it."""
+    """Return the class that is caught as either of two others. Programs catch those two, and never name it.
+
+    It is created on demand, because the outcome depends on the request as well as on etcd's error: a timeout is
+    `Unavailable` for a read and `OutcomeUnknown` for a write. Otherwise each pair would need a class statement.
+    """
     kind, etcd = bases
 
     class Combined(kind, etcd):  # type: ignore[valid-type, misc]

@@ -86,6 +86,7 @@ def test_errors_survive_pickling() -> None:
     copy = pickle.loads(pickle.dumps(error))
     assert isinstance(copy, errors.Compacted)
     assert isinstance(copy, Refused)
+    assert type(copy).__qualname__ == "Compacted"
     assert str(copy) == errors.Compacted.TEXT
     plain = pickle.loads(pickle.dumps(classify(Code.INTERNAL, "x", read=False)))
     assert type(plain) is OutcomeUnknown
