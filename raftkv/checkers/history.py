@@ -36,7 +36,7 @@ def one_line(message: object) -> str:
 
 @dataclass(slots=True)
 class ClientOperation:
-    """One call of a client, with times of the scheduler (ns). `number` counts from 1 and marks the request in the log.
+    """One call of a client, with times in nanoseconds. `number` counts from 1 and marks the request in the log.
 
     The outcome is unknown if there is neither a response nor an error, or an error of `UNKNOWN_CODES`.
     """
