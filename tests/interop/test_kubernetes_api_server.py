@@ -149,7 +149,7 @@ def test_raftctl_repairs_an_object_in_each_encoding(
     namespace = f"encoded-{cbor:d}{compressed:d}"
     widgets, key, file = WIDGETS.format(namespace), STORED.format(namespace, "w"), tmp_path / "widget.yaml"
     spec = {"size": 1, "text": "ü<" * 500, "numbers": [-(2**63), 1.5, 0.1, 1e19], "empty": [None, {}, [], "", False]}
-    with writer.running(), kubernetes.cluster.client(**kubernetes.cluster.credentials) as client:
+    with writer.running(), kubernetes.cluster.client() as client:
         writer.wait_for(widgets)
         status, created = writer.call("POST", widgets, widget("w") | {"spec": spec})
         assert status == 201, created
@@ -222,7 +222,7 @@ def test_no_event_is_lost_when_each_member_is_killed(kubernetes: Kubernetes) -> 
             writer.result()
         received = [watch.result() for watch in watching]
 
-    with cluster.client(**cluster.credentials) as client:
+    with cluster.client() as client:
         stored = client.range(STORED.format("events", ""), prefix=True).kvs
     for seen in received:
         revisions = [revision for revision, _, _ in seen]
@@ -257,7 +257,7 @@ def test_api_servers_go_on_with_a_restored_store(kubernetes: Kubernetes, tmp_pat
     widgets, cluster = WIDGETS.format("restored"), kubernetes.cluster
     assert kubernetes.cached.call("POST", widgets, widget("saved"))[0] == 201
     backup = tmp_path / "backup.db"
-    with cluster.client(**cluster.credentials) as client:
+    with cluster.client() as client:
         backup.write_bytes(b"".join(part.blob for part in client.snapshot()))
     _, lost = kubernetes.cached.call("POST", widgets, widget("lost"))
 
