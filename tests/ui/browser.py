@@ -59,9 +59,11 @@ def relay_requests(page: Page) -> None:
     """
 
     def relay(route: Route) -> None:
-        # The tab or the server may be closed meanwhile. The retry is for an idle connection that the server closes.
+        # The server may close an idle connection just as Playwright reuses it, so each request gets its own.
+        headers = route.request.headers | {"connection": "close"}
+        # The tab or the server may be closed meanwhile.
         with contextlib.suppress(Error):
-            route.fulfill(response=route.fetch(timeout=0, max_retries=1))
+            route.fulfill(response=route.fetch(timeout=0, headers=headers))
 
     page.route(re.compile(r"^http:(?!.*/api/(events|changes))"), relay)
 
