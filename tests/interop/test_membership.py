@@ -27,8 +27,8 @@ def etcdctl(running: Cluster, *arguments: str) -> tuple[int, str, str]:
     return done.returncode, done.stdout, done.stderr.strip().rpartition("\n")[2]
 
 
-def retry_until_in_sync(running: Cluster, *arguments: str) -> str:
-    """Repeat a command until the learner has caught up."""
+def run_when_in_sync(running: Cluster, *arguments: str) -> str:
+    """Return the output of a command that is refused until the learner has caught up. Other errors fail the test."""
     deadline = time.monotonic() + START_SECONDS
     while True:
         status, output, error = etcdctl(running, *arguments)
@@ -72,7 +72,7 @@ def test_etcdctl_adds_promotes_updates_and_removes_a_member(tmp_path: Path) -> N
             status, _, error = etcdctl(running, "member", *arguments)
             assert (status, error) == (1, f"Error: etcdserver: {message}"), arguments
         joining.start()
-        promoted = retry_until_in_sync(running, "member", "promote", f"{added:x}")
+        promoted = run_when_in_sync(running, "member", "promote", f"{added:x}")
         assert promoted == f"Member {added:16x} promoted in cluster {cluster_id:16x}\n"
         running.wait_ready(joining)
         _, output, _ = etcdctl(running, "member", "update", f"{added:x}", f"--peer-urls={joining.peer_url}")
