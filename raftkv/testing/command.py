@@ -148,7 +148,7 @@ def _receive_signals() -> list[int]:
 def _welcome(group: MemberGroup, restart_seconds: float) -> str:
     installed = Path(sys.executable).with_name("raftctl")
     return _WELCOME.format(
-        directory=group.directory,
+        directory=group.directory.absolute(),
         members="\n".join(f"  {member.name}  {member.client_url}  PID {member.pid}" for member in group.members),
         endpoints=group.endpoints,
         raftctl=os.path.relpath(installed) if installed.exists() and not shutil.which("raftctl") else "raftctl",

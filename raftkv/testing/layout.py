@@ -32,13 +32,13 @@ def claim(directory: Path, members: int | None, first_port: int | None) -> list[
     ports = recorded or ports_of(members or DEFAULT_MEMBERS, first_port)
     if members not in (None, len(ports)):
         raise LayoutError(
-            f"{directory} holds a cluster with --members {len(ports)}, not {members}: omit --members to continue it, "
-            f"or {_OTHER_DIRECTORY}"
+            f"directory {directory} holds a cluster with --members {len(ports)}, not {members}: omit --members to "
+            f"continue it, or {_OTHER_DIRECTORY}"
         )
     if first_port not in (None, ports[0].client):
         raise LayoutError(
-            f"{directory} holds a cluster that starts at port {ports[0].client}, not {first_port}: omit --port to "
-            f"continue it, or {_OTHER_DIRECTORY}"
+            f"directory {directory} holds a cluster that starts at port {ports[0].client}, not {first_port}: omit "
+            f"--port to continue it, or {_OTHER_DIRECTORY}"
         )
     for port in (port for pair in ports for port in pair):
         try:
@@ -64,7 +64,7 @@ def _recorded(directory: Path) -> list[Ports]:
     file = directory / LAYOUT_FILE
     entries = list(directory.iterdir()) if directory.exists() else []
     if entries and file not in entries:
-        raise LayoutError(f"{directory} has files that are not those of `raftkv cluster`: {_OTHER_DIRECTORY}")
+        raise LayoutError(f"directory {directory} has files that are not from `raftkv cluster`: {_OTHER_DIRECTORY}")
     # A first start that failed, for example because of a flag, has left only logs.
     if not any(entry.is_dir() for entry in entries):
         return []

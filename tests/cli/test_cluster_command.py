@@ -159,7 +159,7 @@ def test_invalid_arguments_are_explained(tmp_path: Path, arguments: tuple[object
 
 def test_a_directory_with_other_files_is_refused(tmp_path: Path, port: int) -> None:
     (tmp_path / "member").mkdir()
-    with pytest.raises(layout.LayoutError, match="not those of `raftkv cluster`: choose another --data-dir"):
+    with pytest.raises(layout.LayoutError, match="not from `raftkv cluster`: choose another --data-dir"):
         layout.claim(tmp_path, None, port)
     (tmp_path / layout.LAYOUT_FILE).write_text("[{")
     with pytest.raises(layout.LayoutError, match="is damaged"):
