@@ -2,10 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable
-from functools import wraps
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -15,7 +12,7 @@ from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
-from raftkv.raft import Config, ConfState, Entry, EntryKind, HardState, Message, RaftNode, RequestVote
+from raftkv.raft import Message, RequestVote
 from raftkv.replica.alarms import ACTIVATE, NOSPACE, Alarms
 from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.conf_changes import ConfChanges
@@ -34,33 +31,9 @@ from raftkv.replica.wakeup import Wakeup
 from raftkv.wal import Wal
 from raftkv.wal.disk import OsDisk
 from tests.support import virtual
+from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
 from tests.unit.replica.idle import idle_proposals
 from tests.unit.replica.threads import Thread
-
-
-def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
-    return wraps(test)(lambda **fixtures: virtual.run(test(**fixtures)))
-
-
-def new_node(*voters: int) -> RaftNode:
-    return RaftNode(Config(id=1, random=random.Random(1)), ConfState(voters=voters), HardState(), [])
-
-
-def new_state(store: Store) -> ReplicatedState:
-    membership = Membership(store)
-    membership.bootstrap([rpc_pb2.Member(ID=1)])
-    return ReplicatedState(store, membership, idle_proposals(), HeaderEncoder(1, 1))
-
-
-def apply(state: ReplicatedState, **operation: Any) -> None:
-    data = log_pb2.Batch(proposals=[log_pb2.Proposal(**operation)]).SerializeToString()
-    assert state.apply([Entry(1, state.index + 1, EntryKind.NORMAL, data)]) == 1
-
-
-async def settle() -> None:
-    """Run everything that waits for no timer."""
-    await asyncio.sleep(0.001)
-
 
 # Wakeup
 

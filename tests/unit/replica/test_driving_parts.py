@@ -1,0 +1,463 @@
+"""The parts that drive Raft and serve requests, each built without a replica.
+
+Their collaborators are real, because compiled code accepts no imitations. Only the test calls them.
+"""
+
+import asyncio
+import random
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from raftkv import errors
+from raftkv.backup.memory import MemoryBackend
+from raftkv.lease import LeaseStore
+from raftkv.mvcc import Backend, HistoryHash, Store, hash_history
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.raft import (
+    AppendEntries,
+    ConfState,
+    Entry,
+    EntryKind,
+    Heartbeat,
+    InstallSnapshot,
+    Message,
+    Propose,
+    ReadIndex,
+    ReadState,
+    Role,
+    SnapshotMetadata,
+)
+from raftkv.replica.alarms import CORRUPT, Alarms
+from raftkv.replica.applier import Applier
+from raftkv.replica.background import BackgroundJobs
+from raftkv.replica.conf_changes import ConfChanges
+from raftkv.replica.consensus import Consensus
+from raftkv.replica.corruption import CorruptionCheck
+from raftkv.replica.disk_monitor import DiskMonitor, WriteTimer
+from raftkv.replica.flush import Flusher
+from raftkv.replica.headers import HeaderEncoder
+from raftkv.replica.inbox import Inbox
+from raftkv.replica.installer import SnapshotInstaller
+from raftkv.replica.key_reader import KeyReader
+from raftkv.replica.leadership import Leadership
+from raftkv.replica.lifecycle import Lifecycle
+from raftkv.replica.log_retention import LogRetention
+from raftkv.replica.log_writer import LogWriter
+from raftkv.replica.maintenance import Maintenance
+from raftkv.replica.proposals import Proposals
+from raftkv.replica.pump import Pump
+from raftkv.replica.quota import Quota
+from raftkv.replica.read_scheduler import ReadScheduler
+from raftkv.replica.reads import LinearizableReads
+from raftkv.replica.snapshot_files import LoadedStore
+from raftkv.replica.stalled_leader import StallHandover
+from raftkv.replica.status import MemberStatus
+from raftkv.replica.ticker import Ticker
+from raftkv.replica.timings import SlowRequestLog, Timings
+from raftkv.replica.wakeup import Wakeup
+from raftkv.wal import Wal
+from raftkv.wal.disk import OsDisk
+from raftkv.watch import Hub
+from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
+from tests.unit.replica.threads import Thread
+
+HEARTBEAT = Heartbeat(2, 1, 1, 0, b"")
+SNAPSHOT = InstallSnapshot(2, 1, 1, SnapshotMetadata(index=1, term=1, conf_state=ConfState(voters=(1, 2, 3))))
+PUT = rpc_pb2.PutRequest(key=b"a")
+TIMEOUT_SECONDS = 5.0
+
+
+class Follower:
+    """What most parts need, for member 1 of three. Nothing subscribes to `wakeup`."""
+
+    def __init__(self) -> None:
+        loop, rng = asyncio.get_running_loop(), random.Random(1)
+        self.node, self.state = new_node(1, 2, 3), new_state(Store(MemoryBackend()))
+        self.lifecycle = Lifecycle(1)
+        self.wakeup, self.jobs = Wakeup(self.lifecycle), BackgroundJobs(self.lifecycle)
+        self.disk = DiskMonitor(election_ticks=10, tick_seconds=1.0)
+        self.slow = SlowRequestLog(float, 1.0)
+        self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS)
+        self.reads = LinearizableReads(self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS)
+        self.leadership = Leadership(self.node, self.wakeup.set, timeout_seconds=TIMEOUT_SECONDS, election_ticks=10)
+
+    def start_round(self) -> list[bytes]:
+        """Start a round of reads under member 2, and return the contexts that are sent to it."""
+        self.node.step(HEARTBEAT)
+        self.reads.start_round()
+        ready = self.node.ready()
+        self.node.advance(ready)
+        return [sent.context for sent in ready.messages if isinstance(sent, ReadIndex)]
+
+
+def new_consensus(one: Follower) -> Consensus:
+    return Consensus(one.node, one.state, one.proposals, one.reads, one.lifecycle, one.wakeup)
+
+
+def new_status(one: Follower) -> MemberStatus:
+    changes = ConfChanges(one.node, one.state.membership, set_addresses=lambda book: None, on_removed=pytest.fail)
+    return MemberStatus(one.node, one.state.store, HeaderEncoder(7, 1), changes, one.disk, one.lifecycle)
+
+
+def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: None) -> Applier:
+    store = one.state.store
+    quota = Quota(
+        one.node,
+        store,
+        one.state.alarms,
+        propose=pytest.fail,
+        max_bytes=-1,
+        free_bytes=None,
+        jobs=one.jobs,
+        thread=pytest.fail,
+        lifecycle=one.lifecycle,
+    )
+    return Applier(
+        one.node,
+        one.state,
+        budget=1,
+        hub=Hub(store, lambda revision: b"", rng=random.Random(1)),
+        reads=one.reads,
+        proposals=one.proposals,
+        quota=quota,
+        slow_requests=one.slow,
+        start_compaction=lambda: None,
+        on_puts=on_puts,
+        on_term=lambda term: None,
+        lifecycle=one.lifecycle,
+        wakeup=one.wakeup,
+        clock=float,
+    )
+
+
+def new_writer(one: Follower, directory: Path, thread: Thread) -> LogWriter:
+    return LogWriter(
+        one.node,
+        Wal.create(OsDisk(), str(directory / "wal"), b""),
+        LogRetention(one.node, snapshot_count=10, catch_up_entries=5),
+        send=lambda messages: None,
+        jobs=one.jobs,
+        thread=thread.run,
+        lifecycle=one.lifecycle,
+        wakeup=one.wakeup,
+        timer=WriteTimer(),
+        clock=float,
+        on_synced=lambda seconds: None,
+        on_compacted=lambda index: None,
+    )
+
+
+# Applier
+
+
+@in_virtual_time
+async def test_entries_beyond_the_budget_are_applied_in_later_iterations() -> None:
+    one, puts = Follower(), list[int]()
+    data = log_pb2.Batch(proposals=[log_pb2.Proposal(put=PUT)]).SerializeToString()
+    one.node.step(AppendEntries(2, 1, 1, 0, 0, [Entry(1, index, EntryKind.NORMAL, data) for index in (1, 2, 3)], 3))
+    committed = []
+    while one.node.has_ready():
+        ready = one.node.ready()
+        one.node.advance(ready)
+        committed += ready.committed
+    new_applier(one, puts.append).add(committed)
+    assert (one.state.index, one.node.log.applied) == (1, 1)
+    await settle()
+    assert (one.state.index, one.node.log.applied, puts) == (3, 3, [1, 1, 1])
+
+
+# Pump
+
+
+@in_virtual_time
+async def test_proposals_wait_for_a_stream_to_the_leader_and_leave_as_one_batch(tmp_path: Path) -> None:
+    one, sent, connected = Follower(), list[Message](), set[int]()
+    pump = Pump(
+        one.node,
+        one.state,
+        proposals=one.proposals,
+        reads=one.reads,
+        writer=new_writer(one, tmp_path, Thread()),
+        applier=new_applier(one),
+        leadership=one.leadership,
+        send=sent.extend,
+        is_connected=connected.__contains__,
+        on_not_leading=lambda: None,
+    )
+    one.node.step(HEARTBEAT)
+    for _ in range(2):
+        one.proposals.add(one.proposals.prepare("put", PUT.SerializeToString()))
+    pump.run()
+    await settle()
+    assert (one.proposals.queued, one.leadership.changes) == (True, 1)
+    connected.add(2)
+    pump.run()
+    ((batch,),) = (message.data for message in sent if isinstance(message, Propose))
+    assert len(log_pb2.Batch.FromString(batch).proposals) == 2
+
+
+# Ticker
+
+
+class Counter:
+    """A part that counts its ticks."""
+
+    ticks = 0
+
+    def tick(self) -> None:
+        self.ticks += 1
+
+
+@in_virtual_time
+async def test_ticks_reach_the_parts_and_end_late_proposals_until_they_are_cancelled() -> None:
+    one, part = Follower(), Counter()
+    ticker = Ticker(
+        one.node,
+        one.disk,
+        [part],
+        stall_handover=StallHandover(one.node),
+        tick_seconds=2.0,
+        rng=random.Random(1),
+        proposals=one.proposals,
+        timeout_error=errors.Timeout,
+        update_addresses=lambda: None,
+        lifecycle=one.lifecycle,
+        wakeup=one.wakeup,
+    )
+    call = one.proposals.add(one.proposals.prepare("put", PUT.SerializeToString()))
+    ticker.start()
+    await asyncio.sleep(5)
+    assert (part.ticks, call.done()) == (2, False)
+    await asyncio.sleep(2)
+    assert isinstance(call.exception(), errors.Timeout)
+    ticker.cancel()
+    await asyncio.sleep(10)
+    assert part.ticks == 3
+
+
+# Inbox
+
+
+@in_virtual_time
+async def test_messages_step_raft_and_wake_the_pump_until_the_member_stops() -> None:
+    one, terms = Follower(), list[int]()
+    one.wakeup.subscribe(lambda: terms.append(one.node.term))
+    inbox = Inbox(one.node, one.leadership, one.lifecycle, one.wakeup)
+    inbox.receive(HEARTBEAT)
+    await settle()
+    one.lifecycle.close()
+    inbox.receive(Heartbeat(3, 1, 2, 0, b""))
+    assert (terms, one.node.leader) == ([1], 2)
+
+
+@in_virtual_time
+async def test_a_snapshot_message_counts_only_with_its_store() -> None:
+    one = Follower()
+    inbox = Inbox(one.node, one.leadership, one.lifecycle, one.wakeup)
+    inbox.receive(SNAPSHOT)
+    assert not one.node.installing
+    assert inbox.offer_snapshot(SNAPSHOT)
+
+
+# SnapshotInstaller
+
+
+class InMemory(LoadedStore):
+    """A received store that has no file to move."""
+
+    def move_into_place(self) -> None:
+        pass
+
+
+@in_virtual_time
+async def test_the_state_changes_only_after_the_log_has_recorded_the_snapshot(tmp_path: Path) -> None:
+    one, leader, thread, replaced = Follower(), new_state(Store(MemoryBackend())), Thread(), list[Backend]()
+    apply(leader, put=PUT)
+    received, previous = Store(leader.store.backend), one.state.store.backend
+    writer, inbox = new_writer(one, tmp_path, thread), Inbox(one.node, one.leadership, one.lifecycle, one.wakeup)
+    installer = SnapshotInstaller(
+        one.state, writer, offer=inbox.offer_snapshot, on_received=lambda: None, on_restored=replaced.append
+    )
+    loaded = InMemory(store=received, leases=LeaseStore(received), data_dir="")
+    installed = asyncio.create_task(installer.install(SNAPSHOT, loaded))
+    await settle()
+    thread.held = True
+    writer.add(one.node.ready())
+    writer.sync()
+    await settle()
+    assert (installed.done(), one.state.index) == (False, 0)
+    thread.resume()
+    assert await installed
+    assert (one.state.index, replaced) == (1, [previous])
+    assert not await installer.install(SNAPSHOT, loaded)
+
+
+# Consensus
+
+
+@in_virtual_time
+async def test_writes_and_reads_are_queued_for_the_pump_until_the_member_stops() -> None:
+    one, queued = Follower(), list[bool]()
+    one.wakeup.subscribe(lambda: queued.append(one.proposals.queued))
+    consensus = new_consensus(one)
+    read = consensus.linearizable()
+    await settle()
+    write = consensus.propose("put", PUT.SerializeToString())
+    await settle()
+    assert (queued, read.done(), write.done()) == ([False, True], False, False)
+    one.lifecycle.close()
+    with pytest.raises(errors.Stopped):
+        consensus.propose("put", PUT.SerializeToString())
+    with pytest.raises(errors.Stopped):
+        consensus.linearizable()
+
+
+# KeyReader
+
+
+@pytest.mark.parametrize("range_end", [b"", b"z"], ids=["key", "range"])
+@in_virtual_time
+async def test_only_a_serializable_read_is_served_before_the_leader_confirms(range_end: bytes) -> None:
+    one, request = Follower(), rpc_pb2.RangeRequest(key=b"a", range_end=range_end)
+    reader = KeyReader(
+        one.state,
+        new_consensus(one),
+        new_status(one),
+        ReadScheduler(),
+        timings=Timings(),
+        slow_requests=one.slow,
+        clock=float,
+    )
+
+    async def count(*, serializable: bool) -> int:
+        return rpc_pb2.RangeResponse.FromString(b"".join(await reader.read(request, None, serializable))).count
+
+    linearizable = asyncio.create_task(count(serializable=False))
+    await settle()
+    assert await count(serializable=True) == 0
+    apply(one.state, put=PUT)
+    (context,) = one.start_round()
+    one.reads.confirmed([ReadState(context, 1)], 1)
+    assert await linearizable == 1
+
+
+# Maintenance
+
+
+@in_virtual_time
+async def test_a_hash_waits_briefly_for_a_revision_that_is_not_applied_yet(tmp_path: Path) -> None:
+    one = Follower()
+    flusher = Flusher(
+        one.state,
+        installing=bool,
+        on_flushed=pytest.fail,
+        jobs=one.jobs,
+        flush_thread=pytest.fail,
+        background_thread=pytest.fail,
+        lifecycle=one.lifecycle,
+        disk=one.disk,
+        timings=Timings(),
+        data_dir=str(tmp_path),
+    )
+    maintenance = Maintenance(
+        one.state.store,
+        flusher,
+        wait_for_compaction=pytest.fail,
+        jobs=one.jobs,
+        thread=Thread().run,
+        timings=Timings(),
+        clock=float,
+        data_dir=str(tmp_path),
+    )
+    asyncio.get_running_loop().call_later(1, lambda: apply(one.state, put=PUT))
+    hashed, crc = await maintenance.hash_once_applied(2)
+    assert (hashed.revision, crc) == (2, hash_history(one.state.store).compute())
+    with pytest.raises(errors.FutureRev):
+        await maintenance.hash_once_applied(3)
+
+
+# MemberStatus
+
+
+@in_virtual_time
+async def test_the_status_follows_the_parts_that_it_reads() -> None:
+    one = Follower()
+    status = new_status(one)
+    assert (status.leader, status.failed) == (0, False)
+    one.node.step(Heartbeat(2, 1, 4, 0, b""))
+    apply(one.state, put=PUT)
+    one.lifecycle.fail(OSError("fsync failed"))
+    assert (status.leader, status.role, status.failed) == (2, Role.FOLLOWER, True)
+    header = rpc_pb2.RangeResponse.FromString(status.header()).header
+    assert header == rpc_pb2.ResponseHeader(cluster_id=7, member_id=1, revision=2, raft_term=4)
+
+
+# Leadership
+
+
+@pytest.mark.parametrize(("had_leader", "error"), [(False, errors.Timeout), (True, errors.NoLeader)])
+@in_virtual_time
+async def test_only_patient_callers_outlast_three_leaderless_elections(had_leader: bool, error: type) -> None:
+    one = Follower()
+    leadership = one.leadership
+    if had_leader:
+        leadership.changed(2)
+        leadership.changed(0)
+    patient, impatient = (asyncio.create_task(leadership.wait(patient=flag)) for flag in (True, False))
+    for _ in range(30):
+        await settle()
+        assert not impatient.done()
+        leadership.tick()
+    await settle()
+    assert (type(impatient.exception()), patient.done()) == (error, False)
+    one.node.step(HEARTBEAT)
+    leadership.changed(2)
+    await patient
+
+
+# LinearizableReads
+
+
+@in_virtual_time
+async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None:
+    one = Follower()
+    first, second = one.reads.wait(), one.reads.wait()
+    (context,) = one.start_round()
+    late = one.reads.wait()
+    one.reads.confirmed([ReadState(context, 3)], 2)
+    assert not first.done()
+    one.reads.applied(3)
+    assert (first.done(), second.done(), late.done()) == (True, True, False)
+    one.start_round()
+    one.reads.confirmed([ReadState(context, 3)], 3)
+    assert not late.done(), "the response belongs to a round that started before this read"
+
+
+# CorruptionCheck
+
+
+@pytest.mark.parametrize(
+    ("crcs", "corrupt"), [((5, 5, 5), []), ((5, 5, 6), [3]), ((6, 5, 5), [1]), ((5, 6, 7), [1, 2, 3])]
+)
+@in_virtual_time
+async def test_members_that_differ_from_the_majority_get_the_alarm(crcs: tuple[int, ...], corrupt: list[int]) -> None:
+    alarms = Alarms(Store(MemoryBackend()))
+
+    async def own_hash(revision: int) -> tuple[HistoryHash, int]:
+        return HistoryHash(9, 4, int), crcs[0]
+
+    async def call_peer(member: int, path: str, request: bytes, seconds: float) -> bytes:
+        assert rpc_pb2.HashKVRequest.FromString(request).revision == 9
+        return rpc_pb2.HashKVResponse(hash=crcs[member - 1], compact_revision=4).SerializeToString()
+
+    def propose(operation: str, request: bytes, caller: object = None) -> asyncio.Future[list[bytes]]:
+        alarms.apply(rpc_pb2.AlarmRequest.FromString(request))
+        return asyncio.ensure_future(asyncio.sleep(0, []))
+
+    check = CorruptionCheck(
+        new_node(1, 2, 3), alarms, hash_history=own_hash, wait_for_leader=settle, call_peer=call_peer, propose=propose
+    )
+    await check.run(at_start=True, interval_seconds=0)
+    assert [alarm.memberID for alarm in alarms.get(CORRUPT)] == corrupt
