@@ -67,10 +67,10 @@ $(RUNS): requirements/run.lock pyproject.toml | $(VENV)/bin/python
 	@$(PIP) --no-deps --no-build-isolation -e .
 	@touch $@
 
-# The development tools.
+# The development tools. Most of their modules are never imported, so pip does not compile them to bytecode.
 $(READY): requirements/dev.lock pyproject.toml $(RUNS)
 	@echo "installing the development tools into $(VENV) …"
-	@$(PIP) --require-hashes -r requirements/dev.lock
+	@$(PIP) --no-compile --require-hashes -r requirements/dev.lock
 	@touch $@
 
 # The compiled wheel and its unpacked files, rebuilt when a source changes.
