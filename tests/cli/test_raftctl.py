@@ -438,9 +438,9 @@ def test_an_interrupt_ends_a_health_check_without_output() -> None:
         listener.settimeout(BOUND_SECONDS)
         endpoint = f"127.0.0.1:{listener.getsockname()[1]}"
         process = start("--endpoints", endpoint, *LONG_TIMEOUTS, "endpoint", "health")
-        listener.accept()
-        process.send_signal(signal.SIGINT)
-        assert process.communicate(timeout=BOUND_SECONDS) == (b"", b"")
+        with listener.accept()[0]:
+            process.send_signal(signal.SIGINT)
+            assert process.communicate(timeout=BOUND_SECONDS) == (b"", b"")
         assert process.returncode == 130
 
 
