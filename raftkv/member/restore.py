@@ -1,4 +1,4 @@
-"""A data directory for a member of a new cluster, made from a snapshot.
+"""A data directory for a member of a new cluster, made from a snapshot or from the store of a stopped member.
 
 The store is the snapshot's, with the members of the new cluster and without alarms. The log is new and begins after
 entry 1 of term 1, which stands for the store: a member without data, or one that joins later, is sent the store instead
@@ -20,7 +20,7 @@ import lmdb
 
 from raftkv.backup.conversion import ALL_KEYS, convert
 from raftkv.backup.etcd_file import EtcdFile
-from raftkv.backup.snapshot_file import OfflineError, Progress, no_progress
+from raftkv.backup.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress, unreadable
 from raftkv.config import Config, StartError
 from raftkv.config.flags import parse
 from raftkv.lease import LeaseStore
@@ -31,8 +31,10 @@ from raftkv.member.known_peers import FILE as KNOWN_PEERS
 from raftkv.member.known_peers import note_heard
 from raftkv.mvcc import LmdbBackend, Store, load_bump
 from raftkv.mvcc import encoding as enc
+from raftkv.mvcc.lmdb_file import check_length
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, NodeId
+from raftkv.replica.alarms import Alarms
 from raftkv.replica.membership import Membership, encode_conf_state
 from raftkv.replica.state import set_applied_position
 from raftkv.wal import Wal, WalError
@@ -77,8 +79,10 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
         try:
             config = asyncio.run(with_listed_urls(parse(plan.flags, {})))
             identity, members = first_members(config)
-            source = EtcdFile(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking)
-            stack.callback(source.close)
+            source = None
+            if not (plan.skip_hash_check and _is_store(plan.path)):
+                source = EtcdFile(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking)
+                stack.callback(source.close)
             data_dir = DataDir(config.data_dir)
             data_dir.lock()
         except StartError as error:
@@ -105,23 +109,37 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
             raise OfflineError(str(error)) from error
 
 
+def _is_store(path: str) -> bool:
+    """Return whether a file is the store of a member, our counterpart of etcd's `member/snap/db`."""
+    try:
+        return check_length(path)
+    except lmdb.CorruptedError as error:
+        raise OfflineError(f"{error}: copy it again, or use the store of another member") from error
+    except OSError as error:
+        raise unreadable(path, error) from error
+
+
 def _write(
     plan: Plan,
     config: Config,
     identity: Identity,
     members: Sequence[rpc_pb2.Member],
     scratch: str,
-    source: EtcdFile,
+    source: EtcdFile | None,
     writing: Progress,
 ) -> Restored:
-    """Write store, known peers and log to `scratch`, and move them into place."""
+    """Write store, known peers and log to `scratch`, and move them into place. Without `source`, copy a store."""
     restored = Restored(config.data_dir, identity.cluster_id, identity.member_id)
     disk = OsDisk()
     directory = os.path.join(scratch, "store")
+    if source is None:
+        _copy(plan.path, os.path.join(directory, "data.mdb"), writing)
     backend = LmdbBackend(directory)
     try:
-        convert(source, backend, progress=writing)
-        conf_state = _take_over(Store(backend), source.members, members, plan.bump_revision, restored)
+        if source is not None:
+            convert(source, backend, progress=writing)
+        saved = () if source is None else source.members
+        conf_state = _take_over(Store(backend), saved, members, plan.bump_revision, restored)
     finally:
         backend.close()
     disk.sync_directory(directory)
@@ -140,19 +158,32 @@ def _write(
     return restored
 
 
+def _copy(path: str, target: str, writing: Progress) -> None:
+    size = os.stat(path).st_size
+    with open(path, "rb") as file, open(target, "xb") as copy:
+        while data := file.read(READ_BYTES):
+            copy.write(data)
+            writing(copy.tell(), size)
+        if copy.tell() != size:
+            raise OfflineError(f"{path} changed while it was being copied: stop its member first")
+        copy.flush()
+        os.fsync(copy.fileno())
+
+
 def _take_over(
     store: Store, saved: Sequence[NodeId], members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored
 ) -> ConfState:
-    """Write the members of the new cluster to the store, durably, and return its configuration. `saved` are the
-    members of the old cluster."""
+    """Write the members of the new cluster to the store, durably, and return its configuration. `saved` are
+    members of the old cluster that the store does not name."""
     leases = LeaseStore(store)
     membership = Membership(store)
-    if {*saved} & {member.ID for member in members}:
+    if {*saved, *(member.ID for member in membership.members)} & {member.ID for member in members}:
         restored.notes.append(
             "some members of the new cluster have the same IDs as those of the old one: unless that is gone for good, "
             "use another --initial-cluster-token"
         )
     membership.bootstrap(members)
+    Alarms(store).forget()
     set_applied_position(store, INDEX, TERM)
     if bump_revision:
         store.skip_revisions(bump_revision)

@@ -34,20 +34,20 @@ class _Meta(NamedTuple):
     transaction: int
 
 
-def check_length(path: str) -> None:
-    """Check that no used page is missing. A file that does not exist or has another format is left to LMDB.
+def check_length(path: str) -> bool:
+    """Check that no used page is missing, and return whether the file exists and belongs to LMDB.
 
     Raises:
         lmdb.CorruptedError: the file is truncated.
         OSError: the file cannot be read.
     """
     if not os.path.exists(path):
-        return
+        return False
     with open(path, "rb") as file:
         size = os.fstat(file.fileno()).st_size
         meta = _newest_meta(file)
         if meta is None:
-            return
+            return False
         if meta.page_bytes < _PAGE_BYTES_MIN:
             raise lmdb.CorruptedError(f"{path} is damaged: its page size is {meta.page_bytes} bytes")
         first_missing = size // meta.page_bytes
@@ -59,6 +59,7 @@ def check_length(path: str) -> None:
             if any(page not in free for page in range(first_missing, meta.last_page + 1)):
                 allocated = (meta.last_page + 1) * meta.page_bytes
                 raise lmdb.CorruptedError(f"{path} is truncated: it has {size} of {allocated} bytes")
+    return True
 
 
 def _newest_meta(file: BinaryIO) -> _Meta | None:

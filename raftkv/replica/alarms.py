@@ -54,6 +54,11 @@ class Alarms:
         """Load the alarms that the store holds now."""
         self._on = {(one.alarm, one.memberID) for one in stored_alarms(self._store.backend)}
 
+    def forget(self) -> None:
+        """Remove all alarms: the members they belong to no longer exist."""
+        self._on.clear()
+        self._store.set_meta(_ALARMS, b"")
+
     def get(self, kind: "rpc_pb2.AlarmType" = NONE) -> list[rpc_pb2.AlarmMember]:
         """Return the alarms of one kind, or all of them, ordered by kind and member."""
         on = sorted(self._on)

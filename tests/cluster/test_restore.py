@@ -25,8 +25,11 @@ class Saved:
 
     def __init__(self, directory: Path, keys: int) -> None:
         self.file = directory / "backup.db"
-        with cluster(directory, 1) as running, running.client() as client:
-            self._fill(running, client, keys)
+        with cluster(directory, 1) as running:
+            with running.client() as client:
+                self._fill(running, client, keys)
+            running.members[0].stop()
+            self.store = running.members[0].data / "member/store/data.mdb"
 
     def _fill(self, running: Cluster, client: Client, keys: int) -> None:
         fill(client, keys)
@@ -83,6 +86,11 @@ def check(running: Cluster, saved: Saved) -> None:
         kv = client.get("/k/000001")
         assert kv is not None
         assert (kv.version, kv.value) == (2, b"after")
+
+
+def test_the_store_of_a_stopped_member_is_restored(saved: Saved, tmp_path: Path) -> None:
+    with restored(tmp_path, 1, saved.store, "--skip-hash-check") as running:
+        check(running, saved)
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -200,13 +208,15 @@ def damaged(data: bytes) -> bytes:
     return data[:5_000] + bytes([data[5_000] ^ 1]) + data[5_001:]
 
 
-NAMES = ("good", "damaged", "cut", "no-hash", "short", "text", "empty")
+NAMES = ("good", "damaged", "cut", "no-hash", "short", "store", "short-store", "text", "empty")
 
 
 @pytest.fixture
 def files(saved: Saved, tmp_path: Path) -> Path:
     data = saved.file.read_bytes()
-    contents = (data, damaged(data), data[:-4096], data[:-32], data[: -32 - 4096], b"hello", b"")
+    store = saved.store.read_bytes()
+    snapshots = (data, damaged(data), data[:-4096], data[:-32], data[: -32 - 4096])
+    contents = (*snapshots, store, store[: len(store) // 2], b"hello", b"")
     for name, content in zip(NAMES, contents, strict=True):
         (tmp_path / name).write_bytes(content)
     (tmp_path / "used").mkdir()
@@ -222,6 +232,8 @@ ERRORS = [
     (["empty"], "expected sha256 at the end"),
     (["nothing"], "no such file or directory"),
     (["short", "--skip-hash-check"], "it is truncated"),
+    (["store"], "expected sha256 at the end"),
+    (["short-store", "--skip-hash-check"], "is truncated"),
     (["text", "--skip-hash-check"], "is not an etcd snapshot"),
     (["empty", "--skip-hash-check"], "is not an etcd snapshot"),
     (["good", "--data-dir", "used"], "holds other files"),

@@ -55,7 +55,7 @@ def test_a_store_without_its_free_last_pages_is_opened(environment: lmdb.Environ
         txn.delete(b"c")
     allocated = (environment.info()["last_pgno"] + 1) * PAGE_BYTES
     assert store(environment).stat().st_size < allocated
-    check_length(str(store(environment)))
+    assert check_length(str(store(environment)))
     cut = tmp_path / "cut"
     shutil.copyfile(store(environment), cut)
     os.truncate(cut, 2 * PAGE_BYTES)
@@ -64,10 +64,10 @@ def test_a_store_without_its_free_last_pages_is_opened(environment: lmdb.Environ
 
 
 def test_other_files_are_left_to_lmdb(tmp_path: Path) -> None:
-    check_length(str(tmp_path / "missing"))
+    assert not check_length(str(tmp_path / "missing"))
     for content in (b"", b"text", b"x" * 3 * PAGE_BYTES):
         (tmp_path / "other").write_bytes(content)
-        check_length(str(tmp_path / "other"))
+        assert not check_length(str(tmp_path / "other"))
 
 
 @pytest.mark.parametrize("size", [28, 88, 200, PAGE_BYTES + 28])
