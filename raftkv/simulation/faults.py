@@ -343,7 +343,7 @@ class Nemesis(StagedFaults):
         """Defragment a store, which flushes it, and sometimes cut the power at the same time.
 
         The next member that receives a snapshot defragments just before it installs the snapshot. Soon afterwards it
-        loses power, or its disk stalls and the leader dies, so that it would campaign.
+        loses power, or its disk stalls and it is cut off, so that it would campaign.
         """
         cluster, number = self._cluster, self._any(rng)
         process = cluster.process(number)
@@ -358,9 +358,10 @@ class Nemesis(StagedFaults):
             which = rng.random()
             if which < 0.6:
                 cluster.scheduler.after(0.05 + rng.random(), cluster.kill_and_restart, receiver.number, 0.5)
-            elif which < 0.9 and (leader := cluster.leader()) is not None:
-                cluster.scheduler.after(0.0, cluster.kill_and_restart, leader.number, 0.5)
-                receiver.machine.stall(3 * self._election)
+            elif which < 0.9 and not self._healed:
+                # A stalled member waits for up to five election timeouts before it campaigns.
+                self._cut(self._links(receiver.number), 6 * self._election)
+                receiver.machine.stall(6 * self._election)
 
         for machine in cluster.machines:
             machine.on_snapshot_received.arm(received)
