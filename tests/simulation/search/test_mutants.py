@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim
 
 pytestmark = pytest.mark.plain_python("mutants replace methods")
@@ -13,34 +14,66 @@ CHANGES = (
     "leader-transfer,member-changes"
 )
 GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partition,slow-disk"
+QUICKLY_FOUND = [
+    ("does-not-persist-votes", 40, "crash-after-vote", ("I6",)),
+    ("proposes-twice", 40, None, ("I21",)),
+    ("leases-expire-early", 40, None, ("I16",)),
+    ("renews-expired-leases", 120, None, ("I16",)),
+    ("leaks-uncommitted-bytes", 30, "overload,isolation,crash", ("I17", "I23")),
+    ("leaks-inflight-bytes", 30, "overload,isolation,crash", ("I23",)),
+    ("defragments-without-applied-index", 120, "defragmentation,isolation,crash", ("I5", "I24")),
+    ("role-changes-keep-applied-index", 120, "defragmentation,isolation,crash", ("I5", "I24")),
+    ("defragments-over-snapshot", 120, "defragmentation,isolation,crash", ("I5", "I24")),
+    ("campaigns-before-installing-snapshot", 200, "defragmentation,isolation,crash", ("I10",)),
+    ("snapshots-keep-old-users", 120, "defragmentation,isolation,crash", ("I5",)),
+    ("commits-old-terms-by-counting", 100, "short-terms", ("I4", "I5")),
+    ("ignores-stale-messages", 100, "lost-campaign", ("I17", "I23")),
+    ("renews-without-quorum", 100, "paused-leader", ("I16",)),
+    ("counts-replaced-writes", 100, "replaced-write", ("I9",)),
+    ("concurrent-member-changes", 100, "partitioned-change", ("I1", "I4", "I5")),
+    ("campaigns-with-unapplied-members", 100, "partitioned-change", ("I1", "I4", "I5")),
+    ("stalled-leaders-keep-leading", 20, "long-stall", ("I27",)),
+    ("hands-over-to-slow-disks", 20, "long-stall", ("I27",)),
+    ("hands-over-without-quorum", 40, "long-stall", ("I27",)),
+    ("accepts-removed-members", 40, CHANGES, ("I10", "I23")),
+    ("ignores-announced-addresses", 40, "address-changes,crash,isolation", ("I23",)),
+    ("snapshots-keep-old-members", 40, CHANGES, ("I5", "I10", "I24")),
+]
+"""Mutants with the maximum number of seeds, the fault types and the guarantees that may be violated."""
+OTHERS = {
+    "acknowledges-before-fsync": None,
+    "sends-votes-before-fsync": None,
+    "truncates-damaged-records": None,
+    "refuses-torn-writes": None,
+    "votes-for-outdated-logs": None,
+    "truncates-matching-suffix": None,
+    "accepts-mismatched-appends": None,
+    "heartbeats-commit-too-much": None,
+    "reads-without-quorum": None,
+    "late-responses-confirm-reads": "paused-leader",
+    "reads-before-first-commit": None,
+    "reads-before-applying": None,
+    "applied-index-ahead": None,
+    "revision-not-persisted": None,
+    "skips-between-pages": None,
+    "stale-applied-index-after-snapshot": None,
+    "unchecked-txn-ranges": None,
+    "progress-overtakes-events": "slow-cpu,client-partition",
+    "future-watches-start-early": None,
+    "watches-skip-snapshot": None,
+    "silent-gaps-after-compaction": None,
+    "new-leaders-do-not-extend-leases": None,
+    "locks-for-expired-leases": None,
+    "promotes-unstarted-learners": None,
+    "retries-failed-fsync": None,
+    "accepts-old-lease-expiries": None,
+    "inconsistent-range-slices": None,
+    "compaction-drops-deletions": None,
+}
+"""The other mutants, with their fault types. None: the seed draws them."""
 
 
-@pytest.mark.parametrize(
-    ("mutant", "seeds", "faults", "guarantees"),
-    [
-        ("does-not-persist-votes", 40, "crash-after-vote", ("I6",)),
-        ("proposes-twice", 40, None, ("I21",)),
-        ("leases-expire-early", 40, None, ("I16",)),
-        ("renews-expired-leases", 120, None, ("I16",)),
-        ("leaks-uncommitted-bytes", 30, "overload,isolation,crash", ("I17", "I23")),
-        ("leaks-inflight-bytes", 30, "overload,isolation,crash", ("I23",)),
-        ("defragments-without-applied-index", 120, "defragmentation,isolation,crash", ("I5", "I24")),
-        ("role-changes-keep-applied-index", 120, "defragmentation,isolation,crash", ("I5", "I24")),
-        ("snapshots-keep-old-users", 120, "defragmentation,isolation,crash", ("I5",)),
-        ("commits-old-terms-by-counting", 100, "short-terms", ("I4", "I5")),
-        ("ignores-stale-messages", 100, "lost-campaign", ("I17", "I23")),
-        ("renews-without-quorum", 100, "paused-leader", ("I16",)),
-        ("counts-replaced-writes", 100, "replaced-write", ("I9",)),
-        ("concurrent-member-changes", 100, "partitioned-change", ("I1", "I4", "I5")),
-        ("campaigns-with-unapplied-members", 100, "partitioned-change", ("I1", "I4", "I5")),
-        ("stalled-leaders-keep-leading", 20, "long-stall", ("I27",)),
-        ("hands-over-to-slow-disks", 20, "long-stall", ("I27",)),
-        ("hands-over-without-quorum", 40, "long-stall", ("I27",)),
-        ("accepts-removed-members", 40, CHANGES, ("I10", "I23")),
-        ("ignores-announced-addresses", 40, "address-changes,crash,isolation", ("I23",)),
-        ("snapshots-keep-old-members", 40, CHANGES, ("I5", "I10", "I24")),
-    ],
-)
+@pytest.mark.parametrize(("mutant", "seeds", "faults", "guarantees"), QUICKLY_FOUND)
 def test_a_known_bug_is_found(mutant: str, seeds: int, faults: str | None, guarantees: tuple[str, ...]) -> None:
     arguments = () if faults is None else ("--faults", faults)
     done = sim("--seeds", str(seeds), "--seconds", "10", "--jobs", "1", *arguments, mutant=mutant)
@@ -57,3 +90,20 @@ def test_promoted_learners_that_do_not_vote_are_found_in_small_clusters() -> Non
     done = sim("--seeds", "40", *arguments, mutant="promoted-learners-do-not-vote")
     assert done.returncode == 1, done.stderr
     assert "I23" in done.stderr
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("mutant", OTHERS)
+def test_every_other_known_bug_is_found(mutant: str) -> None:
+    faults = OTHERS[mutant]
+    arguments = ("--seconds", "8") if faults is None else ("--seconds", "10", "--faults", faults)
+    done = sim("--seeds", "2000", "--jobs", "1", *arguments, mutant=mutant)
+    assert done.returncode == 1, done.stderr
+    (found,) = json.loads(done.stdout)["violations"]
+    assert sim("--seed", str(found["seed"]), *arguments).returncode == 0, "the seed also fails without the mutant"
+
+
+def test_every_mutant_is_searched_for() -> None:
+    """docs/guarantees.md says why `accepts-concurrent-snapshots` cannot be found."""
+    searched = {*(mutant for mutant, *_ in QUICKLY_FOUND), *OTHERS, "promoted-learners-do-not-vote"}
+    assert set(MUTANTS) - searched == {"accepts-concurrent-snapshots"}
