@@ -127,7 +127,8 @@ def test_a_transfer_is_abandoned_when_its_sender_fails() -> None:
                 while not (sinks and sinks[0].data):
                     await asyncio.sleep(0.01)
                 raise OSError("the disk of the sender fails")
-            return await read(offset, length)
+            # `length` grows with the time that has passed, and may cover the whole file.
+            return await read(offset, snapshot.CHUNK_BYTES)
 
         with pytest.raises(OSError, match="of the sender"):
             await send_snapshot(url, (), MESSAGE, len(FILE), stall, bytes_per_second=FAST)
