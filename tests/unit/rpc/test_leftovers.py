@@ -52,12 +52,13 @@ TALKS: dict[str, tuple[ASGIApp, bytes, bool]] = {
 @pytest.fixture
 def garbage() -> Iterator[list[object]]:
     """Return the list of objects that only the garbage collector could free, which is filled by `gc.collect`."""
-    gc.collect()
+    # Objects of earlier tests may become garbage at any time, for example when a thread ends. They must not count.
+    gc.freeze()
     gc.set_debug(gc.DEBUG_SAVEALL)
     yield gc.garbage
     gc.set_debug(0)
     gc.garbage.clear()
-    gc.collect()
+    gc.unfreeze()
 
 
 @pytest.mark.parametrize("name", TALKS)
