@@ -5,6 +5,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 RUNS := $(VENV)/runs
 READY := $(VENV)/ready
+PROTOC := $(VENV)/protoc
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 COMPILED_TREE := build/compiled
 SIMULATOR_TREE := build/simulator
@@ -52,8 +53,9 @@ help:
 	@echo "make clean              delete the virtual environment and all build results"
 
 # Use $(PYTHON) if set, otherwise the newest version that runs: a pyenv shim may exist without working.
+# Python 3.15 comes last, because lmdb has no wheel for it and needs a C compiler there.
 $(VENV)/bin/python:
-	@for python in $(or $(PYTHON),python3.13 python3.12 python3.11 python3); do \
+	@for python in $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3.15 python3); do \
 		$$python -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && break; python=; \
 	done; \
 	test -n "$$python" || { echo "raftkv needs Python 3.11 or later with venv, and $(or $(PYTHON:%=% is not),none was found). Install it," \
@@ -71,6 +73,17 @@ $(RUNS): requirements/run.lock pyproject.toml | $(VENV)/bin/python
 $(READY): requirements/dev.lock pyproject.toml $(RUNS)
 	@echo "installing the development tools into $(VENV) …"
 	@$(PIP) --no-compile --require-hashes -r requirements/dev.lock
+	@touch $@
+
+# The oldest supported protoc. It needs an older protobuf than the other tools, and has no wheels after Python 3.13.
+$(PROTOC)/ready: requirements/protoc.lock | $(RUNS)
+	@echo "installing protoc into $(PROTOC) …"
+	@for python in $(BIN)/python python3.13 python3.12 python3.11 python3; do \
+		$$python -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))' 2>/dev/null && break; python=; \
+	done; \
+	test -n "$$python" || { echo "protoc needs Python 3.11, 3.12 or 3.13, and none was found. Install one of them" >&2; exit 1; }; \
+	$$python -m venv --clear --without-pip $(PROTOC)
+	@$(BIN)/python -m pip --python $(PROTOC) install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
 	@touch $@
 
 # The compiled wheel and its unpacked files, rebuilt when a source changes.
@@ -167,7 +180,7 @@ bench-compare: $(READY)
 	@exec $(BIN)/python -m benchmarks.compare $(or $(A),HEAD) $(or $(B),.) $(ARGS)
 
 # What `make lint` and `make check` share.
-static: $(READY)
+static: $(READY) $(PROTOC)/ready
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
@@ -195,7 +208,7 @@ docs: $(READY)
 screenshots: $(READY)
 	@$(BIN)/python -m tests.ui.screenshots
 
-proto: $(READY)
+proto: $(READY) $(PROTOC)/ready
 	@$(BIN)/python scripts/proto.py
 
 sync-client: $(READY)
@@ -210,6 +223,9 @@ lock: $(READY)
 	@$(COMPILE) --extra dev --extra build pyproject.toml -o requirements/dev.lock
 	@$(COMPILE) --extra build -c requirements/dev.lock pyproject.toml -o requirements/run.lock
 	@printf '%s\n' setuptools mypy types-protobuf | $(COMPILE) -c requirements/dev.lock - -o requirements/build.lock
+	@$(BIN)/python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["dependencies"], sep="\n")' \
+		<pyproject.toml | sed 's/>=/==/' | $(COMPILE) - -o requirements/lowest.lock
+	@$(COMPILE) --group protoc -o requirements/protoc.lock
 	@echo 'pip-audit>=2.9' | $(COMPILE) - -o requirements/audit.lock
 
 clean:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 DIRECTORIES = ("raftkv", "cli", "benchmarks", "scripts", "tests")
-GENERATED = ROOT / "raftkv" / "pb"
+GENERATED = "raftkv/pb/*_pb2.py"
 
 FORBIDDEN = {
     r"^(Args|Arguments|Parameters|Attributes|Returns|Yields|Note|Notes):|^:(param|returns?|raises?)\b": (
@@ -51,7 +51,7 @@ def main() -> int:
         f"{path.relative_to(ROOT)}:{first + number}: {remedy}"
         for directory in DIRECTORIES
         for path in sorted((ROOT / directory).rglob("*.py"))
-        if GENERATED not in path.parents
+        if not path.match(GENERATED)
         for first, text in docstrings(path.read_text(encoding="utf-8"))
         for number, remedy in problems(text)
     ]

@@ -7,11 +7,11 @@ import base64
 from functools import cache
 from typing import Any
 
-from google.protobuf import descriptor_pool
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.observe.enum_names import enum_name
+from raftkv.pb.descriptors import POOL
 
 _RECORDED = frozenset(
     (
@@ -38,7 +38,7 @@ Fields = dict[str, object]
 def request_type(path: str) -> type[Message]:
     """Return the class of an RPC's request, by its path `/SERVICE/METHOD`."""
     service, method = path[1:].split("/")
-    found = descriptor_pool.Default().FindServiceByName(service).FindMethodByName(method)
+    found = POOL.FindServiceByName(service).FindMethodByName(method)
     return GetMessageClass(found.input_type)
 
 

@@ -4,8 +4,6 @@ import inspect
 import re
 import time
 
-from google.protobuf import descriptor_pool
-
 from raftkv.api.access import check_access_rules
 from raftkv.api.audit import with_audit
 from raftkv.api.audit_log import AuditLog
@@ -21,6 +19,7 @@ from raftkv.api.messages import RequestLimits
 from raftkv.api.rate_limits import EXCLUDED_FROM_TOTAL, with_rate_limit
 from raftkv.api.watch import WatchService
 from raftkv.config import Config
+from raftkv.pb.descriptors import POOL
 from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Method, health, reflection
 from raftkv.rpc.rate_limits import RateLimiter
@@ -69,7 +68,7 @@ def _methods(name: str, service: object) -> dict[str, Method]:
     streams are cancelled when the client disconnects or the server stops. Lock and Campaign may wait indefinitely.
     """
     methods = {}
-    for rpc in descriptor_pool.Default().FindServiceByName(name).methods:
+    for rpc in POOL.FindServiceByName(name).methods:
         handler = getattr(service, re.sub("(?<=[a-z])(?=[A-Z])", "_", rpc.name).lower())
         if rpc.client_streaming:
             method = Method.bidi(handler)

@@ -24,6 +24,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.gateway.json_text import InvalidJson, Number, dumps, parse_first_value
+from raftkv.pb.descriptors import is_repeated
 from raftkv.wire import LENGTH_DELIMITED, split_tag
 
 M = TypeVar("M", bound=Message)
@@ -68,19 +69,19 @@ def _pieces(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
     separator = b""
     for number, runs in groupby(_runs(encoded), key=lambda run: run[0]):
         field = kind.DESCRIPTOR.fields_by_number[number]
-        name = b'"%b":%b' % (field.name.encode(), b"[" if field.is_repeated else b"")
+        name = b'"%b":%b' % (field.name.encode(), b"[" if is_repeated(field) else b"")
         for index, (_, run) in enumerate(runs):
             if len(run) > PIECE_BYTES and field.message_type is not None:
                 value = _pieces(GetMessageClass(cast(Descriptor, field.message_type)), run[_field(run, 0)[1] :])
             elif (whole := encode(kind.FromString(bytes(run)))) != b"{}":
-                value = iter([whole[1 + len(name) : -2 if field.is_repeated else -1]])
+                value = iter([whole[1 + len(name) : -2 if is_repeated(field) else -1]])
             else:
                 # The field has its default value.
                 continue
             yield separator if index else separator + name
             yield from value
             separator = b","
-        if field.is_repeated:
+        if is_repeated(field):
             yield b"]"
     yield b"}"
 
@@ -149,15 +150,15 @@ def _fill(message: Message, value: Any, depth: int) -> None:
         union = field.containing_oneof
         if union is not None and message.WhichOneof(union.name):
             raise InvalidJson(f'proto: error parsing "{name}", oneof {union.full_name} is already set')
-        if field.is_repeated and type(item) is not list:
+        if is_repeated(field) and type(item) is not list:
             raise _unexpected(item)
         current = getattr(message, field.name)
         if field.message_type is not None:
-            for one in item if field.is_repeated else [item]:
-                inner = current.add() if field.is_repeated else current
+            for one in item if is_repeated(field) else [item]:
+                inner = current.add() if is_repeated(field) else current
                 inner.SetInParent()
                 _fill(inner, one, depth - 1)
-        elif field.is_repeated:
+        elif is_repeated(field):
             current.extend([known for one in item if (known := _scalar(field, one)) is not None])
         elif (known := _scalar(field, item)) is not None:
             setattr(message, field.name, known)

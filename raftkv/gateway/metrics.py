@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from functools import cache
 from itertools import chain
 
-from google.protobuf import descriptor_pool
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 from prometheus_client.core import Metric
 from prometheus_client.utils import floatToGoString
@@ -27,6 +26,7 @@ from raftkv.http import ServerLoad
 from raftkv.observe.enum_names import enum_name
 from raftkv.observe.histogram import Histogram
 from raftkv.pb import rpc_pb2
+from raftkv.pb.descriptors import POOL
 from raftkv.peer import PeerTransport
 from raftkv.raft import Role
 from raftkv.replica.timings import TransferTimings
@@ -312,11 +312,11 @@ def _labels(path: str) -> dict[str, str]:
     """Return the labels of a method. The type is the declared one; some methods are served as another type."""
     _, service, name = path.split("/")
     try:
-        method = descriptor_pool.Default().FindMethodByName(f"{service}.{name}")
+        method = POOL.FindMethodByName(f"{service}.{name}")
         kinds = ("unary", "server_stream", "client_stream", "bidi_stream")
         kind = kinds[2 * method.client_streaming + method.server_streaming]
     except KeyError:
-        # Server reflection is also served under its v1alpha name, which has no descriptor here.
+        # Server reflection is also served under its v1 name, which has no descriptor here.
         kind = "bidi_stream"
     return {"grpc_type": kind, "grpc_service": service, "grpc_method": name}
 

@@ -2,8 +2,7 @@ from raftkv.pb import rpc_pb2 as _rpc_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable, Mapping as _Mapping
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -67,7 +66,7 @@ class Caller(_message.Message):
     user: str
     revision: int
     member: bool
-    def __init__(self, user: _Optional[str] = ..., revision: _Optional[int] = ..., member: _Optional[bool] = ...) -> None: ...
+    def __init__(self, user: _Optional[str] = ..., revision: _Optional[int] = ..., member: bool = ...) -> None: ...
 
 class LogIn(_message.Message):
     __slots__ = ("name", "token_prefix", "revision")

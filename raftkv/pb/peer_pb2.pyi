@@ -3,8 +3,7 @@ from raftkv.pb import rpc_pb2 as _rpc_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Iterable as _Iterable, Mapping as _Mapping
-from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -86,7 +85,7 @@ class Acquaintance(_message.Message):
     TOOK_PART_FIELD_NUMBER: _ClassVar[int]
     blank: bool
     took_part: bool
-    def __init__(self, blank: _Optional[bool] = ..., took_part: _Optional[bool] = ...) -> None: ...
+    def __init__(self, blank: bool = ..., took_part: bool = ...) -> None: ...
 
 class MessageBatch(_message.Message):
     __slots__ = ("messages",)
@@ -152,7 +151,7 @@ class RequestVote(_message.Message):
     last_log_term: int
     pre_vote: bool
     transfer: bool
-    def __init__(self, last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: _Optional[bool] = ..., transfer: _Optional[bool] = ...) -> None: ...
+    def __init__(self, last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., transfer: bool = ...) -> None: ...
 
 class RequestVoteResponse(_message.Message):
     __slots__ = ("granted", "pre_vote")
@@ -160,7 +159,7 @@ class RequestVoteResponse(_message.Message):
     PRE_VOTE_FIELD_NUMBER: _ClassVar[int]
     granted: bool
     pre_vote: bool
-    def __init__(self, granted: _Optional[bool] = ..., pre_vote: _Optional[bool] = ...) -> None: ...
+    def __init__(self, granted: bool = ..., pre_vote: bool = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("prev_log_index", "prev_log_term", "entries", "commit", "silent")
@@ -174,7 +173,7 @@ class AppendEntries(_message.Message):
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     commit: int
     silent: bool
-    def __init__(self, prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., commit: _Optional[int] = ..., silent: _Optional[bool] = ...) -> None: ...
+    def __init__(self, prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., commit: _Optional[int] = ..., silent: bool = ...) -> None: ...
 
 class AppendEntriesResponse(_message.Message):
     __slots__ = ("rejected", "index", "hint_index", "hint_term")
@@ -186,7 +185,7 @@ class AppendEntriesResponse(_message.Message):
     index: int
     hint_index: int
     hint_term: int
-    def __init__(self, rejected: _Optional[bool] = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ...) -> None: ...
+    def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("commit", "context")
@@ -204,7 +203,7 @@ class HeartbeatResponse(_message.Message):
     context: bytes
     disk_ticks: int
     stalled_recently: bool
-    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: _Optional[bool] = ...) -> None: ...
+    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ...) -> None: ...
 
 class InstallSnapshot(_message.Message):
     __slots__ = ("metadata",)

@@ -3,8 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 
-from grpc_health.v1 import health_pb2
-
+from raftkv.pb import health_pb2
 from raftkv.rpc.framing import decode
 from raftkv.rpc.method import Context, Method
 from raftkv.status import Code, StatusError
@@ -16,22 +15,22 @@ POLL_SECONDS = 1.0
 def methods(serving: Callable[[], bool]) -> dict[str, Method]:
     """Return the methods of the service; `serving` returns whether the server can handle calls now."""
 
-    def state() -> int:
-        return int(_Response.SERVING if serving() else _Response.NOT_SERVING)
+    def state() -> _Response.ServingStatus:
+        return _Response.SERVING if serving() else _Response.NOT_SERVING
 
     async def check(request: bytes, context: Context) -> bytes:
         if decode(health_pb2.HealthCheckRequest, request).service:
             raise StatusError(Code.NOT_FOUND, "unknown service")
-        return bytes(_Response(status=state()).SerializeToString())
+        return _Response(status=state()).SerializeToString()
 
     async def list_all(request: bytes, context: Context) -> bytes:
-        return bytes(health_pb2.HealthListResponse(statuses={"": _Response(status=state())}).SerializeToString())
+        return health_pb2.HealthListResponse(statuses={"": _Response(status=state())}).SerializeToString()
 
     async def watch(request: bytes, context: Context) -> AsyncIterator[bytes]:
         known = not decode(health_pb2.HealthCheckRequest, request).service
         last = None
         while True:
-            current = state() if known else int(_Response.SERVICE_UNKNOWN)
+            current = state() if known else _Response.SERVICE_UNKNOWN
             if current != last:
                 last = current
                 yield _Response(status=current).SerializeToString()

@@ -2,10 +2,10 @@
 
 from collections.abc import AsyncIterator, Iterable
 
-from google.protobuf import descriptor_pool
 from google.protobuf.descriptor import FileDescriptor
-from grpc_reflection.v1alpha import reflection_pb2 as pb
 
+from raftkv.pb import reflection_pb2 as pb
+from raftkv.pb.descriptors import POOL
 from raftkv.rpc.framing import decode
 from raftkv.rpc.method import Context, Method
 from raftkv.rpc.requests import Incoming
@@ -13,7 +13,7 @@ from raftkv.status import Code
 
 
 def methods(services: Iterable[str]) -> dict[str, Method]:
-    """Return the methods of the service. `services` are full names, whose descriptors are in the default pool."""
+    """Return the methods of the service. `services` are full names, whose descriptors are in `POOL`."""
     names = sorted({*services, "grpc.reflection.v1alpha.ServerReflection"})
 
     async def info(requests: Incoming, context: Context) -> AsyncIterator[bytes]:
@@ -33,7 +33,7 @@ def _respond(request: pb.ServerReflectionRequest, names: list[str]) -> pb.Server
             case "list_services":
                 response.list_services_response.service.extend(pb.ServiceResponse(name=name) for name in names)
             case "file_by_filename":
-                _add_files(response, descriptor_pool.Default().FindFileByName(request.file_by_filename))
+                _add_files(response, POOL.FindFileByName(request.file_by_filename))
             case "file_containing_symbol":
                 _add_files(response, _file_with(request.file_containing_symbol))
             case _:
@@ -47,11 +47,10 @@ def _respond(request: pb.ServerReflectionRequest, names: list[str]) -> pb.Server
 
 def _file_with(symbol: str) -> FileDescriptor:
     """Return the file that defines a message, enum, service or method. The pool does not treat methods as symbols."""
-    pool = descriptor_pool.Default()
     try:
-        return pool.FindFileContainingSymbol(symbol)
+        return POOL.FindFileContainingSymbol(symbol)
     except KeyError:
-        return pool.FindMethodByName(symbol).containing_service.file
+        return POOL.FindMethodByName(symbol).containing_service.file
 
 
 def _add_files(response: pb.ServerReflectionResponse, file: FileDescriptor) -> None:

@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 import grpc
 import pytest
-from google.protobuf import descriptor_pool
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
@@ -22,6 +21,7 @@ from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
+from raftkv.pb.descriptors import POOL
 from raftkv.status import GO_NAMES, Code
 from tests.cluster.audit_log import await_line, lines
 from tests.support.certificates import Authority
@@ -233,7 +233,7 @@ class Member:
     def call(self, path: str, request: Message, token: str = "") -> tuple[str, Message | None]:
         """Make a call, and return its status code and first response."""
         service, _, name = path[1:].partition("/")
-        method = descriptor_pool.Default().FindServiceByName(service).FindMethodByName(name)
+        method = POOL.FindServiceByName(service).FindMethodByName(name)
         metadata = (("token", token),) if token else ()
         with grpc.secure_channel(self.process.endpoint, self._credentials) as channel:
             answers = channel.stream_stream(path)(iter([request.SerializeToString()]), timeout=60, metadata=metadata)

@@ -4,22 +4,21 @@ import re
 from pathlib import Path
 
 import pytest
-from google.protobuf import descriptor_pool
 from google.protobuf.descriptor import FieldDescriptor
 
 from raftkv.pb import auth_pb2, kv_pb2, log_pb2, peer_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
+from raftkv.pb.descriptors import POOL, is_repeated
 
 MODULES = (auth_pb2, kv_pb2, log_pb2, peer_pb2, rpc_pb2, v3election_pb2, v3lock_pb2)
 EXPECTED = (Path(__file__).parent / "data" / "etcd_api.txt").read_text().splitlines()
 PROTO = Path(__file__).parents[2] / "proto"
-POOL = descriptor_pool.Default()
 
 
 def describe(field: FieldDescriptor) -> str:
     names = {value: name[5:].lower() for name, value in vars(FieldDescriptor).items() if name.startswith("TYPE_")}
     kind = field.message_type or field.enum_type
     text = kind.full_name if kind else names[field.type]
-    text = f"repeated {text}" if field.is_repeated else text
+    text = f"repeated {text}" if is_repeated(field) else text
     oneof = f" oneof {field.containing_oneof.name}" if field.containing_oneof else ""
     return f"field {field.full_name} {field.number} {text}{oneof}"
 

@@ -22,6 +22,7 @@ from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import FrameError, decompress
 from raftctl.kubernetes.quantity import canonical
 from raftctl.kubernetes.schema import RELEASE, Field, fields, message_class
+from raftkv.pb.descriptors import is_repeated
 
 PROTOBUF = b"k8s\0"
 """First bytes of an object stored as protobuf. A runtime.Unknown message follows, which wraps the object's own."""
@@ -146,7 +147,7 @@ def _converter(message: Descriptor) -> Convert:
     if known is not None:
         return known
     described = fields(message)
-    if described and described[0].inline and described[0].descriptor.is_repeated:
+    if described and described[0].inline and is_repeated(described[0].descriptor):
         return lambda value: [_text(item) for item in value.items]
     rules: dict[FieldDescriptor, tuple[str, Convert | None, bool]] = {}
     defaults: list[tuple[str, Callable[[], Any]]] = []
@@ -169,7 +170,7 @@ def _converter(message: Descriptor) -> Convert:
     # Stored before the fields are converted, because a type can contain itself.
     _converters[message] = convert
     for field in described:
-        struct = field.message is not None and not field.descriptor.is_repeated
+        struct = field.message is not None and not is_repeated(field.descriptor)
         omitted_if_empty = field.omit_zero or (field.omit_empty and not field.pointer and not struct)
         change = _field_converter(field)
         rules[field.descriptor] = ("" if field.inline else field.json_name, change, omitted_if_empty)
@@ -185,7 +186,7 @@ def _field_converter(field: Field) -> Convert | None:
         inner = _field_converter(fields(field.message)[1]) or _same
         return lambda items: {_text(key): inner(value) for key, value in items.items()}
     one = _converter(field.message) if field.message is not None else _SCALARS.get(field.descriptor.type)
-    if not field.descriptor.is_repeated:
+    if not is_repeated(field.descriptor):
         return one
     return list if one is None else lambda items: [one(item) for item in items]
 
@@ -193,7 +194,7 @@ def _field_converter(field: Field) -> Convert | None:
 def _default(field: Field, change: Convert | None) -> Callable[[], Any]:
     """Return a function that creates the value to show for an unset field."""
     descriptor = field.descriptor
-    if field.pointer or descriptor.is_repeated or descriptor.type == FieldDescriptor.TYPE_BYTES:
+    if field.pointer or is_repeated(descriptor) or descriptor.type == FieldDescriptor.TYPE_BYTES:
         return lambda: None
     if field.message is None:
         return lambda: descriptor.default_value

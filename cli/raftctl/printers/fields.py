@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 from raftctl import golang
 from raftctl.printers import Printer, write_line
 from raftkv.observe.enum_names import enum_name
+from raftkv.pb.descriptors import is_repeated
 
 _ORDER = {
     "DowngradeInfo": "targetVersion enabled",
@@ -69,7 +70,7 @@ class FieldsPrinter(Printer):
                 yield f'"Endpoint" : {_text(endpoint)}'
                 continue
             field = message.DESCRIPTOR.fields_by_name[name]
-            values = getattr(message, name) if field.is_repeated else [getattr(message, name)]
+            values = getattr(message, name) if is_repeated(field) else [getattr(message, name)]
             if field.message_type is not None:
                 if (name == "prev_kv" or field.containing_oneof) and not message.HasField(name):
                     continue

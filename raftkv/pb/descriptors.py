@@ -1,0 +1,30 @@
+"""The descriptor pool of all messages in `raftkv.pb`.
+
+protobuf's default pool is shared by the whole process and accepts each full name once. Other etcd packages register
+etcd's names there, so raftkv leaves it alone (docs/decisions/0023-raftkv-installs-beside-other-packages.md).
+"""
+
+from typing import Any, Final
+
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+
+POOL: Final = DescriptorPool()
+"""The descriptors of the generated modules that have been imported."""
+
+# protobuf 6.31 added `is_repeated`, and protobuf 7 removed `label`.
+_HAS_IS_REPEATED: Final = hasattr(FieldDescriptor, "is_repeated")
+
+
+def message_class(descriptor: Descriptor, module: str) -> type[Message]:
+    """Return the class of a message for the generated module named `module`, where pickle will look for it."""
+    built = GetMessageClass(descriptor)
+    built.__module__ = module
+    return built
+
+
+def is_repeated(field: Any) -> bool:
+    """Return whether a `FieldDescriptor` describes a list or a map, with any supported version of protobuf."""
+    return bool(field.is_repeated if _HAS_IS_REPEATED else field.label == FieldDescriptor.LABEL_REPEATED)
