@@ -1,6 +1,6 @@
 """The `raftkv` command: read the settings, run a member, and wait for signals.
 
-Exit status: 0 after a clean stop, 1 if the member could not start or failed.
+Exit status: 0 after a clean stop, 1 if the member could not start or failed. See `raftkv.streams` for lost output.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ from raftkv.config.help import help_text, versions
 from raftkv.config.tls import tls_warnings
 from raftkv.observe import failpoints, logs, systemd
 from raftkv.observe.build_info import VERSION
+from raftkv.streams import run_command
 
 if TYPE_CHECKING:
     from raftkv.member import Member
@@ -40,7 +41,10 @@ WAL_USAGE = (
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command with these arguments, by default those of the process, and return its exit status."""
-    arguments = sys.argv[1:] if argv is None else argv
+    return run_command(lambda: _main(sys.argv[1:] if argv is None else argv), prefix="raftkv: ")
+
+
+def _main(arguments: Sequence[str]) -> int:
     if arguments and arguments[0] in COMMANDS:
         return COMMANDS[arguments[0]].run(arguments[1:])
     try:
@@ -95,17 +99,8 @@ def _refuse(problem: object) -> int:
 
 
 def _print(text: str) -> int:
-    try:
-        print(text, flush=True)
-    except BrokenPipeError:
-        return _reader_gone()
+    print(text)
     return 0
-
-
-def _reader_gone() -> int:
-    """Discard further output after the reader has closed the pipe. Python would fail again when it flushes at exit."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    return 1
 
 
 def _wal(arguments: Sequence[str]) -> int:
@@ -120,9 +115,6 @@ def _wal(arguments: Sequence[str]) -> int:
     inner = os.path.join(member_directory(arguments[1]), "wal")
     try:
         problem = dump(inner if os.path.isdir(inner) else arguments[1], sys.stdout)
-        sys.stdout.flush()
-    except BrokenPipeError:
-        return _reader_gone()
     except OSError as error:
         problem = f"cannot read {error.filename}: {(error.strerror or str(error)).lower()}"
     return 0 if problem is None else _refuse(problem)

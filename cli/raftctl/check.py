@@ -242,11 +242,10 @@ def _resident_bytes(endpoint: str, when: str) -> float:
     ):
         if found := _MEMORY.search(answer.read().decode()):
             return float(found[1])
-    print(f"FAIL: Could not read process_resident_memory_bytes {when} the put operations.", flush=True)
+    print(f"FAIL: Could not read process_resident_memory_bytes {when} the put operations.")
     sys.exit(ERROR)
 
 
 def _end(passed: bool) -> None:
     if not passed:
-        sys.stdout.flush()
         sys.exit(ERROR)

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import os
 import signal
-import sys
 from collections.abc import Coroutine, Sequence
 from typing import Any, TypeVar
 
@@ -53,7 +52,6 @@ async def _lock(client: AsyncClient, name: str, command: Sequence[str], ttl: int
         if not response.kvs:
             raise Failure(_EXPIRED)
         printer.keys(response)
-        sys.stdout.flush()
         await first(stop.asked, held.lost)
         if not stop.asked.is_set():
             raise Failure(_EXPIRED)
@@ -114,7 +112,6 @@ async def _campaign(client: AsyncClient, name: bytes, value: bytes, printer: Pri
     async with client, client.election(name) as election:
         await stop.unless(election.campaign(value))
         printer.keys(await client.range(election.key))
-        sys.stdout.flush()
         await first(stop.asked, election.lease.lost)
         if not stop.asked.is_set():
             raise Failure("leadership was lost: the lease expired")
@@ -126,7 +123,6 @@ async def _observe(client: AsyncClient, name: bytes, printer: Printer) -> None:
     async def show() -> None:
         async for leader in client.election(name).observe():
             printer.keys(rpc_pb2.RangeResponse(header=leader.header, kvs=[leader.kv]))
-            sys.stdout.flush()
 
     async with client:
         with contextlib.suppress(asyncio.CancelledError):

@@ -1,8 +1,10 @@
 """put, get, del, compaction."""
 
+import contextlib
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from functools import partial
 from typing import Any, BinaryIO
 
 import click
@@ -13,6 +15,7 @@ from raftctl.flags import INT, Command, switch
 from raftctl.golang import raw
 from raftctl.printers import Printer
 from raftctl.progress import waiting
+from raftctl.ranges import Range, fetch
 from raftctl.session import MESSAGE_FORMATS, session
 from raftkv.client.requests import DELETE_RANGE, PUT, range_rpc
 from raftkv.pb import rpc_pb2
@@ -142,7 +145,7 @@ def range_request(
         if 0 < most < least:
             raise Failure(f"--min-{kind}-rev {least} is greater than --max-{kind}-rev {most}", BAD_FEATURE)
     sort_order, target = ORDERS[order.upper()], TARGETS[sort_by.upper()]
-    # Ranges are in ascending order of keys anyway, and a request without an order can be streamed.
+    # Ranges are in ascending order of keys anyway, and a request without an order can be paged.
     plain = target == "KEY" and sort_order == "ASCEND"
     return rpc_pb2.RangeRequest(
         key=first,
@@ -191,8 +194,8 @@ def is_serializable(consistency: str) -> bool:
 def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None:
     """Print a key or a range of keys.
 
-    A range includes KEY and excludes RANGE_END. The simple output format fetches and prints it in pages, all at the
-    same revision.
+    A range includes KEY and excludes RANGE_END. It is read at one revision. A large range is kept in a temporary file
+    until it has been printed.
 
     \b
     Examples:
@@ -203,24 +206,11 @@ def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None
     """
     request = range_request(*words, **flags)
     printer = range_printer(request, value_only=print_value_only)
-    with session().client() as client:
-        if stream or (printer.streams and request.range_end and not request.count_only and _in_order(request)):
-            responses = client.range_stream(request) if stream else client.pages(request)
-            print_range(printer, request, responses if printer.streams else [_joined(responses)])
-        else:
-            print_range(printer, request, [client.call(range_rpc(request), request)])
-
-
-def _in_order(request: rpc_pb2.RangeRequest) -> bool:
-    kind = rpc_pb2.RangeRequest
-    return request.sort_target == kind.KEY and request.sort_order == kind.NONE
-
-
-def _joined(chunks: Iterable[rpc_pb2.RangeResponse]) -> rpc_pb2.RangeResponse:
-    response = rpc_pb2.RangeResponse()
-    for chunk in chunks:
-        response.MergeFrom(chunk)
-    return response
+    with contextlib.ExitStack() as stack:
+        with session().client() as client:
+            chunks = client.range_stream if stream else None
+            found = stack.enter_context(fetch(partial(client.call, range_rpc(request)), request, chunks))
+        print_range(printer, request, found)
 
 
 def range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer:
@@ -237,13 +227,12 @@ def range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer
     return printer
 
 
-def print_range(printer: Printer, request: rpc_pb2.RangeRequest, responses: Iterable[rpc_pb2.RangeResponse]) -> None:
-    """Print the response to a get, or its pages."""
+def print_range(printer: Printer, request: rpc_pb2.RangeRequest, found: Range) -> None:
+    """Print the response to a get."""
     if request.count_only:
-        for response in responses:
-            printer.answer(response, str(response.count))
+        printer.answer(found.summary, str(found.summary.count))
     else:
-        printer.pages(responses, one_key=not request.range_end)
+        printer.pages(found.summary, found.pages, one_key=not request.range_end)
 
 
 @click.command("del", cls=Command, arguments="KEY [RANGE_END]")

@@ -1,7 +1,5 @@
 """lease grant, revoke, timetolive, list, keep-alive."""
 
-import sys
-
 from raftctl import golang
 from raftctl.client_errors import failing
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, ERROR, Failure
@@ -119,6 +117,5 @@ def keep_alive(text: str, *, once: bool) -> None:
         responses = [client.lease_keep_alive_once(lease_id)] if once else client.lease_keep_alive(lease_id)
         for response in responses:
             printer.answer(response, f"lease {response.ID:016x} keepalived with TTL({response.TTL})")
-            sys.stdout.flush()
     if not once and session().form == "simple":
         write_line(f"lease {lease_id:016x} expired or revoked.")

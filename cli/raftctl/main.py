@@ -11,10 +11,11 @@ from typing import NamedTuple
 import click
 from click.shell_completion import get_completion_class
 
-from raftctl.failure import BROKEN_PIPE, INTERRUPTED, Failure
+from raftctl.failure import INTERRUPTED, Failure
 from raftctl.flags import GLOBAL_OPTIONS, CommandGroup, program_name
 from raftctl.session import Session
 from raftkv import ETCD_API_VERSION, __version__
+from raftkv.streams import run_command
 
 
 class CommandEntry(NamedTuple):
@@ -162,21 +163,15 @@ def main() -> None:
     """Run raftctl and exit."""
     # gRPC would log to stderr. It reads the variable when it is imported.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-    if "_RAFTCTL_COMPLETE" in os.environ:
-        raftctl.main(prog_name="raftctl")
-    try:
-        status = _run()
-        sys.stdout.flush()
-    except BrokenPipeError:
-        # Exit as if killed by SIGPIPE. The interpreter flushes stdout again at exit, which must not fail.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        status = BROKEN_PIPE
+    status = run_command(_run, prefix="Error: ")
     # The collection at exit would visit every imported object, which adds a fifth to a short command.
     gc.freeze()
     sys.exit(status)
 
 
 def _run() -> int:
+    if "_RAFTCTL_COMPLETE" in os.environ:
+        raftctl.main(prog_name="raftctl")
     session = Session()
     try:
         # click's own main() would exit with another status on a broken pipe.
@@ -188,7 +183,6 @@ def _run() -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except Failure as error:
-        sys.stdout.flush()
         # The environment variable of --debug may itself be invalid.
         with contextlib.suppress(Failure):
             if session["debug"]:

@@ -5,6 +5,7 @@ a revision have been written. A write whose outcome is unknown is repeated: writ
 else writes these keys, so repeating one has no further effect.
 """
 
+import contextlib
 import signal
 import sys
 import threading
@@ -17,13 +18,15 @@ import click
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, UINT, Command, switch
 from raftctl.golang import raw
+from raftctl.ranges import fetch
 from raftctl.session import session
-from raftkv.client import Client, ClientError, Unavailable
-from raftkv.client.requests import TXN
+from raftkv.client import Client, ClientError, Unavailable, Watch
+from raftkv.client.requests import RANGE, TXN
 from raftkv.observe.progress_bars import progress_bars
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.prefix import prefix_end
 from raftkv.status import Code
+from raftkv.streams import StreamError
 
 REPORT_SECONDS = 30.0
 BATCH_BYTES = 1 << 20
@@ -101,8 +104,10 @@ def _run(mirror: "Mirror", rev: int) -> None:
 
 
 def _report(mirror: "Mirror", ended: threading.Event) -> None:
-    while not ended.wait(REPORT_SECONDS):
-        print(mirror.changes, flush=True)
+    # The mirror goes on without its reports.
+    with contextlib.suppress(StreamError):
+        while not ended.wait(REPORT_SECONDS):
+            print(mirror.changes)
 
 
 class Mirror:
@@ -129,12 +134,10 @@ class Mirror:
             ClientError: a cluster refuses a request, or cannot be reached at the start.
         """
         self._sink.get(self._target or b"\0", serializable=True)
-        self._next_revision = revision if revision > 0 else self._copy(show) + 1
-        show(self._position())
-        # Progress notifications advance the position of a mirror whose keys do not change. Otherwise a compaction
-        # would overtake it, and it could not resume.
-        start = self._next_revision
-        with self._source.watch(self._first, self._end, start_revision=start, progress_notify=True) as watch:
+        self._next_revision = max(revision, 0)
+        with contextlib.ExitStack() as stack:
+            watch = self._watch(stack, revision) if revision > 0 else self._copy(stack, show)
+            show(self._position())
             for response in watch:
                 for revision, events in groupby(response.events, key=lambda event: event.kv.mod_revision):
                     self._follow(events)
@@ -142,6 +145,13 @@ class Mirror:
                 if not response.events:
                     self._next_revision = response.header.revision + 1
                 show(self._position())
+
+    def _watch(self, stack: contextlib.ExitStack, revision: int) -> Watch:
+        # Progress notifications advance the position of a mirror whose keys do not change. Otherwise a compaction
+        # would overtake it, and it could not resume.
+        watch = self._source.watch(self._first, self._end, start_revision=revision, progress_notify=True)
+        stack.enter_context(watch).ready()
+        return watch
 
     def _follow(self, events: Iterable[kv_pb2.Event]) -> None:
         """Write the changes of one revision."""
@@ -160,23 +170,27 @@ class Mirror:
         if self._next_revision:
             print(f"{self.changes} changes mirrored; resume with --rev {self._next_revision}", file=sys.stderr)
 
-    def _copy(self, show: Callable[[str], None]) -> int:
-        """Copy all keys as of one revision, and return that revision."""
-        revision, first = 0, self._first
+    def _copy(self, stack: contextlib.ExitStack, show: Callable[[str], None]) -> Watch:
+        """Copy all keys as of one revision, and return the watch of the later changes, which `stack` closes."""
+        with fetch(self._range, rpc_pb2.RangeRequest(key=self._first, range_end=self._end)) as found:
+            following = found.summary.header.revision + 1
+            # Before the writes, during which the source may compact this revision.
+            watch = self._watch(stack, following)
+            for page in found.pages:
+                self._put(page.kvs)
+                show(self._position())
+        self._next_revision = following
+        return watch
+
+    def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
+        """Fetch a page. After the first one, which has no revision, wait for a source that is unavailable."""
         while True:
-            request = rpc_pb2.RangeRequest(key=first, range_end=self._end, revision=revision)
             try:
-                for page in self._source.pages(request):
-                    revision = revision or page.header.revision
-                    self._put(page.kvs)
-                    show(self._position())
-                    if page.kvs:
-                        first = page.kvs[-1].key + b"\0"
-                return revision
+                return self._source.call(RANGE, request)
             except Unavailable:
-                if not revision:
+                if not request.revision:
                     raise
-                time.sleep(PAUSE_SECONDS)
+            time.sleep(PAUSE_SECONDS)
 
     def _put(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
         ops: list[rpc_pb2.RequestOp] = []

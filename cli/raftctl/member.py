@@ -93,7 +93,6 @@ def member_add(name: str, *more: str, peer_urls: str, learner: bool) -> None:
         'ETCD_INITIAL_CLUSTER_STATE="existing"',
     )
     if session().form == "simple":
-        sys.stdout.flush()
         command = f"raftkv --name {name} --initial-advertise-peer-urls {peer_urls} --initial-cluster-state existing"
         print(f"start it with: {command} --initial-cluster {cluster}", file=sys.stderr)
 

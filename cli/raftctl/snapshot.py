@@ -12,6 +12,7 @@ from raftctl import golang, kv
 from raftctl.client_errors import failing
 from raftctl.failure import BAD_ARGUMENTS, ERROR, NOT_SAVED, Failure
 from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, switch
+from raftctl.ranges import whole
 from raftctl.session import TABLE_FORMATS, session
 from raftkv.backup import EtcdFile, OfflineError, Summary, check_digest, examine, range_of_file
 from raftkv.observe.progress_bars import progress_bars
@@ -289,4 +290,4 @@ def etcd_get(*words: str, print_value_only: bool, stream: bool, **flags: Any) ->
     request = kv.range_request(*words, **flags)
     printer = kv.range_printer(request, value_only=print_value_only)
     with _etcd_file() as file:
-        kv.print_range(printer, request, [range_of_file(file, request)])
+        kv.print_range(printer, request, whole(range_of_file(file, request)))

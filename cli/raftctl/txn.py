@@ -55,7 +55,6 @@ def txn(*, interactive: bool) -> None:
     def part(prompt: str) -> Iterator[str]:
         if interactive:
             write_line(prompt)
-            sys.stdout.flush()
         return read_part(sys.stdin.buffer)
 
     request = rpc_pb2.TxnRequest()

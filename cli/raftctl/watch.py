@@ -119,7 +119,6 @@ def _show(watching: Watch, printer: Printer, command: Sequence[str] | None, lock
                 if not response.events:
                     write_line(f"progress notify: {response.header.revision}")
                 printer.keys(response)
-                sys.stdout.flush()
                 for event in response.events if command else ():
                     _run(command or (), response, event)
     except NotConnected:
@@ -146,7 +145,7 @@ def _run(command: Sequence[str], response: rpc_pb2.WatchResponse, event: kv_pb2.
         if not status:
             return
         problem = f" exited with status {status}" if status > 0 else f" was killed by signal {-status}"
-    print(f"Error: {command[0]}{problem}", file=sys.stderr, flush=True)
+    print(f"Error: {command[0]}{problem}", file=sys.stderr)
     # An exception would end only the thread of this watch.
     os._exit(ERROR)
 

@@ -45,7 +45,11 @@ class ProgressBars:
 
 @contextlib.contextmanager
 def progress_bars(*, transient: bool = False) -> Iterator[ProgressBars]:
-    """Show progress until the block ends. With `transient`, the bars are erased then."""
+    """Show progress until the block ends. With `transient`, the bars are erased then.
+
+    A program that forks inside the block must use `raftkv.streams`. The bars are drawn in a thread, and Python's own
+    `sys.stderr` has a lock that would remain held in the child.
+    """
     if not sys.stderr.isatty():
         yield ProgressBars(None)
         return
@@ -60,13 +64,11 @@ def progress_bars(*, transient: bool = False) -> Iterator[ProgressBars]:
         TextColumn("{task.fields[detail]}", markup=False),
         TimeElapsedColumn(),
     )
-    # rich draws in a thread. A process forked while that thread holds the lock of `sys.stderr` would hang at its exit.
-    with open(sys.stderr.fileno(), "w", encoding=sys.stderr.encoding, errors="replace", closefd=False) as terminal:
-        console = Console(file=terminal)
-        # By default, rich would divert to the terminal what the command prints into a pipe.
-        with Progress(
-            *columns, console=console, transient=transient, redirect_stdout=False, redirect_stderr=False
-        ) as display:
-            # rich hides the cursor, which would stay hidden if the command is killed or suspended.
-            console.show_cursor()
-            yield ProgressBars(display)
+    console = Console(file=sys.stderr)
+    # By default, rich would divert to the terminal what the command prints into a pipe.
+    with Progress(
+        *columns, console=console, transient=transient, redirect_stdout=False, redirect_stderr=False
+    ) as display:
+        # rich hides the cursor, which would stay hidden if the command is killed or suspended.
+        console.show_cursor()
+        yield ProgressBars(display)

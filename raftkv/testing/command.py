@@ -14,6 +14,7 @@ from pathlib import Path
 
 import click
 
+from raftkv.streams import StreamError
 from raftkv.testing import layout
 from raftkv.testing.addresses import Address, Ports
 from raftkv.testing.group import MemberGroup
@@ -157,8 +158,6 @@ def _welcome(group: MemberGroup, restart_seconds: float) -> str:
 
 
 def _say(text: str) -> None:
-    try:
-        print(text, flush=True)
-    except OSError:
-        # The terminal or the pipe is closed. The members must still be stopped, and their logs are in files as well.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    # If the terminal or the pipe is closed, the members must still be stopped. Their logs are in files as well.
+    with contextlib.suppress(StreamError):
+        print(text)

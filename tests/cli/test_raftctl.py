@@ -370,7 +370,7 @@ def start(*arguments: str) -> "subprocess.Popen[bytes]":
 
 
 def test_a_large_range_is_streamed_at_one_revision(live: str) -> None:
-    """The first lines are printed while the rest is still on the server. Later writes are not visible."""
+    """Writes after the first line has been printed are not visible."""
     value = b"v" * 50_000
     with Client(live, timeout=30.0) as client, stored_keys(client, value) as count:
         process = start("--endpoints", live, "get", "stream/", "--prefix")

@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 from raftkv.observe.progress_bars import progress_bars
+from raftkv.streams import run_command
 
 
 def main() -> int:
@@ -75,4 +76,4 @@ def guided(options: argparse.Namespace) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run_command(main, prefix="fuzz: "))

@@ -14,8 +14,6 @@ Row = tuple[str, ...]
 class Printer:
     """Prints responses. `Session.printer` refuses formats that a command does not support."""
 
-    streams = False
-    """Whether a range can be printed in pages."""
     compares = False
     """Whether a watch must request previous values."""
 
@@ -32,10 +30,10 @@ class Printer:
         """Print the response to a put, get, del, txn or watch."""
         self.answer(response)
 
-    def pages(self, responses: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
-        """Print the pages of a range, or the response for one key."""
-        for response in responses:
-            self.keys(response)
+    def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
+        """Print the keys in `pages` as one response, with the header, `more` and `count` of `summary`."""
+        for page in pages:
+            self.keys(page)
 
     def table(self, headings: Row, rows: Sequence[Row], records: object) -> None:
         """Print a list as a table (table) or as comma-separated lines (simple).

@@ -1,14 +1,16 @@
 """-w fields: a quoted field name and its value on each line."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from raftctl import golang
-from raftctl.printers import Printer, write_line
+from raftctl.golang import raw
+from raftctl.printers import Printer, write, write_line
 from raftkv.observe.enum_names import enum_name
+from raftkv.pb import rpc_pb2
 from raftkv.pb.descriptors import is_repeated
 
 _ORDER = {
@@ -47,8 +49,14 @@ class FieldsPrinter(Printer):
     """Prints fields with their names in Go."""
 
     def answer(self, response: Message, *lines: str) -> None:
-        for line in self._lines(response):
-            write_line(line)
+        write(raw("".join(f"{line}\n" for line in self._lines(response))))
+
+    def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
+        self.answer(summary.header)
+        for page in pages:
+            for kv in page.kvs:
+                self.answer(kv)
+        write_line(f'"More" : {_text(summary.more)}\n"Count" : {summary.count}')
 
     def table(self, headings: object, rows: object, records: Any) -> None:
         if isinstance(records, Message):

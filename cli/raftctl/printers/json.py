@@ -5,13 +5,13 @@ Names are those of the .proto files, bytes are base64, and zero values are omitt
 
 import base64
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from google.protobuf.message import Message
 
 from raftctl.golang import JSON_ESCAPES
-from raftctl.printers import Printer, write_line
+from raftctl.printers import Printer, write, write_line
 from raftkv.pb import rpc_pb2
 
 
@@ -24,6 +24,21 @@ class JsonPrinter(Printer):
             rendered = _with_hexadecimal_ids(rendered)
         _print(rendered)
 
+    def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
+        header = summary.header if summary.HasField("header") else None
+        outline = render(rpc_pb2.RangeResponse(header=header, kvs=[{}], more=summary.more, count=summary.count))
+        before, after = _text(outline).split("[{}]")
+        started = False
+        for page in pages:
+            if page.kvs:
+                write((("," if started else before + "[") + _text(render(page.kvs))[1:-1]).encode())
+                started = True
+        if started:
+            write_line("]" + after)
+        else:
+            del outline["kvs"]
+            _print(outline)
+
     def table(self, headings: object, rows: object, records: Any) -> None:
         if isinstance(records, Message):
             self.answer(records)
@@ -32,7 +47,11 @@ class JsonPrinter(Printer):
 
 
 def _print(value: object) -> None:
-    write_line(json.dumps(value, separators=(",", ":"), ensure_ascii=False).translate(JSON_ESCAPES))
+    write_line(_text(value))
+
+
+def _text(value: object) -> str:
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).translate(JSON_ESCAPES)
 
 
 def render(value: Any) -> Any:

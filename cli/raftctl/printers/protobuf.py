@@ -1,5 +1,7 @@
 """-w protobuf: the encoded response."""
 
+from collections.abc import Iterable
+
 from google.protobuf.message import Message
 
 from raftctl.printers import Printer, write
@@ -24,6 +26,14 @@ class ProtobufPrinter(Printer):
             # etcdctl's client does not return the watch ID.
             response.ClearField("watch_id")
         write(response.SerializeToString())
+
+    def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
+        # Concatenated messages are merged, and this is the order of their fields.
+        if summary.HasField("header"):
+            self.answer(rpc_pb2.RangeResponse(header=summary.header))
+        for page in pages:
+            self.answer(rpc_pb2.RangeResponse(kvs=page.kvs))
+        self.answer(rpc_pb2.RangeResponse(more=summary.more, count=summary.count))
 
     def table(self, headings: object, rows: object, records: object) -> None:
         assert isinstance(records, Message)

@@ -1,6 +1,5 @@
 """-w simple: plain text."""
 
-import sys
 from collections.abc import Iterable, Sequence
 
 from google.protobuf.message import Message
@@ -13,8 +12,6 @@ from raftkv.pb import kv_pb2, rpc_pb2
 
 class SimplePrinter(Printer):
     """Prints keys and values on separate lines."""
-
-    streams = True
 
     def answer(self, response: Message, *lines: str) -> None:
         for line in lines:
@@ -30,8 +27,6 @@ class SimplePrinter(Printer):
             self._kvs([response.prev_kv] if response.HasField("prev_kv") else [])
         elif isinstance(response, rpc_pb2.RangeResponse):
             self._kvs(response.kvs)
-            # Pass each page on to the reader of a pipe before fetching the next.
-            sys.stdout.flush()
         elif isinstance(response, rpc_pb2.DeleteRangeResponse):
             write_line(str(response.deleted))
             self._kvs(response.prev_kvs)

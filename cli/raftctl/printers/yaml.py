@@ -1,7 +1,6 @@
 """-w yaml: Kubernetes objects, as `kubectl get -o yaml` prints them."""
 
 import difflib
-import sys
 from collections.abc import Iterable
 
 from google.protobuf.message import Message
@@ -18,7 +17,6 @@ class YamlPrinter(Printer):
     """Prints values without their keys, because an object contains its name. For other values, a comment contains the
     key."""
 
-    streams = True
     compares = True
 
     def keys(self, response: Message) -> None:
@@ -28,16 +26,15 @@ class YamlPrinter(Printer):
             for event in response.events:
                 _print_change(event)
 
-    def pages(self, responses: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
+    def pages(self, summary: rpc_pb2.RangeResponse, pages: Iterable[rpc_pb2.RangeResponse], *, one_key: bool) -> None:
         if one_key:
-            super().pages(responses, one_key=True)
+            super().pages(summary, pages, one_key=True)
             return
         lead = b"apiVersion: v1\nitems:\n"
-        for response in responses:
-            for kv in response.kvs:
+        for page in pages:
+            for kv in page.kvs:
                 write(lead + _document(kv, item=True))
                 lead = b""
-            sys.stdout.flush()
         if lead:
             write(b"apiVersion: v1\nitems: []\n")
         write(b'kind: List\nmetadata:\n  resourceVersion: ""\n')

@@ -1,0 +1,150 @@
+"""Large ranges: neither a slow consumer nor a compaction loses keys, and paging does not change the output."""
+
+import io
+import subprocess
+import sys
+import tempfile
+import tracemalloc
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+
+from raftctl import ranges
+from raftctl.make_mirror import Mirror
+from raftctl.printers.formats import make_printer
+from raftkv.client import Client
+from raftkv.client.requests import RANGE
+from raftkv.errors import Compacted
+from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
+from raftkv.testing import EmbeddedMember
+from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment
+
+KEYS = [b"k/%03d" % number for number in range(200)]
+VALUE = b"v" * 20_000
+ALL = {"key": b"k/", "range_end": b"k0"}
+
+
+@pytest.fixture(scope="module")
+def member() -> Iterator[EmbeddedMember]:
+    with EmbeddedMember() as member:
+        client = member.client(timeout=60)
+        for key in KEYS:
+            client.put(key, VALUE)
+        yield member
+
+
+@pytest.fixture(scope="module")
+def client(member: EmbeddedMember) -> Client:
+    return member.client(timeout=60)
+
+
+def compact(client: Client) -> None:
+    client.put("other", "1")
+    client.put("other", "2")
+    client.compact(client.call(RANGE, RangeRequest(key=b"other")).header.revision)
+
+
+def keys(found: ranges.Range) -> list[bytes]:
+    return [kv.key for page in found.pages for kv in page.kvs]
+
+
+@pytest.mark.parametrize("flag", ["-w=simple", "-w=yaml", "--stream"])
+def test_a_slow_reader_loses_nothing_to_a_compaction(member: EmbeddedMember, client: Client, flag: str) -> None:
+    command = [sys.executable, "-m", "raftctl", "--endpoints", member.endpoints, *LONG_TIMEOUTS]
+    with subprocess.Popen([*command, "get", "k/", "--prefix", flag], stdout=subprocess.PIPE, env=environment()) as get:
+        output = get.stdout.readline()
+        compact(client)
+        output += get.stdout.read()
+        assert (get.wait(BOUND_SECONDS), output.count(VALUE)) == (0, len(KEYS))
+
+
+def test_a_slow_mirror_loses_nothing_to_a_compaction(client: Client) -> None:
+    class Finished(Exception):
+        pass
+
+    def show(position: str) -> None:
+        if mirror.changes > len(KEYS):
+            raise Finished
+        compact(client)
+        if "up to revision" in position:
+            client.put(KEYS[0], VALUE)
+
+    with EmbeddedMember() as destination:
+        sink = destination.client(timeout=60)
+        mirror = Mirror(client, sink, b"k/", b"k/", 128)
+        with pytest.raises(Finished):
+            mirror.run(0, show)
+        assert sink.call(RANGE, RangeRequest(**ALL, count_only=True)).count == len(KEYS)
+
+
+@pytest.mark.parametrize(("compactions", "paged"), [(1, True), (100, False)])
+def test_a_compaction_between_pages_restarts_the_range(client: Client, compactions: int, paged: bool) -> None:
+    limits = []
+
+    def call(request: RangeRequest) -> RangeResponse:
+        limits.append(request.limit)
+        response = client.call(RANGE, request)
+        if len(limits) <= compactions:
+            compact(client)
+        return response
+
+    with ranges.fetch(call, RangeRequest(**ALL)) as found:
+        assert keys(found) == KEYS
+    assert bool(limits[-1]) == paged
+
+
+def test_a_compacted_revision_is_an_error(client: Client) -> None:
+    compact(client)
+    with pytest.raises(Compacted), ranges.fetch(partial(client.call, RANGE), RangeRequest(**ALL, revision=2)):
+        pass
+
+
+@pytest.mark.parametrize("name", [f"{end}_{kind}_revision" for end in ("min", "max") for kind in ("mod", "create")])
+def test_a_filter_takes_one_request_as_in_etcdctl(client: Client, name: str) -> None:
+    request, sent = RangeRequest(**ALL, **{name: 100}), []
+    with ranges.fetch(lambda one: sent.append(one) or client.call(RANGE, one), request):
+        assert sent == [request]
+
+
+def test_a_large_range_needs_little_memory() -> None:
+    def chunks(_: RangeRequest) -> Iterator[RangeResponse]:
+        return (RangeResponse(kvs=[{"key": key, "value": bytes(1 << 20)}]) for key in KEYS[:40])
+
+    tracemalloc.start()
+    try:
+        with ranges.fetch(pytest.fail, RangeRequest(**ALL), chunks) as found:
+            assert keys(found) == KEYS[:40]
+        assert tracemalloc.get_traced_memory()[1] < 2 * ranges.MEMORY_BYTES
+    finally:
+        tracemalloc.stop()
+
+
+class NearlyFull(io.BytesIO):
+    def write(self, data: bytes) -> int:
+        return super().write(data[: max(0, 2_000_000 - self.tell())])
+
+
+@pytest.mark.parametrize(
+    "patch", [("tempdir", "/no/such/directory"), ("TemporaryFile", lambda **_: NearlyFull())], ids=["missing", "full"]
+)
+def test_a_range_does_not_depend_on_the_temporary_file(
+    client: Client, monkeypatch: pytest.MonkeyPatch, patch: tuple[str, object]
+) -> None:
+    monkeypatch.setattr(ranges, "MEMORY_BYTES", 0)
+    monkeypatch.setattr(tempfile, *patch)
+    with ranges.fetch(partial(client.call, RANGE), RangeRequest(**ALL)) as found:
+        assert keys(found) == KEYS
+
+
+@pytest.mark.parametrize("form", ["simple", "json", "fields", "protobuf"])
+@pytest.mark.parametrize("fields", [ALL, ALL | {"limit": 150}, {"key": b"x", "range_end": b"y"}])
+def test_pages_are_printed_like_one_response(
+    client: Client, capsysbinary: pytest.CaptureFixture[bytes], form: str, fields: dict[str, object]
+) -> None:
+    request, printer = RangeRequest(**fields, keys_only=True), make_printer(form, hexadecimal=False, value_only=False)
+    printer.keys(client.call(RANGE, request))
+    expected = capsysbinary.readouterr().out
+    with ranges.fetch(partial(client.call, RANGE), request) as found:
+        printer.pages(*found, one_key=False)
+    assert capsysbinary.readouterr().out == expected
