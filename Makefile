@@ -42,7 +42,7 @@ help:
 	@echo "make bench              compare the speed of etcd and raftkv (ARGS='--quick'; benchmarks/README.md)"
 	@echo "make bench-compare      compare the speed of two commits (A=main B=.)"
 	@echo
-	@echo "make lint               check style, types, imports, generated files and known vulnerabilities"
+	@echo "make lint               check style, types (also for macOS and Windows), imports, generated files and known vulnerabilities"
 	@echo "make format             format the code"
 	@echo "make docs               update the tables of settings in docs/configuration.md"
 	@echo "make screenshots        render the pictures in docs/images; needs Chromium"
@@ -191,7 +191,15 @@ static: $(READY) $(PROTOC)/ready
 	@$(BIN)/python scripts/sync_client.py --check
 	@$(BIN)/python -m scripts.kubernetes.generate --check
 
-lint: static
+# ruff and mypy see neither paths nor the methods that only some event loops have.
+.PHONY: platforms
+platforms: $(READY)
+	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -v '^raftkv/system.py:' || \
+		{ echo "differences between systems belong in raftkv/system.py" >&2; exit 1; }
+	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p raftkv -p raftctl
+	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl
+
+lint: static platforms
 	@$(BIN)/python scripts/audit.py
 
 check: static

@@ -8,12 +8,13 @@ import contextlib
 import gc
 import logging
 import os
-import resource
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
+from raftkv import system
 from raftkv.config import Config, ConfigError, StartError
 from raftkv.config.flags import (
     HelpRequested,
@@ -46,9 +47,14 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _main(arguments: Sequence[str]) -> int:
     if arguments and arguments[0] in COMMANDS:
+        try:
+            system.require_unix(f"`raftkv {arguments[0]}`")
+        except system.UnsupportedSystem as error:
+            return _refuse(error)
         return COMMANDS[arguments[0]].run(arguments[1:])
     try:
         config = parse(arguments, os.environ)
+        system.require_unix("a member")
         failpoints.armed()
     except HelpRequested:
         return _print(help_text([(f"{name} {one.arguments}", one.summary) for name, one in COMMANDS.items()]))
@@ -65,18 +71,9 @@ def _main(arguments: Sequence[str]) -> int:
         return _refuse(with_sources(f"{problem}: choose a file in a writable directory", config.sources))
     for warning in (*environment_warnings(os.environ), *config.warnings, *tls_warnings(config)):
         logger.warning(warning)
-    _raise_file_limit()
+    system.raise_file_limit()
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         return runner.run(_run(config))
-
-
-def _raise_file_limit() -> None:
-    """Raise the soft limit on open files to the hard one, as Go does for etcd. The usual 1,024 only exists for programs
-    that use select(2)."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # macOS refuses its own hard limit if that is infinite.
-    with contextlib.suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -259,7 +256,7 @@ def _stop_event() -> "asyncio.Future[None]":
         asked.set_result(None)
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop, number.name)
+        system.on_signal(loop, number, partial(stop, number.name))
     return asked
 
 

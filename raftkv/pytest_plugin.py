@@ -67,8 +67,13 @@ def raftkv_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
 
 
 def _start(kind: type, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
+    from raftkv.system import UnsupportedSystem
+
     marker = request.node.get_closest_marker(request.fixturename)
-    started = kind(*marker.args, **marker.kwargs) if marker else kind()
+    try:
+        started = kind(*marker.args, **marker.kwargs) if marker else kind()
+    except UnsupportedSystem as error:
+        raise pytest.fail.Exception(f"fixture {request.fixturename}: {error}", pytrace=False) from None
     for name, value in started.environment.items():
         monkeypatch.setenv(name, value)
     return started

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from raftctl.failure import BAD_CONNECTION, ERROR, Failure
 from raftctl.session import session
-from raftkv import errors
+from raftkv import errors, system
 from raftkv.client import ClientError, NotConnected, OutcomeUnknown
 from raftkv.client.requests import HTTPS, targets
 from raftkv.client.tls import ClientTls
@@ -68,7 +68,7 @@ def _reason(address: str, tls: ClientTls | None) -> str:
     host, _, port = address.removeprefix(HTTPS).rpartition(":")
     try:
         if address.startswith("unix:"):
-            with socket.socket(socket.AF_UNIX) as connection:
+            with socket.socket(system.unix_family()) as connection:
                 connection.connect(address.removeprefix("unix:"))
                 return ""
         with socket.create_connection((host.strip("[]"), int(port)), SECONDS) as connection:

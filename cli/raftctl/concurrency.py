@@ -13,6 +13,7 @@ from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, Command, switch
 from raftctl.printers import Printer
 from raftctl.session import FORMATS, session
+from raftkv import system
 from raftkv.client import AsyncClient, AsyncLock
 from raftkv.pb import rpc_pb2
 
@@ -141,11 +142,9 @@ class Stop:
         self.terminated = asyncio.Event()
         """Set by SIGTERM and SIGHUP. A terminal sends SIGINT to child processes as well."""
         loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGINT, self.asked.set)
-        loop.add_signal_handler(signal.SIGTERM, self._terminate)
-        # nohup ignores it, and that must remain so.
-        if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
-            loop.add_signal_handler(signal.SIGHUP, self._terminate)
+        system.on_signal(loop, signal.SIGINT, self.asked.set)
+        for number in system.termination_signals():
+            system.on_signal(loop, number, self._terminate)
 
     def _terminate(self) -> None:
         self.terminated.set()

@@ -20,6 +20,7 @@ from raftctl.flags import INT, UINT, Command, switch
 from raftctl.golang import raw
 from raftctl.ranges import fetch
 from raftctl.session import session
+from raftkv import system
 from raftkv.client import Client, ClientError, Unavailable, Watch
 from raftkv.client.requests import RANGE, TXN
 from raftkv.observe.progress_bars import progress_bars
@@ -87,10 +88,8 @@ def make_mirror(
 
 
 def _run(mirror: "Mirror", rev: int) -> None:
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        # nohup ignores SIGHUP, and that must remain so.
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, signal.default_int_handler)
+    for number in system.termination_signals():
+        signal.signal(number, signal.default_int_handler)
     ended = threading.Event()
     try:
         with progress_bars(transient=True) as bars:

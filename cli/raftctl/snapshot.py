@@ -14,6 +14,7 @@ from raftctl.failure import BAD_ARGUMENTS, ERROR, NOT_SAVED, Failure
 from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, switch
 from raftctl.ranges import whole
 from raftctl.session import TABLE_FORMATS, session
+from raftkv import system
 from raftkv.backup import EtcdFile, OfflineError, Summary, check_digest, examine, range_of_file
 from raftkv.observe.progress_bars import progress_bars
 
@@ -68,10 +69,10 @@ def _save(path: str) -> str:
                 version, unconfirmed = piece.version, piece.HasField("header")
                 receiving(received, received + piece.remaining_bytes)
             file.flush()
-            os.fsync(file.fileno())
+            system.sync(file.fileno())
         with _refusals(), _checking() as progress:
             check_digest(part, progress)
-        os.rename(part, path)
+        os.replace(part, path)
     except OSError as error:
         raise Failure(f"could not write {part}: {(error.strerror or str(error)).lower()}") from error
     finally:

@@ -77,7 +77,7 @@ class RotatingFile:
             return True
 
     def _open(self) -> None:
-        opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, _MODE)
+        opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, _MODE)
         if self._file >= 0:
             os.close(self._file)
         self._file = opened

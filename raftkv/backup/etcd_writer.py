@@ -16,7 +16,7 @@ import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, cast
 
 from raftkv.auth import stored_auth
 from raftkv.backup.bbolt import Writer
@@ -46,7 +46,7 @@ def back_up(view: View, directory: str) -> BinaryIO:
     """
     with closing(view), contextlib.ExitStack() as failing:
         os.makedirs(directory, mode=0o700, exist_ok=True)
-        file = failing.enter_context(tempfile.TemporaryFile(dir=directory))
+        file = cast(BinaryIO, failing.enter_context(tempfile.TemporaryFile(dir=directory)))
         write_etcd_file(view, file)
         file.seek(0)
         failing.pop_all()

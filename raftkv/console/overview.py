@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from urllib.parse import urlsplit
 
+from raftkv import system
 from raftkv.client import AsyncClient, ClientError
 from raftkv.client import requests as req
 from raftkv.client.tls import ClientTls
@@ -75,7 +76,7 @@ class Overview:
         target = req.target(endpoint, tls=self._tls is not None)
         url = urlsplit("//" + target.removeprefix(req.HTTPS))
         if target.startswith("unix:"):
-            reader, writer = await asyncio.open_unix_connection(target.removeprefix("unix:"))
+            reader, writer = await system.open_unix_connection(target.removeprefix("unix:"))
         elif target.startswith(req.HTTPS):
             tls = self._tls or ClientTls()
             context = DialTls(certificate=tls.certificate, key=tls.key, ca=tls.ca, verify=tls.verify).context()

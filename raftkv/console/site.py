@@ -8,7 +8,6 @@ import asyncio
 import contextlib
 import inspect
 import json
-import os
 import secrets
 import signal
 import socket
@@ -21,6 +20,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
+from raftkv import system
 from raftkv.client import ClientError, OutcomeUnknown
 from raftkv.http import HttpServer, listen
 from raftkv.http.asgi import Receive, Scope, Send, respond
@@ -220,7 +220,7 @@ async def serve(site: Site, listener: socket.socket, *, browser: bool) -> None:
             print(f"Warning: other machines can reach {server.address}, without encryption", file=sys.stderr)
         print(f"Open http://{address}/{site.token}/ in a browser. Press Ctrl-C to stop.", flush=True)
         # Without a desktop, Python would start a text browser in this terminal.
-        if browser and (sys.platform == "darwin" or {"DISPLAY", "WAYLAND_DISPLAY", "BROWSER"} & os.environ.keys()):
+        if browser and system.has_desktop():
             threading.Thread(target=webbrowser.open, args=[f"http://{address}/{site.ticket()}"], daemon=True).start()
         await asyncio.Future()
     finally:
@@ -232,9 +232,11 @@ def run_until_signal(main: Callable[[], Any]) -> None:
 
     async def run() -> None:
         task = asyncio.create_task(main())
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            asyncio.get_running_loop().add_signal_handler(number, lambda: task.cancelling() or task.cancel())
+        for number in (signal.SIGINT, *system.termination_signals()):
+            system.on_signal(asyncio.get_running_loop(), number, lambda: task.cancelling() or task.cancel())
         with contextlib.suppress(asyncio.CancelledError):
             await task
 
-    asyncio.run(run())
+    # The default loop of Windows lacks `add_reader`, with which the server accepts connections.
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(run())

@@ -6,8 +6,6 @@ gauge with it). They are etcd's, and dashboards depend on them.
 """
 
 import contextlib
-import os
-import resource
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -18,7 +16,7 @@ from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector,
 from prometheus_client.core import Metric
 from prometheus_client.utils import floatToGoString
 
-from raftkv import ETCD_API_VERSION
+from raftkv import ETCD_API_VERSION, system
 from raftkv.config import Config
 from raftkv.config.etcd_flags import ENABLED_GATES, FEATURE_GATES
 from raftkv.gateway.health import HealthChecks
@@ -285,11 +283,10 @@ class Metrics:
         yield histogram(f"{prefix}_peer_round_trip_time_seconds", "Round-trip times of pings.", round_trips)
 
     def _process(self) -> Iterator[str]:
-        yield gauge("os_fd_limit", "Maximum number of open files.", resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        yield gauge("os_fd_limit", "Maximum number of open files.", system.file_limit())
         with contextlib.suppress(OSError):
-            yield gauge("os_fd_used", "Number of open files.", len(os.listdir("/proc/self/fd")))
-        limit = resource.getrlimit(resource.RLIMIT_AS)[0]
-        max_bytes = 2.0**64 if limit == resource.RLIM_INFINITY else limit
+            yield gauge("os_fd_used", "Number of open files.", len(system.descriptors()))
+        max_bytes = system.address_space_limit() or 2.0**64
         yield gauge("process_virtual_memory_max_bytes", "Maximum amount of virtual memory.", max_bytes)
         scrapes = [({"code": "200"}, self._scrapes), ({"code": "500"}, 0), ({"code": "503"}, 0)]
         yield counter("promhttp_metric_handler_requests_total", "Scrapes by HTTP status.", scrapes)

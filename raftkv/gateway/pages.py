@@ -5,12 +5,11 @@ import faulthandler
 import io
 import json
 import logging
-import resource
 import tempfile
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from raftkv import ETCD_API_VERSION, __version__
+from raftkv import ETCD_API_VERSION, __version__, system
 from raftkv.backup.etcd_writer import member_json
 from raftkv.gateway.health import HealthChecks
 from raftkv.gateway.router import Page, PageResponse, Query
@@ -68,7 +67,7 @@ async def variables_page(replica: ReplicaApi, query: Query) -> PageResponse:
         "raftState": "State" + node.role.name.title().replace("_", ""),
         "applied": replica.state.index,
     }
-    variables = {"file_descriptor_limit": resource.getrlimit(resource.RLIMIT_NOFILE)[0], "raft.status": status}
+    variables = {"file_descriptor_limit": system.file_limit(), "raft.status": status}
     return PageResponse(200, json.dumps(variables).encode(), ((b"content-type", b"application/json; charset=utf-8"),))
 
 

@@ -1,12 +1,11 @@
 """Limits on clients: shared load, fair scheduling, pings, and the time until a closed connection ends."""
 
 import asyncio
-import resource
-import socket
-import sys
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+
+from raftkv import system
 
 UNLIMITED = 1 << 62
 RESERVED_FILES = 128
@@ -28,8 +27,6 @@ _LINGER_SECONDS = 1.0
 """How long a closed connection stays open for a client that keeps sending."""
 _OUTPUT_SECONDS = 10.0
 """How long the client of a closed connection may take to receive the remaining output."""
-_CLOSED_STATES = frozenset((7, 8))
-"""Linux's numbers of the TCP states CLOSE and CLOSE_WAIT: the client reset the connection or closed its half."""
 
 
 @dataclass(slots=True)
@@ -200,15 +197,9 @@ def peer_closed(transport: asyncio.BaseTransport) -> bool:
     Linux.
     """
     connection = transport.get_extra_info("socket")
-    if connection is None or not hasattr(socket, "TCP_INFO"):
-        return False
-    try:
-        return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] in _CLOSED_STATES
-    except OSError:
-        return False
+    return connection is not None and system.peer_has_closed(connection)
 
 
 def connections_allowed() -> int:
     """Return how many client connections the process's limit on open files allows."""
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return sys.maxsize if soft == resource.RLIM_INFINITY else max(soft - RESERVED_FILES, 16)
+    return max(system.file_limit() - RESERVED_FILES, 16)

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import errno
-import fcntl
 import logging
 import os
 import socket
@@ -12,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias, cast
 
+from raftkv import system
 from raftkv.http.asgi import ASGIApp
 from raftkv.http.connection import MAX_STREAMS, Connection
 from raftkv.http.frames import PREFACE
@@ -286,10 +286,11 @@ def listen(host: str, port: int) -> socket.socket:
     found = socket.getaddrinfo("::" if both else host or "0.0.0.0", port, type=socket.SOCK_STREAM)
     family, kind, protocol, _, address = min(found, key=lambda one: one[0] != socket.AF_INET)
     listener = socket.socket(family, kind, protocol)
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    system.allow_restart(listener)
     if both:
         listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-    _detect_dead_peers(listener)
+    # The server sends no pings.
+    system.detect_dead_peers(listener, _DEAD_PEER_SECONDS)
     return _bind(listener, address)
 
 
@@ -303,15 +304,15 @@ def listen_unix(path: str) -> socket.socket:
     # private, because everyone who can read the file could hold the lock.
     with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock:
         try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            system.lock(lock.fileno())
         except BlockingIOError:
             raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE)) from None
         if Path(path).is_socket():
-            with socket.socket(socket.AF_UNIX) as probe:
+            with socket.socket(system.unix_family()) as probe:
                 probe.setblocking(False)
                 if probe.connect_ex(path) == errno.ECONNREFUSED:
                     os.unlink(path)
-        return _bind(_UnixListener(socket.AF_UNIX), path)
+        return _bind(_UnixListener(system.unix_family()), path)
 
 
 class _UnixListener(socket.socket):
@@ -332,16 +333,3 @@ def _bind(listener: socket.socket, address: Any) -> socket.socket:
         listener.close()
         raise
     return listener
-
-
-def _detect_dead_peers(listener: socket.socket) -> None:
-    """Let TCP end connections to dead machines, because the server sends no pings. Accepted sockets inherit this."""
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in (
-        ("TCP_KEEPIDLE", _DEAD_PEER_SECONDS // 2),
-        ("TCP_KEEPINTVL", _DEAD_PEER_SECONDS // 6),
-        ("TCP_KEEPCNT", 3),
-        ("TCP_USER_TIMEOUT", _DEAD_PEER_SECONDS * 1000),
-    ):
-        if hasattr(socket, name):
-            listener.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

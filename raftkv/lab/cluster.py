@@ -7,6 +7,7 @@ import socket
 from collections.abc import Collection
 from itertools import product
 
+from raftkv import system
 from raftkv.console.site import Json
 from raftkv.lab import probe
 from raftkv.lab.journal import Journal
@@ -74,9 +75,11 @@ class LabCluster(Cluster):
 
     async def record(self) -> None:
         """Record the states of the members and the faults until cancelled."""
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as reports:
+        with socket.socket(system.unix_family(), socket.SOCK_DGRAM) as reports:
             reports.bind(str(self.directory / probe.SOCKET_NAME))
             reports.setblocking(False)
+            # The default of macOS, 4 KiB, holds less than one report from each member of a large cluster.
+            reports.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 << 10)
             while True:
                 await asyncio.sleep(probe.SAMPLE_SECONDS)
                 with contextlib.suppress(BlockingIOError):

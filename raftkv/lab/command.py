@@ -1,7 +1,6 @@
 """The `raftkv lab` command."""
 
 import asyncio
-import platform
 import socket
 import sys
 from pathlib import Path
@@ -40,8 +39,6 @@ def lab(members: int, listen: str, no_browser: bool) -> None:
       raftkv lab --members 5
       raftkv lab --listen 8080 --no-browser
     """
-    if platform.system() != "Linux":
-        raise click.ClickException("the lab needs Linux: run it in a container or a virtual machine")
     try:
         listener = bind(listen)
     except ValueError as error:

@@ -4,13 +4,14 @@ The etcd API shows neither candidates nor logs, and a member that is cut off sen
 """
 
 import asyncio
-import contextlib
+import errno
 import json
 import os
 import socket
 import sys
 from pathlib import Path
 
+from raftkv import system
 from raftkv.config import StartError
 from raftkv.config.flags import parse
 from raftkv.member import Member
@@ -56,13 +57,17 @@ async def _run() -> None:
     await member.start()
     failed = asyncio.ensure_future(member.wait_failed())
     reported, target = None, str(Path(config.data_dir).with_name(SOCKET_NAME))
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as lab:
+    with socket.socket(system.unix_family(), socket.SOCK_DGRAM) as lab:
         lab.setblocking(False)
         while not failed.done():
             if (state := _state(member.replica.node)) != reported:
-                with contextlib.suppress(BlockingIOError):
+                try:
                     lab.sendto(json.dumps(state).encode(), target)
                     reported = state
+                except OSError as error:
+                    # The lab's queue is full, which macOS reports as ENOBUFS.
+                    if error.errno not in (errno.EAGAIN, errno.ENOBUFS):
+                        raise
             await asyncio.wait([failed], timeout=SAMPLE_SECONDS)
     print(f"raftkv: stopped: {failed.result()}", file=sys.stderr, flush=True)
     # Memory may be ahead of the disk, so nothing more may be sent or written.

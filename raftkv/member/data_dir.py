@@ -9,12 +9,12 @@ leaves the disk unchanged: everything this process created is removed again, unl
 
 import contextlib
 import errno
-import fcntl
 import glob
 import os
 import shutil
 import tempfile
 
+from raftkv import system
 from raftkv.config import StartError
 from raftkv.wal.disk import OsDisk
 
@@ -77,14 +77,18 @@ class DataDir:
         """Create the directory if it is missing, and lock it.
 
         Raises:
-            StartError: the path is locked, not writable, not a directory or holds other data. Nothing is changed.
+            StartError: the path is locked, not writable, not a directory or holds other data, or the system is
+                Windows. Nothing is changed.
         """
         try:
+            system.require_unix("a command that uses a data directory")
             self._make()
-            self._fd = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            self._fd = system.open_directory(self.path)
             self._flock(self._fd)
             self._check_contents()
             self._try_to_write()
+        except system.UnsupportedSystem as error:
+            raise StartError(str(error)) from error
         except OSError as error:
             self.close()
             if error.filename == self.path and not os.path.lexists(self.path):
@@ -129,9 +133,9 @@ class DataDir:
 
     def _flock(self, fd: int) -> None:
         try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            system.lock(fd)
         except BlockingIOError:
-            holder = lock_holder(fd)
+            holder = system.lock_holder(fd)
             who = f"process {holder}" if holder else "another process"
             raise StartError(f"{self.root} is in use by {who}: stop it, or choose another --data-dir") from None
 
@@ -171,7 +175,7 @@ class DataDir:
                 if self.was_empty:
                     # On a full disk, mapping a new file, as LMDB does with its lock, ends the process with SIGBUS.
                     # Later starts do not need this space, and a member may have to start in order to free some.
-                    os.posix_fallocate(file.fileno(), 0, _FIRST_BYTES)
+                    system.allocate(file.fileno(), _FIRST_BYTES)
         except OSError as error:
             # Name the directory, not the temporary file.
             error.filename = self.path
@@ -202,19 +206,3 @@ def disk_error(error: OSError, path: str) -> StartError:
     }
     remedy = remedies.get(error.errno or 0, "check the disk, or choose another --data-dir")
     return StartError(f"cannot use {where}: {reason}: {remedy}")
-
-
-def lock_holder(fd: int) -> int | None:
-    """Return the ID of the process that holds an flock on an open file, None if the system does not reveal it."""
-    status = os.fstat(fd)
-    place = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}:{status.st_ino}"
-    try:
-        with open("/proc/locks", encoding="ascii") as file:
-            # "1: FLOCK  ADVISORY  WRITE 4711 fe:01:131075 0 EOF"; in the lines of waiting processes, "->" comes second.
-            for line in file:
-                fields = line.split()
-                if fields[1] == "FLOCK" and fields[5] == place and int(fields[4]) > 0:
-                    return int(fields[4])
-    except OSError:
-        pass
-    return None

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import lmdb
 
+from raftkv import system
 from raftkv.backup.conversion import convert
 from raftkv.backup.etcd_file import EtcdFile
 from raftkv.backup.memory import MemoryBackend
@@ -45,10 +46,7 @@ def defragment(path: str) -> tuple[int, int]:
 
 def _keep_owner(store: str, copy: str) -> None:
     """Give the copy the owner and mode of the original. After a run as root, the member could not open it otherwise."""
-    original, target = os.stat(os.path.join(store, "data.mdb")), os.path.join(copy, "data.mdb")
-    if original.st_uid != os.geteuid():
-        os.chown(target, original.st_uid, original.st_gid)
-    os.chmod(target, original.st_mode)
+    system.copy_owner(os.path.join(store, "data.mdb"), os.path.join(copy, "data.mdb"))
 
 
 def hash_offline(path: str, revision: int = 0) -> EtcdHash:

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 
 import lmdb
 
+from raftkv import system
 from raftkv.backup.conversion import ALL_KEYS, convert
 from raftkv.backup.etcd_file import EtcdFile
 from raftkv.backup.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress, unreadable
@@ -167,7 +168,7 @@ def _copy(path: str, target: str, writing: Progress) -> None:
         if copy.tell() != size:
             raise OfflineError(f"{path} changed while it was being copied: stop its member first")
         copy.flush()
-        os.fsync(copy.fileno())
+        system.sync(copy.fileno())
 
 
 def _take_over(

@@ -284,7 +284,7 @@ class LmdbBackend:
     def switch_to(self, copied: object, directory: str) -> Callable[[], None]:
         assert isinstance(copied, lmdb.Environment)
         copy_directory = copied.path()
-        os.rename(os.path.join(copy_directory, _FILE), os.path.join(directory, _FILE))
+        os.replace(os.path.join(copy_directory, _FILE), os.path.join(directory, _FILE))
         failpoint("defragment-moved")
         old, self._env = self._env, copied
         self._tables = {table: copied.open_db(table) for table in TABLES}

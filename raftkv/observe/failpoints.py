@@ -8,9 +8,10 @@ failpoints with a function, which may raise.
 import errno
 import os
 import re
-import signal
 import time
 from collections.abc import Callable
+
+from raftkv import system
 
 VARIABLE = "RAFTKV_FAILPOINTS"
 SETTING = os.environ.get(VARIABLE, "")
@@ -64,7 +65,7 @@ def inject(name: str) -> None:
     """Kill the process, sleep or raise OSError if this failpoint is armed."""
     for action in [action for point, action in armed() if point == name]:
         if action == "exit":
-            os.kill(os.getpid(), signal.SIGKILL)
+            os.kill(os.getpid(), system.SIGKILL)
         elif action in _ERRORS:
             raise OSError(_ERRORS[action], os.strerror(_ERRORS[action]))
         else:

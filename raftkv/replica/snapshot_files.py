@@ -15,6 +15,7 @@ import os
 import shutil
 from dataclasses import dataclass
 
+from raftkv import system
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import Backend, LmdbBackend, Store
 from raftkv.observe.failpoints import failpoint
@@ -46,7 +47,7 @@ class StoreCopy:
             OSError: the file ends before `offset`.
         """
         failpoint("snapshot-sent-in-part" if offset else "snapshot-sending")
-        data = os.pread(self._fd, length, offset)
+        data = system.read_at(self._fd, length, offset)
         if not data:
             raise OSError(f"the copy of the store ends at {offset}")
         return data
@@ -72,7 +73,7 @@ def copy_store(backend: Backend, data_dir: str, peer: NodeId) -> StoreCopy:
         finally:
             copied.close()
         failpoint("snapshot-copied")
-        return StoreCopy(os.open(os.path.join(directory, _FILE), os.O_RDONLY | os.O_CLOEXEC), metadata)
+        return StoreCopy(os.open(os.path.join(directory, _FILE), os.O_RDONLY), metadata)
     finally:
         shutil.rmtree(directory, ignore_errors=True)
 
@@ -113,7 +114,7 @@ class SnapshotReceiver:
             shutil.rmtree(self._directory, ignore_errors=True)
             os.mkdir(self._directory, 0o700)
             path = os.path.join(self._directory, _FILE)
-            self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+            self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         view = memoryview(data)
         while view:
             view = view[os.write(self._fd, view) :]
@@ -127,7 +128,7 @@ class SnapshotReceiver:
         """
         if self._fd is None:
             raise ValueError("the snapshot is empty")
-        os.fsync(self._fd)
+        system.sync(self._fd)
         self._close()
         disk = OsDisk()
         disk.sync_directory(self._directory)

@@ -5,6 +5,7 @@ import random
 import tempfile
 from collections.abc import Callable, Sequence
 
+from raftkv import system
 from raftkv.checkers.violation import Violation
 from raftkv.config import Config
 from raftkv.member.identity import member_id
@@ -37,7 +38,7 @@ class SimulatedCluster:
         """Fires for every Raft message."""
         self.on_vote: Trigger[int] = Trigger()
         """Fires with the number of a member that sends its vote or requests one."""
-        self.path = tempfile.mkdtemp(prefix="raftkv-sim-", dir="/dev/shm" if os.path.isdir("/dev/shm") else None)
+        self.path = tempfile.mkdtemp(prefix="raftkv-sim-", dir=system.memory_directory())
         self._dead: list[Process] = []
         self.stops = 0
         """Number of members that stopped by themselves, as they must when their disk fails."""

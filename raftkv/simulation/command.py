@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
 
+from raftkv import system
 from raftkv.observe.progress_bars import progress_bars
 from raftkv.simulation.faults import KINDS
 from raftkv.simulation.options import SECONDS, Options, draw
@@ -46,6 +47,7 @@ def _simulate(arguments: Sequence[str]) -> int:
     parser = _parser()
     given = parser.parse_args(arguments)
     _exit_on_sigterm()
+    system.raise_file_limit()
     options = partial(draw, nodes=given.nodes, seconds=given.seconds, rate=given.rate, faults=given.faults, kinds=KINDS)
     if given.seed is None:
         if given.trace or given.shrink or given.html:
@@ -155,7 +157,7 @@ def _results(options: DrawOptions, seeds: range, jobs: int) -> Iterator[Result]:
     gc.freeze()
     runs = max(1, min(MAX_RUNS, int(MAX_RUN_SECONDS // options(seeds.start).seconds)))
     # The pool waits for workers that it terminates. With our handler, one that is still starting would ignore SIGTERM.
-    os.register_at_fork(after_in_child=_die_on_sigterm)
+    system.register_at_fork(after_in_child=_die_on_sigterm)
     with multiprocessing.get_context("fork").Pool(jobs, _start_worker, maxtasksperchild=runs) as pool:
         yield from pool.imap_unordered(_run_seed, map(options, seeds))
         # Workers exit by themselves, instead of being terminated by the pool.

@@ -7,7 +7,6 @@ The log is on the simulated disk, which loses unsynced data. The store is a real
 flush that was interrupted by a crash has happened completely or not at all.
 """
 
-import fcntl
 import hashlib
 import os
 import random
@@ -20,7 +19,7 @@ from typing import Any, Protocol
 
 import lmdb
 
-from raftkv import errors
+from raftkv import errors, system
 from raftkv.api.peer_calls import peer_methods
 from raftkv.api.services import client_methods
 from raftkv.config import Config, StartError
@@ -566,13 +565,7 @@ def close_environments(directory: str) -> None:
 
 def remove_directory(path: str) -> None:
     """Delete the files of a run, and close the descriptors that the end of a process would have closed."""
+    # LMDB closes its own descriptors. They are open for reading and writing, or for synchronous writing.
+    for fd in system.plain_descriptors(path):
+        os.close(fd)
     shutil.rmtree(path, ignore_errors=True)
-    for name in os.listdir("/proc/self/fd"):
-        try:
-            target = os.readlink(f"/proc/self/fd/{name}")
-            flags = fcntl.fcntl(int(name), fcntl.F_GETFL)
-        except OSError:
-            continue
-        # LMDB closes its own descriptors. They are open for reading and writing, or for synchronous writing.
-        if target.startswith(path + "/") and not flags & (os.O_RDWR | os.O_DSYNC):
-            os.close(int(name))

@@ -1,10 +1,11 @@
 """The addresses of members, and the flags that follow from them."""
 
 import contextlib
-import socket
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
+
+from raftkv import system
 
 LOOPBACK = "127.0.0.1"
 
@@ -43,21 +44,8 @@ class Address:
         ]
 
 
-def reserve_port() -> socket.socket:
-    """Return a socket that reserves a free port on loopback until it is closed.
-
-    A socket that is bound with SO_REUSEADDR but does not listen prevents the kernel from choosing its port for a
-    listener or an outgoing connection. Servers also set the option, and can therefore still bind the port. Members thus
-    find their ports free when they restart, whatever else runs on the machine.
-    """
-    holder = socket.socket()
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind((LOOPBACK, 0))
-    return holder
-
-
 @contextlib.contextmanager
 def reserved_ports() -> Iterator[Ports]:
-    """Reserve two free ports on loopback until the end of the block."""
-    with reserve_port() as client, reserve_port() as peer:
+    """Reserve two free ports on loopback until the end of the block, so that a member finds them free at each start."""
+    with system.reserve_port() as client, system.reserve_port() as peer:
         yield Ports(client.getsockname()[1], peer.getsockname()[1])

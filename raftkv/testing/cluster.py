@@ -3,10 +3,8 @@
 import contextlib
 import itertools
 import math
-import platform
 import random
 import shutil
-import signal
 import threading
 import time
 from collections import Counter
@@ -14,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Literal
 
+from raftkv import system
 from raftkv.client import requests as req
 from raftkv.observe import failpoints
 from raftkv.pb import rpc_pb2
@@ -59,15 +58,14 @@ class Cluster(MemberGroup):
         """Start a cluster, and wait until all its members are ready.
 
         The `network` of proxies needs no privileges, and `seed` determines its random decisions. Namespaces drop real
-        packets, and need root, `ip` and `iptables`. `MemberGroup` explains the other arguments.
+        packets, and need Linux, root, `ip` and `iptables`. `MemberGroup` explains the other arguments.
 
         Raises:
             ValueError: an argument is not valid.
-            OSError: the system is not Linux, or namespaces are not available.
+            OSError: the system is Windows, or namespaces are not available.
             MemberExited: a member refused to start, for example because of a flag.
         """
-        if (system := platform.system()) != "Linux":
-            raise OSError(f"a test cluster needs Linux, not {system}: run it in a container or a virtual machine")
+        system.require_unix("a test cluster")
         if network not in ("proxies", "namespaces"):
             raise ValueError(f"network={network!r}: choose 'proxies' or 'namespaces'")
         self.seed = random.getrandbits(32) if seed is None else seed
@@ -180,7 +178,7 @@ class Cluster(MemberGroup):
 
         def resume() -> None:
             if len(self._faults_of(victim, "pause")) == 1:
-                victim.signal(signal.SIGCONT)
+                victim.signal(system.SIGCONT)
 
         return self._begin("pause", victim, resume, victim)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import click
 
+from raftkv import system
 from raftkv.streams import StreamError
 from raftkv.testing import layout
 from raftkv.testing.addresses import Address, Ports
@@ -135,14 +136,12 @@ def _receive_signals() -> list[int]:
 
     def receive(number: int, _: object) -> None:
         # When a terminal closes, both the shell and the kernel send SIGHUP.
-        if received and number != signal.SIGHUP:
+        if received and number in (signal.SIGINT, signal.SIGTERM):
             raise KeyboardInterrupt
         received.append(number)
 
-    signal.signal(signal.SIGINT, receive)
-    signal.signal(signal.SIGTERM, receive)
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup
-        signal.signal(signal.SIGHUP, receive)
+    for number in (signal.SIGINT, *system.termination_signals()):
+        signal.signal(number, receive)
     return received
 
 

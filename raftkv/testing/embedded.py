@@ -5,6 +5,7 @@ import os
 import tempfile
 from collections.abc import Sequence
 
+from raftkv import system
 from raftkv.client.threads import LoopThread
 from raftkv.config.flags import parse
 from raftkv.member import Member
@@ -23,7 +24,9 @@ class EmbeddedMember(Endpoints):
 
         Raises:
             ConfigError, StartError: a flag is not valid.
+            OSError: the system is Windows.
         """
+        system.require_unix("a member")
         super().__init__()
         try:
             data = self._exit.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, ClassVar
 
-from raftkv import errors
+from raftkv import errors, system
 from raftkv.client import Client
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
@@ -55,8 +55,10 @@ class MemberGroup(Endpoints):
 
         Raises:
             ValueError: an argument is not valid.
+            OSError: the system is Windows.
             MemberExited: a member refused to start, for example because of a flag.
         """
+        system.require_unix("a test cluster")
         super().__init__(tls)
         self._network = network or Loopback()
         self._flags = flags
@@ -122,7 +124,7 @@ class MemberGroup(Endpoints):
         running = [member for member in self.members if member.running()]
         for member in running:
             member.signal(signal.SIGTERM)
-            member.signal(signal.SIGCONT)
+            member.signal(system.SIGCONT)
         for member in running:
             member.wait()
 

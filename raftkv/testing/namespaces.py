@@ -11,8 +11,8 @@ import re
 import subprocess
 import threading
 from collections.abc import Collection
-from pathlib import Path
 
+from raftkv import system
 from raftkv.testing.addresses import Address, Ports
 from raftkv.testing.links import CLIENTS, MEMBERS, Link, MemberFactory, Undo
 from raftkv.testing.process import MemberProcess
@@ -64,7 +64,8 @@ class Namespaces:
             _run("ip", "link", "set", self._bridge, "up")
         except OSError as error:
             self.close()
-            raise OSError(f"{error}: namespaces need root, ip and iptables; otherwise use network='proxies'") from error
+            needs = "namespaces need root, ip and iptables on Linux"
+            raise OSError(f"{error}: {needs}; otherwise use network='proxies'") from error
 
     def attach(self, name: str, create: MemberFactory) -> MemberProcess:
         with self._lock:
@@ -125,6 +126,6 @@ def _remove_leftovers() -> None:
         ("link", _run("ip", "-o", "link", "show", "type", "bridge"), rf"^\d+: ({_TAG}(\d+)-\d+):"),
     ):
         for name, pid in re.findall(pattern, listing, re.MULTILINE):
-            if not Path(f"/proc/{pid}").exists():
+            if not system.process_exists(int(pid)):
                 with contextlib.suppress(OSError):
                     _run("ip", kind, "del", name)

@@ -7,12 +7,13 @@ import subprocess
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from signal import SIGCONT, SIGSTOP, Signals
+from signal import Signals
 from typing import Any
 
 from raftkv.client import Client, ClientError
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
+from raftkv.system import SIGCONT, SIGSTOP, is_stopped
 from raftkv.testing.addresses import Address
 from raftkv.testing.program import RAFTKV, Program, spawn
 from raftkv.testing.waiting import PATIENCE_SECONDS, until
@@ -225,7 +226,7 @@ class MemberProcess:
     def pause(self) -> None:
         """Stop the process with SIGSTOP, and wait until all its threads have stopped: system calls end first."""
         self.signal(SIGSTOP)
-        until(lambda: not self.running() or _stopped(self.pid), f"{self} is paused", pause=0.002)
+        until(lambda: not self.running() or is_stopped(self.pid), f"{self} is paused", pause=0.002)
 
     def wait(self, seconds: float = PATIENCE_SECONDS) -> int:
         """Wait until the process exits, and return its status.
@@ -241,15 +242,6 @@ class MemberProcess:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
-
-
-def _stopped(pid: int) -> bool:
-    """Return whether all threads of a process are stopped by a signal."""
-    try:
-        states = [path.read_text(encoding="ascii") for path in Path(f"/proc/{pid}/task").glob("*/status")]
-    except OSError:
-        return False
-    return all("State:\tT" in state or "State:\tt" in state for state in states)
 
 
 def reported_leader(members: Iterable[MemberProcess], voters: int, **options: Any) -> MemberProcess | None:

@@ -1,6 +1,5 @@
 """The program that a member runs, and how to start it so that it cannot outlive this process."""
 
-import contextlib
 import os
 import subprocess
 import sys
@@ -10,13 +9,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import IO
 
-_DIE_WITH_PARENT = """\
-import ctypes, os, sys
-ctypes.CDLL(None).prctl(1, 9)
-if os.getppid() == int(sys.argv[1]):
-    os.execvp(sys.argv[2], sys.argv[2:])
-"""
-"""Executes a command after prctl(PR_SET_PDEATHSIG, SIGKILL), unless the parent has already ended."""
+from raftkv import system
 
 
 @dataclass(frozen=True)
@@ -44,15 +37,14 @@ RAFTKV = Program.python("raftkv")
 
 
 def spawn(command: Sequence[str], variables: Mapping[str, str], output: IO[bytes]) -> "subprocess.Popen[bytes]":
-    """Start a member with additional environment variables. On Linux, it is killed when this process ends.
+    """Start a member with additional environment variables. It is killed when this process ends.
 
     The member has its own process group, so that Ctrl-C reaches only this process.
     """
     # The settings of a member that is installed on this machine must not affect this one.
     env = {name: value for name, value in os.environ.items() if not name.startswith(("RAFTKV_", "ETCD_"))}
     env |= {"RAFTKV_CONFIG_FILE": os.devnull, "RAFTKV_PURE": os.environ.get("RAFTKV_PURE", ""), **variables}
-    if sys.platform == "linux":
-        command = [sys.executable, "-I", "-S", "-c", _DIE_WITH_PARENT, str(os.getpid()), *command]
+    command = [*system.mortal_prefix(), *command]
     started: Future[subprocess.Popen[bytes]] = Future()
 
     def parent() -> None:
@@ -64,10 +56,8 @@ def spawn(command: Sequence[str], variables: Mapping[str, str], output: IO[bytes
             started.set_exception(error)
             return
         started.set_result(process)
-        if sys.platform == "linux":
-            with contextlib.suppress(ChildProcessError):
-                os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+        system.outlive(process.pid)
 
-    # PR_SET_PDEATHSIG takes effect when the parent thread ends, and the caller's thread may end at any time.
+    # The member may depend on the thread that starts it, and the caller's thread may end at any time.
     threading.Thread(target=parent, name="raftkv-member", daemon=True).start()
     return started.result()

@@ -5,16 +5,13 @@ The caller is identified by the process that owns the other end of the connectio
 
 import asyncio
 import contextlib
-import os
 import random
-import socket
-import struct
-import sys
 import weakref
 from collections import Counter
 from collections.abc import Callable, Collection
 from typing import TypeVar
 
+from raftkv import system
 from raftkv.client.threads import LoopThread
 from raftkv.testing.addresses import Address, Ports, reserved_ports
 from raftkv.testing.links import CLIENTS, Link, MemberFactory, Undo
@@ -22,8 +19,6 @@ from raftkv.testing.messages import MessageRouter, MessageRule, Selector
 from raftkv.testing.pipe import LinkFaults, Pipe
 from raftkv.testing.process import MemberProcess
 from raftkv.testing.tap import MessageTap
-
-_SOCK_DIAG, _BY_FAMILY = 4, 20
 
 T = TypeVar("T")
 
@@ -60,7 +55,7 @@ class Proxies:
 
         async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
-                caller = self._owner(*_ports(writer)) if peers else None
+                caller = await self._owner(*_ports(writer)) if peers else None
                 # A member that has already closed its connection is not found, and its data must not bypass a fault.
                 if caller or not peers:
                     await self._serve(caller, self._members[name], inner, reader, writer)
@@ -99,16 +94,10 @@ class Proxies:
             for pump in pumps:
                 pump.cancel()
 
-    def _owner(self, port: int, target: int) -> MemberProcess | None:
+    async def _owner(self, port: int, target: int) -> MemberProcess | None:
         """Return the member that owns the connection between these two ports."""
-        inode = _inode(port, target)
-        for member in self._members.values():
-            with contextlib.suppress(OSError):
-                for name in os.listdir(f"/proc/{member.pid}/fd"):
-                    with contextlib.suppress(OSError):
-                        if os.readlink(f"/proc/{member.pid}/fd/{name}") == f"socket:[{inode}]":
-                            return member
-        return None
+        started = {member.pid: member for member in self._members.values() if member.pid}
+        return started.get(await system.connection_owner(started, port, target) or 0)
 
     def cut(self, links: Collection[Link]) -> Undo:
         return self._add(self._faults.cuts, links)
@@ -171,27 +160,3 @@ def _ports(writer: asyncio.StreamWriter) -> tuple[int, int]:
     """Return the source port and the target port of a connection."""
     connection = writer.get_extra_info("socket")
     return connection.getpeername()[1], connection.getsockname()[1]
-
-
-_REQUEST = struct.Struct("=IHHII BBBBI")
-_PORTS = struct.Struct("!HH")
-_HEADER_BYTES, _INODE_OFFSET = 16, 68
-
-
-def _inode(source: int, target: int) -> int:
-    """Return the inode of the loopback socket that is connected from one port to another, as the kernel reports it
-    (sock_diag(7)).
-
-    /proc/net/tcp has the same information, but reading it takes seconds after many connections have ended.
-    """
-    loopback = socket.inet_aton("127.0.0.1") + bytes(12)
-    identity = _PORTS.pack(source, target) + loopback * 2 + bytes(4) + b"\xff" * 8
-    size = _REQUEST.size + len(identity)
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as kernel:
-        kernel.settimeout(5.0)
-        head = _REQUEST.pack(size, _BY_FAMILY, 1, 0, 0, socket.AF_INET, socket.IPPROTO_TCP, 0, 0, 0xFFFFFFFF)
-        kernel.send(head + identity)
-        answer = kernel.recv(4096)
-    if len(answer) < _HEADER_BYTES + _INODE_OFFSET + 4:
-        return 0
-    return int.from_bytes(answer[_HEADER_BYTES + _INODE_OFFSET :][:4], sys.byteorder)

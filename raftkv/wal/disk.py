@@ -8,6 +8,7 @@ import shutil
 import time
 from typing import Protocol
 
+from raftkv import system
 from raftkv.observe import failpoints
 from raftkv.observe.histogram import Histogram
 
@@ -61,7 +62,7 @@ class OsFile:
         started = time.perf_counter()
         view = memoryview(data)
         while view:
-            written = os.pwrite(self._fd, view, offset)
+            written = system.write_at(self._fd, view, offset)
             offset += written
             view = view[written:]
         self._times.writes.observe(time.perf_counter() - started)
@@ -70,7 +71,7 @@ class OsFile:
         started = time.perf_counter()
         if failpoints.SETTING:
             failpoints.inject("wal-sync")
-        os.fdatasync(self._fd)
+        system.sync_data(self._fd)
         self._times.syncs.observe(time.perf_counter() - started)
 
     def close(self) -> None:
@@ -94,24 +95,23 @@ class OsDisk:
 
     def create(self, path: str, size: int) -> File:
         failpoints.inject("wal-create")
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
-            # glibc writes zeros if the file system cannot allocate.
-            os.posix_fallocate(fd, 0, size)
+            system.allocate(fd, size)
         except BaseException:
             os.close(fd)
             raise
         return OsFile(fd, self.times)
 
     def open(self, path: str) -> File:
-        return OsFile(os.open(path, os.O_RDWR | os.O_CLOEXEC), self.times)
+        return OsFile(os.open(path, os.O_RDWR), self.times)
 
     def read(self, path: str) -> bytes:
         with open(path, "rb") as file:
             return file.read()
 
     def rename(self, source: str, target: str) -> None:
-        os.rename(source, target)
+        os.replace(source, target)
 
     def remove(self, path: str) -> None:
         os.remove(path)
@@ -146,8 +146,8 @@ def free_bytes(path: str) -> int:
 
 def fsync(path: str) -> None:
     """Make a file, or the names in a directory, durable."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    fd = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(fd)
+        system.sync(fd)
     finally:
         os.close(fd)

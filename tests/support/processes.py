@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any, cast
 
 from raftkv.client import Client
+from raftkv.system import reserve_port
 from raftkv.testing import MemberGroup, MemberProcess, until
-from raftkv.testing.addresses import reserve_port
 from raftkv.testing.group import MemberRef
 from tests.support import secrets
 

@@ -226,12 +226,6 @@ def test_mistakes_are_explained(cluster: Cluster, mistake: Callable, message: st
     assert cluster.faults == []
 
 
-def test_other_systems_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("platform.system", lambda: "Darwin")
-    with pytest.raises(OSError, match="needs Linux, not Darwin"):
-        Cluster()
-
-
 def test_the_exception_of_an_observer_is_raised_at_the_end() -> None:
     with Cluster(2) as cluster:
         cluster.observe(lambda _: 1 / 0)

@@ -8,6 +8,7 @@ causes an error and not a signal.
 import os
 from collections.abc import Iterator
 
+from raftkv import system
 from raftkv.backup.bbolt import pages
 from raftkv.backup.bbolt.pages import DamagedFile, Element, Meta
 
@@ -22,7 +23,7 @@ class Database:
 
     def __init__(self, path: str, size_bytes: int | None = None) -> None:
         """Open a file and use its first `size_bytes` bytes; None: all of it."""
-        self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        self._fd = os.open(path, system.READ_ONLY)
         try:
             self._size_bytes = os.fstat(self._fd).st_size if size_bytes is None else size_bytes
             self._meta = self._newest_meta()
@@ -85,7 +86,7 @@ class Database:
     def _read(self, offset: int, length: int) -> bytes:
         length = max(0, min(length, self._size_bytes - offset))
         parts = []
-        while length and (data := os.pread(self._fd, length, offset)):
+        while length and (data := system.read_at(self._fd, length, offset)):
             parts.append(data)
             offset, length = offset + len(data), length - len(data)
         return b"".join(parts)
