@@ -11,6 +11,7 @@ import signal
 import socket
 import struct
 import sys
+import time
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
@@ -488,3 +489,14 @@ def _output_of(program: str, *arguments: str) -> str:
     # lsof is in /usr/sbin, which tools such as tox and cron leave out of PATH.
     environment = {"PATH": "/usr/bin:/bin:/usr/sbin:/sbin", "LC_ALL": "C"}
     return subprocess.run([program, *arguments], capture_output=True, text=True, env=environment, check=False).stdout
+
+
+# Clocks
+
+
+def real_monotonic() -> float:
+    """Return the seconds of a monotonic clock that freezegun and time-machine do not replace, except on Windows."""
+    if sys.platform == "win32":
+        return time.monotonic()
+    else:
+        return time.clock_gettime(time.CLOCK_MONOTONIC)

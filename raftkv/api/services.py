@@ -3,6 +3,7 @@
 import inspect
 import re
 import time
+from collections.abc import Callable
 
 from raftkv.api.access import check_access_rules
 from raftkv.api.audit import with_audit
@@ -26,7 +27,9 @@ from raftkv.rpc.rate_limits import RateLimiter
 from raftkv.rpc.timing import with_timing
 
 
-def client_methods(config: Config, replica: ReplicaApi, *, audit: AuditLog | None = None) -> dict[str, Method]:
+def client_methods(
+    config: Config, replica: ReplicaApi, *, audit: AuditLog | None = None, clock: Callable[[], float] = time.monotonic
+) -> dict[str, Method]:
     """Return the methods by path, with all interceptors that the settings ask for.
 
     Raises:
@@ -48,7 +51,7 @@ def client_methods(config: Config, replica: ReplicaApi, *, audit: AuditLog | Non
     public |= reflection.methods({path.split("/")[1] for path in (*methods, *public)})
     check_access_rules((*methods, *public))
     if config.rate_limit:
-        rates = RateLimiter(config.rate_limit, time.monotonic, EXCLUDED_FROM_TOTAL)
+        rates = RateLimiter(config.rate_limit, clock, EXCLUDED_FROM_TOTAL)
         methods = {path: with_rate_limit(replica, path, method, rates) for path, method in methods.items()}
     methods = {path: with_call_checks(replica, path, method) for path, method in methods.items()} | public
     if audit is not None:

@@ -99,8 +99,10 @@ PASSWORD_THREADS = 4
 class Member:
     """One running member: `start`, then `stop`; `wait_failed` returns when it failed by itself."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, *, clock: Callable[[], float] = time.monotonic) -> None:
+        """Describe a member. `clock` returns monotonic seconds, for leases and rate limits."""
         self.config = config
+        self._clock = clock
         self._disk = OsDisk()
         self._flush_seconds = Histogram()
         self._rng = random.Random()
@@ -415,7 +417,7 @@ class Member:
             background_thread=self._thread("background"),
             auth_threads=self._threads("auth", min(PASSWORD_THREADS, os.cpu_count() or 1)),
             rng=self._rng,
-            clock=time.monotonic,
+            clock=self._clock,
             free_bytes=partial(free_bytes, member_directory(self.config.data_dir)),
             is_connected=transport.is_connected,
             set_addresses=transport.update,
@@ -445,7 +447,7 @@ class Member:
 
     async def _serve_clients(self, replica: Replica, transport: PeerTransport, audit: AuditLog | None) -> None:
         config = self.config
-        methods = client_methods(config, replica.api, audit=audit)
+        methods = client_methods(config, replica.api, audit=audit, clock=self._clock)
         checks = self._checks
         self._serving = replica.api
         versions = ClientVersionCounter(b"client-api-version")

@@ -6,11 +6,11 @@ import tempfile
 from collections.abc import Sequence
 
 from raftkv import system
-from raftkv.client.threads import LoopThread
 from raftkv.config.flags import parse
 from raftkv.member import Member
 from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
+from raftkv.testing.loop_thread import LoopThread
 from raftkv.testing.waiting import PATIENCE_SECONDS
 
 
@@ -33,7 +33,8 @@ class EmbeddedMember(Endpoints):
             ports = self._exit.enter_context(reserved_ports())
             self.port: int = ports.client
             arguments = ["--data-dir", data, *Address(ports).flags(), *flags]
-            member, thread = Member(parse(arguments, {"RAFTKV_CONFIG_FILE": os.devnull})), LoopThread()
+            member = Member(parse(arguments, {"RAFTKV_CONFIG_FILE": os.devnull}), clock=system.real_monotonic)
+            thread = LoopThread()
             self._exit.callback(thread.stop, member.stop)
             thread.run(_start(member))
         except BaseException:

@@ -4,7 +4,6 @@ import contextlib
 import itertools
 import signal
 import tempfile
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, ClassVar
@@ -13,6 +12,7 @@ from raftkv import errors, system
 from raftkv.client import Client
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
+from raftkv.system import real_monotonic
 from raftkv.testing.addresses import Address
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.links import Loopback, Network
@@ -156,11 +156,11 @@ class MemberGroup(Endpoints):
         """
         voters = [member for member in self.members if member not in self._learners]
         asked = [member for member in voters if other_than is None or member is not self[other_than]]
-        began = time.monotonic()
+        began = real_monotonic()
 
         def found() -> MemberProcess | None:
             # The timeout grows, because links or the machine may be slow.
-            options = {"timeout": 1.0 + (time.monotonic() - began) / 4, **self._client_options}
+            options = {"timeout": 1.0 + (real_monotonic() - began) / 4, **self._client_options}
             leader = reported_leader(asked, len(voters), **options)
             return leader if leader is not None and self._still_leads(leader, options) else None
 

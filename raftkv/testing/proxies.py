@@ -12,9 +12,9 @@ from collections.abc import Callable, Collection
 from typing import TypeVar
 
 from raftkv import system
-from raftkv.client.threads import LoopThread
 from raftkv.testing.addresses import Address, Ports, reserved_ports
 from raftkv.testing.links import CLIENTS, Link, MemberFactory, Undo
+from raftkv.testing.loop_thread import LoopThread
 from raftkv.testing.messages import MessageRouter, MessageRule, Selector
 from raftkv.testing.pipe import LinkFaults, Pipe
 from raftkv.testing.process import MemberProcess

@@ -1,10 +1,11 @@
 """Waiting for conditions instead of sleeping."""
 
-import time
+import threading
 from collections.abc import Callable
 from typing import TypeVar
 
 from raftkv.client import ClientError
+from raftkv.system import real_monotonic
 
 PATIENCE_SECONDS = 120.0
 """Timeout for events that must happen eventually. It is generous, so that a busy machine does not fail a test."""
@@ -25,7 +26,7 @@ def until(
     Raises:
         TimeoutError: `seconds` have passed. `what` describes the condition in the message.
     """
-    deadline = time.monotonic() + seconds
+    deadline = real_monotonic() + seconds
     while True:
         cause = None
         try:
@@ -33,6 +34,7 @@ def until(
                 return result
         except ClientError as error:
             cause = error
-        if time.monotonic() >= deadline:
+        if real_monotonic() >= deadline:
             raise TimeoutError(f"still not true after {seconds:g} s: {what}") from cause
-        time.sleep(pause)
+        # Not `time.sleep`, which tests often replace.
+        threading.Event().wait(pause)
