@@ -15,29 +15,15 @@ from raftkv.client import Client
 from raftkv.testing import Ports, layout, until
 from raftkv.testing.addresses import LOOPBACK
 from tests.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
-from tests.support.processes import CALL_SECONDS, STABLE_LEADER
+from tests.support.processes import CALL_SECONDS, STABLE_LEADER, consecutive_ports
 from tests.support.users import PASSWORD, set_up
 
 
 @pytest.fixture
 def port() -> Iterator[int]:
-    """The first of ten consecutive ports, which are reserved as by `reserve_port`."""
-    for _ in range(100):
-        with contextlib.ExitStack() as stack:
-            holders = [stack.enter_context(socket.socket()) for _ in range(10)]
-            try:
-                holders[0].bind((LOOPBACK, 0))
-                first = holders[0].getsockname()[1]
-                for number, holder in enumerate(holders[1:], first + 1):
-                    holder.bind((LOOPBACK, number))
-            except OSError:
-                continue
-            # Only now, because with this option the ports that other tests have reserved would seem free.
-            for holder in holders:
-                holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            yield first
-            return
-    pytest.fail("there are no ten free ports in a row")
+    """The first of ten consecutive ports."""
+    with consecutive_ports(10) as first:
+        yield first
 
 
 class Command:

@@ -21,6 +21,7 @@ from typing import Any, cast
 from raftkv.client import Client
 from raftkv.system import reserve_port
 from raftkv.testing import MemberGroup, MemberProcess, until
+from raftkv.testing.addresses import LOOPBACK
 from raftkv.testing.group import MemberRef
 from tests.support import secrets
 
@@ -42,6 +43,27 @@ def free_ports(count: int) -> list[int]:
     holders = [reserve_port() for _ in range(count)]
     _held.extend(holders)
     return [holder.getsockname()[1] for holder in holders]
+
+
+@contextlib.contextmanager
+def consecutive_ports(count: int) -> Iterator[int]:
+    """Reserve consecutive ports as `reserve_port` does on Linux, and yield the first."""
+    for _ in range(100):
+        with contextlib.ExitStack() as stack:
+            holders = [stack.enter_context(socket.socket()) for _ in range(count)]
+            try:
+                holders[0].bind((LOOPBACK, 0))
+                first = holders[0].getsockname()[1]
+                for number, holder in enumerate(holders[1:], first + 1):
+                    holder.bind((LOOPBACK, number))
+            except OSError:
+                continue
+            # Only now, because with this option the ports that other tests have reserved would seem free.
+            for holder in holders:
+                holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            yield first
+            return
+    raise AssertionError(f"there are no {count} free ports in a row")
 
 
 class Process(MemberProcess):
