@@ -456,6 +456,20 @@ def outlive(pid: int) -> None:
             os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
 
 
+def remove_semaphores(lock_file: str) -> None:
+    """Remove the semaphores that LMDB has named in the lock file of a killed process, if that file exists.
+
+    LMDB uses named semaphores on macOS. They outlive the process and its files, and their number is limited.
+    """
+    if sys.platform == "darwin":
+        import ctypes
+        import re
+
+        with contextlib.suppress(OSError), open(lock_file, "rb") as file:
+            for name in re.findall(rb"/MDB[rw][^\0]+", file.read(256)):
+                ctypes.CDLL(None).sem_unlink(name)
+
+
 def process_exists(pid: int) -> bool:
     """Return whether there is a process with this ID, of any user."""
     # On Windows, `os.kill` would interrupt the process.

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import ClientError
-from raftkv.system import process_exists
 from raftkv.testing import Program, until
 from tests.platforms.site import emulating, fetch, read_until, run_on, started_on
 from tests.support.processes import Cluster, consecutive_ports
@@ -117,8 +116,14 @@ def test_members_end_when_the_cluster_command_is_killed(tmp_path: Path) -> None:
     with consecutive_ports(2) as port, started_on("darwin", *arguments, "--port", str(port)) as command:
         url, pid = read_until(command, r"^  m0  (\S+)  PID (\d+)").groups()
         assert raftctl("put", "key", "value", "--endpoints", url, *LONG_TIMEOUTS).status == 0
-    status = Path(f"/proc/{pid}/status")
-    until(lambda: not process_exists(int(pid)) or "State:\tZ" in status.read_text(), "the member has ended")
+
+    def ended() -> bool:
+        try:
+            return "State:\tZ" in Path(f"/proc/{pid}/status").read_text()
+        except OSError:
+            return True
+
+    until(ended, "the member has ended")
 
 
 @needs_lsof
@@ -152,3 +157,22 @@ left, mapped = (os.open("{tmp_path}/file", flag | os.O_CREAT) for flag in (os.O_
 assert plain_descriptors("{tmp_path}/link") == [left]
 """
     assert run_on("darwin", "-c", code).status == 0
+
+
+def test_the_semaphores_of_a_killed_member_are_removed(tmp_path: Path) -> None:
+    code = f"""
+import ctypes, os, sys
+from raftkv.testing import MemberGroup, Program
+
+names = [f"/MDB{{kind}}{{os.getpid()}}".encode() for kind in "rw"]
+libc = ctypes.CDLL(None)
+for name in names:
+    libc.sem_open(name, os.O_CREAT, 0o600, 1)
+with MemberGroup(1, directory="{tmp_path}", program=Program([sys.executable, "-c", ""]), start=False) as group:
+    (member,) = group.members
+    (member.data / "member/store").mkdir(parents=True)
+    (member.data / "member/store/lock.mdb").write_bytes(bytes(8) + b"".join(name.ljust(32, bytes(1)) for name in names))
+    member.start()
+print([libc.sem_unlink(name) for name in names])
+"""
+    assert run_on("darwin", "-c", code).stdout == b"[-1, -1]\n"

@@ -99,6 +99,21 @@ def test_a_signal_releases_a_lock(flags: tuple[str, ...], command: str, number: 
     assert succeed(*flags, "get", key) == b""
 
 
+def test_a_closed_pipe_ends_raftctl_silently() -> None:
+    code = """
+import errno, io, sys
+from raftctl.main import main
+
+class ClosedPipe(io.RawIOBase):
+    def writable(self): return True
+    def write(self, data): raise OSError(errno.EINVAL, "Invalid argument")
+
+sys.stdout = io.TextIOWrapper(ClosedPipe())
+main()
+"""
+    assert run_on("win32", "-c", code, "version") == (141, b"", "")
+
+
 def test_raftctl_mirrors(flags: tuple[str, ...], raftkv: EmbeddedMember) -> None:
     client = raftkv.client(timeout=BOUND_SECONDS)
     client.put("from/key", "value")
