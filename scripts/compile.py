@@ -86,7 +86,10 @@ def pinned() -> dict[str, str]:
 
 def missing() -> str | None:
     """Return what must be installed to compile extension modules, or None."""
-    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "")
+    if not compiler:
+        # Python on Windows names none. A `cc` in PATH is not the compiler that setuptools would use there.
+        return "Python on Linux or macOS"
     if not shutil.which(compiler[0]):
         return f"a C compiler ({compiler[0]})"
     trial = [*compiler, "-E", "-I", sysconfig.get_path("include"), "-"]
