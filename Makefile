@@ -43,6 +43,7 @@ help:
 	@echo "make bench-compare      compare the speed of two commits (A=main B=.)"
 	@echo
 	@echo "make lint               check style, types (also for macOS and Windows), imports, generated files and known vulnerabilities"
+	@echo "make platforms          check only the types for macOS and Windows"
 	@echo "make format             format the code"
 	@echo "make docs               update the tables of settings in docs/configuration.md"
 	@echo "make screenshots        render the pictures in docs/images; needs Chromium"
