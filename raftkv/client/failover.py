@@ -2,42 +2,67 @@
 
 Each call uses one `Attempts`. The rules:
 
-1. A request is sent only over a connection that is ready. Until then nothing was sent, so any request may go to another
-   endpoint. If none can be reached within the dial timeout, the call fails with `NotConnected`.
+1. A request goes only to an endpoint that is ready: it has answered a probe since the last failure. Until a request is
+   sent, it may go to any other endpoint. If none can be reached in time, the call fails with `NotConnected`.
 2. A read that failed with UNAVAILABLE is sent again, to another endpoint if there is one, and at most once to each.
-3. A write is sent only once, with one exception: a server that responds `no leader` did not propose it. Then reads and
-   writes are sent to other endpoints until the call's time is up, since an election takes about a second.
-4. The next call begins at another endpoint if this one could not be reached or did not respond.
+3. If there is another endpoint, a read moves on once when a quarter of its time has passed without a response, because
+   the member may be frozen. The next attempt gets the remaining time, because the read may simply be slow.
+4. A write is sent again only if it was certainly not proposed: the member has no leader, is a learner or is overloaded.
+   Without a leader, attempts continue until the call's time is up, since an election takes about a second.
+5. The next call begins at another endpoint if this one could not be reached, did not respond or refused in that way.
 """
 
-from collections.abc import Sequence
+import math
+from collections.abc import Iterable
 
 from raftkv import errors
-from raftkv.client.errors import ClientError, NotConnected, classify
+from raftkv.client import causes
+from raftkv.client.errors import ClientError, NotConnected, classify, concerns_member
 from raftkv.status import Code
 
 PAUSE_SECONDS = 0.1
 """Pause before an operation is repeated at the same endpoint."""
-LAST_SHARE = 0.25
-"""Share of a call's time reserved for its last attempt: a write that the deadline cuts off has an unknown outcome."""
+FIRST_PROBE_SECONDS = 0.5
+"""Time limit of a probe in the first round over several endpoints. It doubles with each round."""
+MAX_PATIENCE_SECONDS = 2.0
+"""Maximum time after which a read moves on (rule 3)."""
+MAX_RESERVE_SECONDS = 1.0
+"""Maximum time at the end of a call in which no attempt begins. A write that is cut off has an unknown outcome."""
+
+_UNANSWERED = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
 
 
 class Rotation:
-    """The endpoints of a client, of which one is current."""
+    """The endpoints of a client, of which one is current. Threads may share it: a race costs at most an attempt."""
 
-    def __init__(self, targets: Sequence[str]) -> None:
-        self.targets = tuple(targets)
-        self._index = 0
-
-    @property
-    def current(self) -> str:
+    def __init__(self, targets: Iterable[str]) -> None:
+        self._given = self.targets = tuple(targets)
+        self.current = self.targets[0]
         """The endpoint that the next call tries first."""
-        return self.targets[self._index]
+        self._ready: set[str] = set()
+
+    def is_ready(self, target: str) -> bool:
+        """Return whether `target` can be used without a probe."""
+        return target in self._ready
+
+    def responded(self, target: str) -> None:
+        """Record that `target` has answered a probe."""
+        self._ready.add(target)
 
     def leave(self, target: str) -> None:
-        """Advance to the next endpoint, unless `target` is no longer the current one."""
+        """Record a failure of `target`. If it is the current endpoint, advance to the next one and probe that first."""
+        self._ready.discard(target)
         if self.current == target:
-            self._index = (self._index + 1) % len(self.targets)
+            targets = self.targets
+            following = targets[(targets.index(target) + 1) % len(targets)] if target in targets else targets[0]
+            self._ready.discard(following)
+            self.current = following
+
+    def learn(self, members: Iterable[str]) -> None:
+        """Use the targets of the current members, besides those that were given."""
+        self.targets = tuple(dict.fromkeys((*self._given, *members)))
+        if self.current not in self.targets:
+            self.leave(self.current)
 
 
 class Attempts:
@@ -48,67 +73,90 @@ class Attempts:
         rotation: Rotation,
         only: str | None = None,
         *,
-        read: bool,
+        repeatable: bool,
         now: float,
         timeout: float,
-        dial_timeout: float,
+        dial_timeout: float = math.inf,
     ) -> None:
-        """`timeout` limits the call, `dial_timeout` each search for a connection. `only`: use no other endpoint."""
+        """`timeout` limits the call, `dial_timeout` each search for an endpoint. `only`: use no other endpoint."""
         self._rotation = rotation
         self._only = only
-        self._read = read
-        self._deadline = now + timeout
-        self._last_start = now + timeout * (1 - LAST_SHARE) - PAUSE_SECONDS
+        self._repeatable = repeatable
+        self.deadline = now + timeout
+        self._last_start = self.deadline - min(timeout / 4, MAX_RESERVE_SECONDS)
         self._dial_timeout = dial_timeout
-        self._dial_until = min(self._deadline, now + dial_timeout)
+        self._dial_until = min(self._last_start, now + dial_timeout)
         self._endpoints = 1 if only else len(rotation.targets)
+        self._patience = min(timeout / 4, MAX_PATIENCE_SECONDS) if repeatable and self._endpoints > 1 else math.inf
         self._failed_connects = 0
         self._failed_calls = 0
+        self._causes: dict[str, str] = {}
+        self._refusing: set[str] = set()
 
     @property
     def target(self) -> str:
         """The endpoint to try now."""
         return self._only or self._rotation.current
 
+    def for_login(self, now: float) -> "Attempts":
+        """Return the attempts of the login that this call needs first. Any member may issue the token."""
+        timeout = max(self.deadline - now, PAUSE_SECONDS)
+        return Attempts(self._rotation, repeatable=True, now=now, timeout=timeout, dial_timeout=self._dial_timeout)
+
     def connect_seconds(self, now: float) -> float:
-        """Return how long to wait for a connection to `target`. Each endpoint gets an equal share of the time."""
-        return max(0.0, min(self._dial_until - now, self._dial_timeout / self._endpoints))
+        """Return how long to wait for `target` to answer a probe."""
+        left = max(0.0, self._dial_until - now)
+        if self._endpoints == 1:
+            return left
+        rounds, tried = divmod(self._failed_connects, self._endpoints)
+        return min(left / (self._endpoints - tried), FIRST_PROBE_SECONDS * (1 << min(rounds, 4)))
 
     def call_seconds(self, now: float) -> float:
         """Return how long the request may take once it is sent."""
-        return max(0.0, self._deadline - now)
+        return max(0.0, min(self.deadline - now, self._patience))
 
-    def connect_failed(self, target: str, now: float) -> float:
-        """Record that `target` could not be reached. Return the seconds to wait before the next attempt.
+    def connect_failed(self, target: str, cause: str, now: float) -> float:
+        """Record why `target` could not be reached. Return the seconds to wait before the next attempt.
 
         Raises:
             NotConnected: the time to connect is up.
         """
         self._rotation.leave(target)
         self._failed_connects += 1
+        # The last probes have almost no time, so their timeouts say less than an earlier error.
+        if cause != causes.NO_RESPONSE or target not in self._causes:
+            self._causes[target] = cause
         if now >= self._dial_until:
-            tried = self._only or ", ".join(self._rotation.targets)
-            raise NotConnected(Code.UNAVAILABLE, f"could not connect to {tried}")
-        if self._failed_connects % self._endpoints:
-            return 0.0
-        return min(PAUSE_SECONDS, self._dial_until - now)
+            raise NotConnected(self._causes)
+        return 0.0 if self._failed_connects % self._endpoints else min(PAUSE_SECONDS, self._dial_until - now)
 
     def call_failed(self, target: str, code: Code, message: str, now: float) -> float:
-        """Record how a request that was sent failed. Return the seconds to wait before it is sent again.
+        """Record how a request failed. Return the seconds to wait before it is sent again.
 
         Raises:
             ClientError: it must not be sent again.
         """
-        error = classify(code, message, read=self._read)
-        if code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
+        if causes.was_not_sent(code, message):
+            return self.connect_failed(target, causes.explain(target, code, message), now)
+        error = classify(code, causes.describe(target, code, message), repeatable=self._repeatable)
+        if code in _UNANSWERED or concerns_member(error):
             self._rotation.leave(target)
-        if self._only or now >= self._last_start or not self._may_repeat(error):
+        pause = None if self._only else self._pause(target, error)
+        if pause is None or now + pause >= self._last_start:
             raise error
-        self._dial_until = min(self._deadline, now + self._dial_timeout)
-        return PAUSE_SECONDS if isinstance(error, errors.NoLeader) else 0.0
+        self._dial_until = min(self._last_start, now + self._dial_timeout)
+        return pause
 
-    def _may_repeat(self, error: ClientError) -> bool:
-        if isinstance(error, errors.NoLeader):
-            return True
+    def _pause(self, target: str, error: ClientError) -> float | None:
+        """Return the seconds after which a request that failed may be sent again; None: never."""
+        if isinstance(error, errors.NoLeader) or (self._repeatable and isinstance(error, errors.LeaderChanged)):
+            return PAUSE_SECONDS
+        if concerns_member(error):
+            pause = PAUSE_SECONDS if target in self._refusing else 0.0
+            self._refusing.add(target)
+            return pause if len(self._refusing) < self._endpoints else None
+        if error.code is Code.DEADLINE_EXCEEDED:
+            self._patience = math.inf
         self._failed_calls += 1
-        return self._read and error.code is Code.UNAVAILABLE and self._failed_calls < max(2, self._endpoints)
+        may_repeat = self._repeatable and error.code in _UNANSWERED and self._failed_calls < max(2, self._endpoints)
+        return 0.0 if may_repeat else None

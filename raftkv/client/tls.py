@@ -1,11 +1,13 @@
 """TLS settings of the client."""
 
-from dataclasses import dataclass
+import contextlib
+import os
+import socket
+import ssl
+from dataclasses import dataclass, field
 from pathlib import Path
 
-import grpc.aio
-
-from raftkv.client.requests import CHANNEL_OPTIONS
+File = str | os.PathLike[str]
 
 
 def is_encrypted(key: bytes) -> bool:
@@ -13,43 +15,85 @@ def is_encrypted(key: bytes) -> bool:
     return b"-----BEGIN ENCRYPTED PRIVATE KEY-----" in key or b"Proc-Type: 4,ENCRYPTED" in key
 
 
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    """The contents of the files of `ClientTls`, and the name to expect in the server's certificate."""
+
+    roots: bytes | None
+    key: bytes | None = field(repr=False)
+    chain: bytes | None
+    server_name: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientTls:
-    """The certificates to trust and to present. Files are in PEM, and are read again for each new connection."""
+    """The certificates to trust and to present. Files are in PEM, and are read again after a connection has failed."""
 
-    ca: Path | None = None
+    ca: File | None = None
     """CA bundle used to verify servers; None: gRPC's default."""
-    certificate: Path | None = None
-    key: Path | None = None
+    certificate: File | None = None
+    key: File | None = None
     server_name: str = ""
     """Name expected in the servers' certificates, instead of the host of the endpoint."""
     verify: bool = True
     """False: accept any certificate. An attacker on the network can then read and change everything."""
 
-    async def channel(self, address: str) -> grpc.aio.Channel:
-        """Create a channel to host:port.
+    def read(self) -> Credentials:
+        """Read the files.
 
         Raises:
-            OSError: a file cannot be read, or the key is encrypted; with `verify=False`, also if the server cannot be
-                reached.
+            OSError: a file cannot be read.
+            ValueError: a file has the wrong content, or only one of `certificate` and `key` is given.
         """
-        files = (self.ca, self.key, self.certificate)
-        roots, key, chain = (path.read_bytes() if path else None for path in files)
+        if (self.certificate is None) != (self.key is None):
+            raise ValueError("a client certificate needs both `certificate` and `key`")
+        key = _pem(self.key, "private key")
         if key and is_encrypted(key):
-            raise OSError(f"the key {self.key} is encrypted; remove its password")
-        name = self.server_name
-        if not self.verify:
-            # Imported here because it is slow, and rarely needed.
-            from raftkv.http.tls import DialTls, fetch_certificate
+            raise ValueError(f"the key {self.key} is encrypted: remove its password")
+        return Credentials(_pem(self.ca, "certificate"), key, _pem(self.certificate, "certificate"), self.server_name)
 
-            host, _, port = address.rpartition(":")
-            # gRPC cannot skip the verification, so trust the certificate that the server presents now.
-            try:
-                context = DialTls(certificate=self.certificate, key=self.key, verify=False).context()
-            except ValueError as error:
-                raise OSError(str(error)) from error
-            roots, name = await fetch_certificate(host.strip("[]"), int(port), context)
-        options: list[tuple[str, int | str]] = [*CHANNEL_OPTIONS]
-        if name:
-            options.append(("grpc.ssl_target_name_override", name))
-        return grpc.aio.secure_channel(address, grpc.ssl_channel_credentials(roots, key, chain), options=options)
+    def credentials(self, address: str, seconds: float) -> Credentials:
+        """Return the credentials for a connection to host:port. Without `verify`, this connects for up to `seconds`.
+
+        Raises:
+            OSError, ValueError: as `read`; without `verify`, also if the server cannot be reached.
+        """
+        found = self.read()
+        if self.verify:
+            return found
+        # gRPC cannot skip the verification, so trust the certificate that the server presents now.
+        roots, name = self._presented(address, seconds)
+        return Credentials(roots, found.key, found.chain, name)
+
+    def _presented(self, address: str, seconds: float) -> tuple[bytes, str]:
+        """Return a server's certificate in PEM, and a name for which it is valid."""
+        # Imported here because it is slow, and rarely needed.
+        from cryptography import x509
+
+        host, _, port = address.rpartition(":")
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.set_alpn_protocols(["h2"])
+        if self.certificate is not None:
+            context.load_cert_chain(self.certificate, self.key)
+        with (
+            socket.create_connection((host.strip("[]"), int(port)), seconds) as plain,
+            context.wrap_socket(plain, server_hostname=self.server_name or host.strip("[]")) as secured,
+        ):
+            shown = secured.getpeercert(binary_form=True) or b""
+        certificate = x509.load_der_x509_certificate(shown)
+        names: list[str] = []
+        with contextlib.suppress(x509.ExtensionNotFound):
+            known = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            names += [*known.get_values_for_type(x509.DNSName), *map(str, known.get_values_for_type(x509.IPAddress))]
+        names += [str(found.value) for found in certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
+        return ssl.DER_cert_to_PEM_cert(shown).encode(), names[0].replace("*", "any") if names else host
+
+
+def _pem(path: File | None, kind: str) -> bytes | None:
+    if path is None:
+        return None
+    data = Path(path).read_bytes()
+    if f"{kind.upper()}-----".encode() not in data:
+        raise ValueError(f"{path} does not contain a {kind} in PEM")
+    return data

@@ -1,0 +1,73 @@
+"""Distributed locks, compatible with `etcdctl lock` and the Go client."""
+
+from typing import Any
+
+from raftkv.client.aio.holder import AsyncHolder
+from raftkv.client.aio.runtime import current_owner, opens
+from raftkv.client.aio.session import AsyncSession
+from raftkv.client.deadline import Deadline
+from raftkv.client.errors import LockLost
+from raftkv.client.scope import AnyKey, Scope
+
+
+class AsyncHeldLock(AsyncHolder[Any]):
+    """One acquisition of a lock, with its own lease and fencing token. Its loss raises `LockLost`."""
+
+    LOST = LockLost
+    NOUN = "lock"
+
+
+class AsyncLock:
+    """A lock for `async with`, which gives a new `AsyncHeldLock` each time. Several tasks may share the object.
+
+    Waiters acquire the lock in the order of their arrival. The lock is not reentrant.
+    """
+
+    def __init__(self, session: AsyncSession, scope: Scope[Any], name: AnyKey, ttl: int, timeout: float | None) -> None:
+        self._session = session
+        self._scope = scope
+        self._name = name
+        self._ttl = ttl
+        self._timeout = timeout
+        self._blocks: dict[object, AsyncHeldLock] = {}
+        """The acquisition of each task that is inside a block."""
+
+    @opens
+    async def acquire(self, *, timeout: float | None = None) -> AsyncHeldLock:
+        """Wait for the lock, which is then held until its `release`. A `timeout` in seconds replaces that of the lock.
+
+        Raises:
+            TimeoutError: the lock was not acquired in time.
+            LockLost: the place in the queue was lost.
+            Unavailable, Refused: the cluster did not respond, or refused.
+        """
+        held = await self._acquire(self._timeout if timeout is None else timeout)
+        self._session.held.add(held)
+        return held
+
+    async def __aenter__(self) -> AsyncHeldLock:
+        """Wait for the lock, with the errors of `acquire`.
+
+        Raises:
+            RuntimeError: this task is already inside a block of this lock, and would wait for itself.
+        """
+        owner = current_owner()
+        if owner in self._blocks:
+            raise RuntimeError(f"lock {self._name!r} is not reentrant, and this task holds it already")
+        held = self._blocks[owner] = await self._acquire(self._timeout)
+        return held
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Release the lock.
+
+        Raises:
+            LockLost: it was lost inside the block, which has not raised an exception of its own.
+        """
+        owner = current_owner()
+        # An exit stack may leave the block in another task than the one that entered it.
+        if owner not in self._blocks and len(self._blocks) == 1:
+            (owner,) = self._blocks
+        await self._blocks.pop(owner).__aexit__(kind)
+
+    async def _acquire(self, timeout: float | None) -> AsyncHeldLock:
+        return await AsyncHeldLock.acquire(self._session, self._scope, self._name, b"", self._ttl, Deadline(timeout))

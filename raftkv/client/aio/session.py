@@ -1,0 +1,60 @@
+"""What a client shares with its namespaces, watches, leases and locks."""
+
+import weakref
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from raftkv.client.aio.connections import AsyncConnections
+from raftkv.client.aio.lease_stream import AsyncLeaseStream
+from raftkv.client.aio.runtime import sleep
+from raftkv.client.aio.watch_stream import AsyncWatchStream
+from raftkv.client.deadline import Deadline
+from raftkv.client.errors import ClientError, is_transient
+from raftkv.client.failover import PAUSE_SECONDS
+from raftkv.client.settings import Settings
+
+T = TypeVar("T")
+
+
+class AsyncSession:
+    """The connections of a client, and its two shared streams.
+
+    Background tasks do not refer to the session. So it is freed with its last user, and its finalizer ends them.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self.timeout = settings.timeout
+        self.connections = AsyncConnections(settings)
+        self.watches = AsyncWatchStream(self.connections)
+        self.leases = AsyncLeaseStream(self.connections)
+        self.held: set[object] = set()
+        """Locks that were acquired outside a `with` block. They stay held even if the program drops them."""
+        finalizer = weakref.finalize(self, _abandon, self.connections, self.watches, self.leases)
+        finalizer.atexit = False
+
+    async def repeat(self, operation: Callable[[float], Awaitable[T]], deadline: Deadline) -> T:
+        """Repeat an idempotent operation until there is a definite response. It receives its timeout in seconds.
+
+        Raises:
+            ClientError: the server refused, or the last attempt before the deadline failed.
+        """
+        while True:
+            try:
+                return await operation(deadline.request_seconds(self.timeout))
+            except ClientError as error:
+                if not is_transient(error) or deadline.remaining <= PAUSE_SECONDS:
+                    raise
+            await sleep(PAUSE_SECONDS)
+
+    async def close(self) -> None:
+        """Close the connections, and wait for the end of the background tasks."""
+        await self.connections.close()
+        for stream in (self.watches, self.leases):
+            stream.wake()
+            await stream.join()
+
+
+def _abandon(connections: AsyncConnections, watches: AsyncWatchStream, leases: AsyncLeaseStream) -> None:
+    connections.abandon("the client is no longer referenced")
+    watches.wake()
+    leases.wake()

@@ -1,0 +1,146 @@
+"""A watch as its reader sees it."""
+
+import weakref
+from collections import deque
+from typing import Generic, Self, TypeVar
+
+from raftkv.client.aio.session import AsyncSession
+from raftkv.client.aio.watch_stream import Watcher
+from raftkv.client.deadline import Deadline
+from raftkv.client.errors import Closed, Unavailable
+from raftkv.client.results import Batch, Event, Header
+from raftkv.client.scope import Scope
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.status import Code
+
+V = TypeVar("V")
+
+
+class AsyncWatch(Generic[V]):
+    """The changes of some keys: in order and each exactly once, even if connections break or members fail.
+
+    Iterate over it, or call `next`. A wait that times out or is cancelled loses nothing. Only one task at a time
+    may read. The watch ends with `close`, at the end of an `async with` block, or when its last reference is gone.
+    """
+
+    def __init__(self, session: AsyncSession, scope: Scope[V], request: rpc_pb2.WatchCreateRequest) -> None:
+        # The session must outlive the watch. After a fork it has another stream, so the watch keeps its own.
+        self._session = session
+        self._stream = session.watches
+        self._scope = scope
+        self._watcher = Watcher(request)
+        self._events: deque[kv_pb2.Event] = deque()
+        """The unread events of the response that `_header` belongs to."""
+        self._header = rpc_pb2.ResponseHeader()
+        self._cancel = weakref.finalize(self, self._stream.remove, self._watcher)
+
+    @classmethod
+    async def start(
+        cls, session: AsyncSession, scope: Scope[V], request: rpc_pb2.WatchCreateRequest, timeout: float | None
+    ) -> Self:
+        """Return a watch once a server has created it. Programs use `AsyncClient.watch`, which lists the errors."""
+        deadline = Deadline(session.timeout if timeout is None else timeout)
+        await session.connections.connect(timeout)
+        watch = cls(session, scope, request)
+        stream, watcher = watch._stream, watch._watcher
+        try:
+            stream.add(watcher)
+            await watcher.changed.wait_for(lambda: watcher.created or watch._has_ended(), deadline.at)
+            if not watcher.created:
+                stream.connections.check()
+                late = Unavailable(Code.DEADLINE_EXCEEDED, "no member created the watch in time")
+                raise watcher.error or stream.problem or late
+        except BaseException:
+            watch._cancel()
+            raise
+        return watch
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event[V]:
+        """Wait for the next event, as `next` does. The iteration ends without an error only after `close`."""
+        try:
+            return await self.next()
+        except Closed:
+            if self._cancel.alive:
+                raise
+            raise StopAsyncIteration from None
+
+    async def next(self, timeout: float | None = None) -> Event[V]:
+        """Return the next event. Wait up to `timeout` seconds for it; None: no limit.
+
+        Raises:
+            TimeoutError: there was no event in time. The watch goes on.
+            DecodeError: the codec does not accept the value. The watch goes on after this event.
+            WatchCompacted: the next revision to deliver was compacted.
+            Refused: the watch is no longer permitted, or no member has room for it.
+            Closed: the watch or its client was closed.
+        """
+        deadline = Deadline(timeout)
+        await self._fill(deadline)
+        while not self._events:
+            await self._fill(deadline)
+        return self._scope.event(self._events.popleft())
+
+    async def next_batch(self, timeout: float | None = None) -> Batch[V]:
+        """Return the events of the next whole revisions, or a report of progress.
+
+        The timeout and the errors are those of `next`. After a `DecodeError`, the events of the batch are still unread.
+        """
+        await self._fill(Deadline(timeout))
+        events = [self._scope.event(event) for event in self._events]
+        self._events.clear()
+        return Batch(events, events[-1].revision if events else self._header.revision, Header.of(self._header))
+
+    async def wait(self, timeout: float | None = None) -> bool:
+        """Wait up to `timeout` seconds until `next_batch` would not have to wait. Return whether that is the case.
+
+        Raises:
+            WatchCompacted, Refused, Closed: as `next`.
+        """
+        watcher, deadline = self._watcher, Deadline(timeout)
+        if not self._events and not watcher.buffer:
+            self._check()
+            if watcher.paused:
+                self._stream.resume(watcher)
+            if not await watcher.changed.wait_for(lambda: watcher.buffer or self._has_ended(), deadline.at):
+                return False
+        self._check()
+        if watcher.error is not None and not self._events and not watcher.buffer:
+            raise watcher.error
+        return True
+
+    def request_progress(self) -> None:
+        """Ask for a report of progress, which `next_batch` returns after all events up to the report's revision.
+
+        The report may answer an earlier request on the same stream. Ask again if its revision is too old.
+        """
+        self._stream.request_progress(self._watcher)
+
+    async def close(self) -> None:
+        """End the watch. This also ends the wait of another task."""
+        self._cancel()
+        self._watcher.changed.notify()
+
+    def _has_ended(self) -> bool:
+        return bool(self._watcher.error or self._stream.connections.ended) or not self._cancel.alive
+
+    async def _fill(self, deadline: Deadline) -> None:
+        """Take the next response from the buffer, unless events of the previous one are unread."""
+        if not await self.wait(deadline.remaining):
+            raise deadline.error("the watch had no event")
+        if not self._events:
+            response, _ = self._watcher.buffer.popleft()
+            self._header, self._events = response.header, deque(response.events)
+
+    def _check(self) -> None:
+        if not self._cancel.alive:
+            raise Closed("the watch is closed")
+        self._stream.connections.check()

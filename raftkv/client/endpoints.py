@@ -1,0 +1,61 @@
+"""The ways to write an endpoint, and the one form that the client uses for it: its target."""
+
+import contextlib
+import re
+from collections.abc import Iterable
+
+from raftkv.pb import rpc_pb2
+
+HTTPS = "https://"
+
+
+def target(endpoint: str, *, tls: bool = False) -> str:
+    """Return an endpoint as host:port, https://host:port or unix:path. With `tls`, host:port means https.
+
+    As in etcd's client, an empty host and `[::]` are the local machine, and only a URL's scheme, host and port count.
+
+    Raises:
+        ValueError: it has no port, or asks for TLS on a Unix socket.
+    """
+    if endpoint.startswith("unixs:"):
+        raise ValueError(f"endpoint {endpoint}: TLS on Unix sockets is not supported, use https://")
+    if endpoint.startswith("unix:"):
+        # gRPC does not accept unix://path for a relative path, but etcd does.
+        return "unix:" + endpoint.removeprefix("unix:").removeprefix("//")
+    scheme, separator, address = endpoint.partition("://")
+    if not separator:
+        scheme, address = "https" if tls else "http", endpoint.rstrip("/")
+    if scheme.lower() not in ("http", "https") or (not separator and "/" in address):
+        raise ValueError(f"endpoint {endpoint} is not valid: write host:port, http://host:port or https://host:port")
+    if separator:
+        # The zone of an IPv6 address is escaped in a URL (RFC 6874).
+        address = re.split("[/?#]", address)[0].rpartition("@")[2].replace("%25", "%")
+    host, colon, port = address.rpartition(":")
+    if not colon or not port.isdecimal():
+        raise ValueError(f"endpoint {endpoint} has no port: write host:port or http://host:port")
+    if host in ("", "[]", "[::]"):
+        host = "localhost"
+    return f"{HTTPS if scheme.lower() == 'https' else ''}{host}:{port}"
+
+
+def targets(endpoints: str | Iterable[str], *, tls: bool = False) -> list[str]:
+    """Return the targets of one endpoint, a comma-separated list, or several, without duplicates.
+
+    Raises:
+        ValueError: there is none, or one is not valid.
+    """
+    if isinstance(endpoints, str):
+        endpoints = endpoints.split(",")
+    found = [target(endpoint.strip(), tls=tls) for endpoint in endpoints if endpoint.strip()]
+    if not found:
+        raise ValueError("no endpoints given")
+    return list(dict.fromkeys(found))
+
+
+def member_targets(members: Iterable[rpc_pb2.Member], *, tls: bool) -> list[str]:
+    """Return the targets that the voting members advertise. With `tls`, those without TLS are left out."""
+    found = []
+    for url in (url for member in members if not member.isLearner for url in member.clientURLs):
+        with contextlib.suppress(ValueError):
+            found.append(target(url))
+    return [one for one in found if one.startswith(HTTPS) or not tls]

@@ -1,0 +1,45 @@
+"""Split a range into pages. Without I/O."""
+
+from raftkv.pb import rpc_pb2 as pb
+
+
+class Pages:
+    """Read a range in key order in pages, all at the revision of the first.
+
+    Send `request` and pass the response to `take`, until that returns False. The first page is limited to a few keys.
+    The sizes of their values determine how many keys fill the next page of about `page_bytes`.
+    """
+
+    FIRST_KEYS = 64
+    MAX_KEYS = 10_000
+
+    def __init__(self, request: pb.RangeRequest, *, page_bytes: int = 1 << 20) -> None:
+        """Copy `request`, whose limit applies to all pages together.
+
+        Raises:
+            ValueError: the request has a sort order other than by ascending key.
+        """
+        by_key = request.sort_target == pb.RangeRequest.KEY and request.sort_order != pb.RangeRequest.DESCEND
+        if not by_key:
+            raise ValueError("pages are only available in ascending order of keys")
+        self.request = pb.RangeRequest()
+        self.request.CopyFrom(request)
+        self._limit = max(request.limit, 0)
+        self._received = 0
+        self._page_bytes = page_bytes
+        self._set_limit(self.FIRST_KEYS)
+
+    def take(self, response: pb.RangeResponse) -> bool:
+        """Set `request` to the next page; return False if this was the last one."""
+        keys = len(response.kvs)
+        self._received += keys
+        if not response.more or not keys or (self._limit and self._received >= self._limit):
+            return False
+        self.request.key = response.kvs[-1].key + b"\0"
+        self.request.revision = self.request.revision or response.header.revision
+        self._set_limit(keys * self._page_bytes // max(response.ByteSize(), 1))
+        return True
+
+    def _set_limit(self, keys: int) -> None:
+        keys = min(max(keys, 1), self.MAX_KEYS)
+        self.request.limit = min(keys, self._limit - self._received) if self._limit else keys
