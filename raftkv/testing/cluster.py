@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from raftkv import system
-from raftkv.client import requests as req
+from raftkv.client import rpcs
 from raftkv.observe import failpoints
 from raftkv.pb import rpc_pb2
 from raftkv.testing.faults import ActiveFault
@@ -89,9 +89,8 @@ class Cluster(MemberGroup):
     def _still_leads(self, leader: MemberProcess, options: dict[str, Any]) -> bool:
         # Followers report a leader that was cut off until their election timeout. A read needs a quorum now.
         with leader.client(direct=True, **options) as client:
-            client.range("ready")
-            status = client.status()
-        return status.leader == status.header.member_id
+            client.get("ready")
+            return client.admin.status().is_leader
 
     def start(self) -> None:
         for fault in self.faults:
@@ -381,9 +380,9 @@ class Cluster(MemberGroup):
 
         def disarmed() -> bool:
             with self._leader_client(seconds) as client:
-                alarms = client.call(req.ALARM, rpc_pb2.AlarmRequest(action="GET", alarm="NOSPACE")).alarms
-                for owner in {member.id, *(alarm.memberID for alarm in alarms)} - others:
-                    client.call(req.ALARM, rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=owner, alarm="NOSPACE"))
+                owners = {alarm.member_id for alarm in client.admin.alarms() if alarm.kind == "NOSPACE"}
+                for owner in {member.id, *owners} - others:
+                    client.call(rpcs.ALARM, rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=owner, alarm="NOSPACE"))
             return True
 
         until(disarmed, f"the alarm of {member} is disarmed", seconds)

@@ -9,9 +9,8 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from raftkv import errors, system
-from raftkv.client import Client
+from raftkv.client import Client, Member
 from raftkv.client.tls import ClientTls
-from raftkv.pb import rpc_pb2
 from raftkv.system import real_monotonic
 from raftkv.testing.addresses import Address
 from raftkv.testing.endpoints import Endpoints
@@ -213,7 +212,7 @@ class MemberGroup(Endpoints):
 
         def promoted() -> bool:
             with self._leader_client() as client, contextlib.suppress(errors.MemberNotLearner):
-                client.member_promote(learner.id)
+                client.admin.promote_member(learner.id)
             return True
 
         until(promoted, f"{learner} is promoted")
@@ -231,12 +230,12 @@ class MemberGroup(Endpoints):
         self.members = self.others(removed)
 
     def _join(self, member: MemberProcess, *, learner: bool) -> None:
-        def added() -> rpc_pb2.Member:
+        def added() -> Member:
             with self._leader_client() as client:
-                listed = [one for one in client.member_list().members if member.peer_url in one.peerURLs]
-                return listed[0] if listed else client.member_add([member.peer_url], learner=True).member
+                listed = [one for one in client.admin.members() if member.peer_url in one.peer_urls]
+                return listed[0] if listed else client.admin.add_member(member.peer_url, learner=True)
 
-        member_id = until(added, f"{member} is added").ID
+        member_id = until(added, f"{member} is added").id
         self._learners.add(member)
         if member not in self.members:
             self.members = [*self.members, member]
@@ -249,7 +248,7 @@ class MemberGroup(Endpoints):
     def _leave(self, member: MemberProcess) -> None:
         def removed() -> bool:
             with self._leader_client() as client, contextlib.suppress(errors.MemberNotFound):
-                client.member_remove(member.id)
+                client.admin.remove_member(member.id)
             return True
 
         until(removed, f"{member} is removed")

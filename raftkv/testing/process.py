@@ -10,7 +10,7 @@ from pathlib import Path
 from signal import Signals
 from typing import Any
 
-from raftkv.client import Client, ClientError
+from raftkv.client import Client, ClientError, Status, rpcs
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
 from raftkv.system import SIGCONT, SIGSTOP, is_stopped, remove_semaphores
@@ -106,14 +106,14 @@ class MemberProcess:
         options.setdefault("tls", self._tls)
         return Client(self.direct_endpoint if direct else self.endpoint, **options)
 
-    def status(self, **options: Any) -> rpc_pb2.StatusResponse:
+    def status(self, **options: Any) -> Status:
         """Return the member's leader, term, indexes and alarms.
 
         Raises:
             ClientError: the member does not respond.
         """
-        with self.client(direct=True, **options) as client:
-            return client.status()
+        with self.client(direct=True, **{"dial_timeout": 2.0} | options) as client:
+            return client.admin.status()
 
     def log(self) -> str:
         """Return the output of all starts so far."""
@@ -204,11 +204,11 @@ class MemberProcess:
         """
         # A client would wait longer between its attempts to connect.
         self.wait_listening()
-        with self.client(direct=True, timeout=5.0, dial_timeout=5.0, **options) as client:
+        with self.client(direct=True, timeout=5.0, **options) as client:
 
             def read() -> rpc_pb2.RangeResponse:
                 self._check_running()
-                return client.range("ready")
+                return client.call(rpcs.RANGE, rpc_pb2.RangeRequest(key=b"ready"))
 
             self.id = until(read, f"{self} is ready (see {self.log_file})", pause=_POLL_SECONDS).header.member_id
 
@@ -254,8 +254,8 @@ def reported_leader(members: Iterable[MemberProcess], voters: int, **options: An
     for member in filter(MemberProcess.serving, members):
         with contextlib.suppress(ClientError):
             statuses[member] = member.status(**options)
-    followers = Counter(status.leader for status in statuses.values())
+    followers = Counter(status.leader_id for status in statuses.values())
     for member, status in statuses.items():
-        if followers[status.header.member_id] * 2 > voters:
+        if followers[status.member_id] * 2 > voters:
             return member
     return None

@@ -4,7 +4,7 @@ import contextlib
 import time
 from collections.abc import Callable
 
-from raftkv.client import Client, ClientError
+from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from tests.support.processes import START_SECONDS, Cluster, Process
 
@@ -26,7 +26,7 @@ def initial_cluster(members: list[rpc_pb2.Member], name: str) -> str:
 def add(running: Cluster, client: Client, name: str, *, learner: bool = False) -> tuple[Process, int]:
     """Add a member, start it, and return its process and ID."""
     member = running.new_member(name)
-    answer = client.member_add([member.peer_url], learner=learner)
+    answer = client.call(rpcs.MEMBER_ADD, rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=learner))
     member.set_flag("--initial-cluster", initial_cluster(list(answer.members), name))
     member.start()
     return member, answer.member.ID
@@ -34,5 +34,5 @@ def add(running: Cluster, client: Client, name: str, *, learner: bool = False) -
 
 def served(client: Client, count: int) -> bool:
     with contextlib.suppress(ClientError):
-        return client.range("key-", prefix=True, serializable=True).count == count
+        return client.range(prefix="key-", serializable=True).count == count
     return False

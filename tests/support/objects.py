@@ -84,7 +84,7 @@ class Writers(threading.Thread):
                 while not self._ended and not written.revision:
                     written.attempts += 1
                     try:
-                        written.revision = (await client.put(key, value)).header.revision
+                        written.revision = await client.put(key, value)
                         self.acknowledged += 1
                     except ClientError:
                         await asyncio.sleep(0.05)

@@ -29,7 +29,7 @@ START_SECONDS = 90.0
 """Timeout for steps that usually take a second or two, for busy machines."""
 CALL_SECONDS = 60.0
 """Timeout for calls that usually take milliseconds, on a busy machine."""
-_LONG_TIMEOUTS: dict[str, Any] = {"timeout": CALL_SECONDS, "dial_timeout": CALL_SECONDS}
+_LONG_TIMEOUTS: dict[str, Any] = {"timeout": CALL_SECONDS}
 STABLE_LEADER = ("--election-timeout", "50000")
 """Flags of a cluster whose leader only changes if the test moves or stops it. The first election does not wait for this
 timeout, but an election after a crash would. Leases last at least 75 seconds."""

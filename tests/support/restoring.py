@@ -9,12 +9,11 @@ from pathlib import Path
 from raftkv.backup import EtcdFile
 from raftkv.backup.conversion import convert
 from raftkv.backup.memory import MemoryBackend
-from raftkv.client import Client
+from raftkv.client import Client, Event, Item
 from raftkv.mvcc import hash_as_etcd
-from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.testing import until
 from tests.support import zygote
-from tests.support.processes import Cluster
+from tests.support.processes import CALL_SECONDS, Cluster
 
 
 def raftctl(*arguments: str) -> subprocess.CompletedProcess[bytes]:
@@ -63,18 +62,15 @@ def start_with_auth(running: Cluster) -> None:
         until(partial(member.responds, "/readyz"), f"{member} is ready (see {member.log_file})")
 
 
-def all_keys(client: Client, revision: int = 0) -> list[kv_pb2.KeyValue]:
+def all_keys(client: Client, revision: int = 0) -> list[Item[bytes]]:
     """Return all keys at a revision, with all fields."""
-    request = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", revision=revision)
-    return [kv for page in client.pages(request) for kv in page.kvs]
+    return list(client.scan(revision=revision))
 
 
-def changes(client: Client, first: int, last: int) -> list[bytes]:
+def changes(client: Client, first: int, last: int) -> list[Event[bytes]]:
     """Return the events between two revisions as a watcher receives them, with previous values."""
-    found: list[bytes] = []
-    with client.watch("\0", "\0", start_revision=first, prev_kv=True) as watch:
-        for response in watch:
-            found += [event.SerializeToString(deterministic=True) for event in response.events]
-            if response.events and response.events[-1].kv.mod_revision >= last:
-                return found
-    raise AssertionError("the watch has ended")
+    found: list[Event[bytes]] = []
+    with client.watch(prefix="", start_revision=first, previous=True) as watch:
+        while not found or found[-1].revision < last:
+            found += watch.next_batch(CALL_SECONDS).events
+    return found

@@ -6,8 +6,7 @@ from typing import Any
 import grpc
 
 from raftkv.auth import AuthStore
-from raftkv.client import Client, access
-from raftkv.client import requests as rpc
+from raftkv.client import Client, rpcs
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -21,17 +20,16 @@ CHEAP = ("--bcrypt-cost", "4")
 def set_up(client: Client) -> None:
     """Create root, and ann, who has all permissions under /ann/. Then enable authentication."""
     for user in ("root", "ann"):
-        client.call(access.USER_ADD, pb.AuthUserAddRequest(name=user, password=PASSWORD))
-    client.call(access.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="root", role="root"))
-    client.call(access.ROLE_ADD, pb.AuthRoleAddRequest(name="r"))
+        client.auth.add_user(user, PASSWORD)
+    client.auth.grant_role("root", "root")
+    client.auth.add_role("r")
     grant(client, "r", b"/ann/", b"/ann0")
-    client.call(access.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="ann", role="r"))
-    client.call(access.AUTH_ENABLE, pb.AuthEnableRequest())
+    client.auth.grant_role("ann", "r")
+    client.auth.enable()
 
 
 def grant(client: Client, role: str, key: bytes, range_end: bytes = b"") -> None:
-    permission = auth_pb2.Permission(permType=READWRITE, key=key, range_end=range_end)
-    client.call(access.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(name=role, perm=permission))
+    client.auth.grant_permission(role, "readwrite", key, range_end or None)
 
 
 def client_of(member: Process | Cluster, user: str = "", **more: Any) -> Client:
@@ -66,17 +64,17 @@ def call(
 
 def token_of(endpoint: str, user: str) -> str:
     with Client(endpoint) as client:
-        return client.call(rpc.AUTHENTICATE, pb.AuthenticateRequest(name=user, password=PASSWORD)).token
+        return client.auth.authenticate(user, PASSWORD)
 
 
 def hashes(root: Client, members: Iterable[Process]) -> set[tuple[int, int]]:
     """Return the distinct hashes of the members at one revision."""
-    revision = root.range("any").header.revision
+    revision = root.range("any").revision
     found = set()
     for member in members:
         # A linearizable read waits until the member has applied the revision.
-        root.call(rpc.RANGE, pb.RangeRequest(key=b"any"), endpoint=member.endpoint)
-        answer = root.call(rpc.HASH_KV, pb.HashKVRequest(revision=revision), endpoint=member.endpoint)
+        root.call(rpcs.RANGE, pb.RangeRequest(key=b"any"), endpoint=member.endpoint)
+        answer = root.admin.hash_keys(member.endpoint, revision=revision)
         found.add((answer.hash, answer.compact_revision))
     return found
 
