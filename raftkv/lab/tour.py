@@ -116,9 +116,12 @@ def minority(stage: Stage) -> Observations:
 )
 def stale_leader(stage: Stage) -> Observations:
     cluster, old = stage.cluster, stage.leader
-    with cluster[old].client(timeout=0.3) as client, cluster.separate([old]):
+    with cluster[old].client() as client, contextlib.ExitStack() as faults:
+        # Connect first, because the write must arrive before the leader steps down.
+        client.admin.status()
+        faults.enter_context(cluster.separate([old]))
         with contextlib.suppress(ClientError):
-            client.put("/lab/stale", "never acknowledged")
+            client.put("/lab/stale", "never acknowledged", timeout=0.3)
         with cluster.pause(old):
             index = stage.state(old)["last"]
             stage.wait(lambda: all(stage.state(name)["last"] < index for name in stage.followers))

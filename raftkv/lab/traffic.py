@@ -14,10 +14,9 @@ from collections import deque
 from collections.abc import Iterator
 
 from raftkv.checkers.linearizability import FOREVER, Access, linearizable
-from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
+from raftkv.client import AsyncClient, ClientError, NotConnected, Put, Refused
 from raftkv.console.site import Json
 from raftkv.lab.cluster import LabCluster
-from raftkv.pb import rpc_pb2
 from raftkv.testing import MemberProcess
 
 CALL_SECONDS = 2.5
@@ -42,8 +41,8 @@ class Traffic:
         self._journal = cluster.journal
         self._numbers = itertools.count()
         self._history: list[Access] = []
-        self._receipts: deque[bytes] = deque(maxlen=AUDITED_WRITES)
-        self._lost: set[bytes] = set()
+        self._receipts: deque[str] = deque(maxlen=AUDITED_WRITES)
+        self._lost: set[str] = set()
         self._checks: Json = {
             "operations": 0,
             "violation": "",
@@ -96,8 +95,11 @@ class Traffic:
         history.append(access)
         event = {"member": member, "kind": kind, "began": self._journal.now(), "outcome": "ok"}
         try:
-            response = await (self._write(client, key, number) if kind == "put" else client.range(key))
-            access.answer(time.monotonic_ns(), response)
+            if kind == "put":
+                await self._write(client, key, number)
+            elif item := await client.get(key):
+                access.seen = item.value
+            access.returned = time.monotonic_ns()
         except ClientError as error:
             definite = kind == "get" or isinstance(error, Refused | NotConnected)
             event |= {"outcome": "failed" if definite else "unknown", "error": str(error)}
@@ -107,10 +109,8 @@ class Traffic:
         self._check(key, history)
 
     async def _write(self, client: AsyncClient, key: str, number: int) -> None:
-        request, receipt = rpc_pb2.TxnRequest(), b"/lab/receipts/%08d" % number
-        for written in (key.encode(), receipt):
-            request.success.add(request_put=rpc_pb2.PutRequest(key=written, value=b"%d" % number))
-        await client.txn(request)
+        receipt, value = f"/lab/receipts/{number:08}", b"%d" % number
+        await client.txn(then=[Put(key, value), Put(receipt, value)])
         self._receipts.append(receipt)
         self._checks["writes"] += 1
 
@@ -128,7 +128,7 @@ class Traffic:
         began, expected = self._journal.now(), set(self._receipts)
         if expected:
             async with AsyncClient(member.endpoint, timeout=CALL_SECONDS) as client:
-                found = await client.range(min(expected), max(expected) + b"\0", keys_only=True)
-            self._lost |= expected - {kv.key for kv in found.kvs}
+                found = await client.range(min(expected), max(expected) + "\0")
+            self._lost |= expected - {item.key for item in found.items}
             self._checks |= {"lost": len(self._lost), "audited": began}
             self._journal.set("checks", dict(self._checks))

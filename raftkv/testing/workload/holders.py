@@ -9,26 +9,23 @@ it. When a lease ends, its keys are deleted and a watcher is notified immediatel
 """
 
 import asyncio
-import time
 from collections.abc import Sequence
 
-from raftkv import errors
 from raftkv.checkers.history import ClientOperation, History
 from raftkv.checkers.linearizability import FOREVER
 from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
-from raftkv.client import AsyncClient, ClientError
-from raftkv.client import requests as req
+from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2, v3lock_pb2
-from raftkv.testing.workload.recording_client import CALL_SECONDS, RecordingClient
+from raftkv.testing.workload.recording_client import RecordingClient
 
 LEASERS, LOCKERS = 2, 3
 PAUSE_SECONDS = 0.5
 LOCK_SECONDS = 2.0
 """Maximum time to wait for the lock."""
 NAME, GUARDED = b"lock", b"guarded"
-LOCK = req.Rpc("/v3lockpb.Lock/Lock", v3lock_pb2.LockRequest, v3lock_pb2.LockResponse, False)
-UNLOCK = req.Rpc("/v3lockpb.Lock/Unlock", v3lock_pb2.UnlockRequest, v3lock_pb2.UnlockResponse, False)
+LOCK = rpcs.Rpc("/v3lockpb.Lock/Lock", v3lock_pb2.LockRequest, v3lock_pb2.LockResponse)
+UNLOCK = rpcs.Rpc("/v3lockpb.Lock/Unlock", v3lock_pb2.UnlockRequest, v3lock_pb2.UnlockResponse)
 
 
 class RecordingHolder(RecordingClient):
@@ -36,15 +33,10 @@ class RecordingHolder(RecordingClient):
 
     async def run(self) -> None:
         """Acquire and release leases or locks until the recorder stops."""
-        members = [AsyncClient([one], timeout=CALL_SECONDS) for one in self.recording.endpoints] if self.pinned else []
-        self._members = members
-        try:
+        async with self.client:
             while not self.recording.stopping:
                 await self._pause()
                 await self._hold()
-        finally:
-            for client in (self.client, *members):
-                await client.close()
 
     async def _hold(self) -> None:
         raise NotImplementedError
@@ -54,23 +46,19 @@ class RecordingHolder(RecordingClient):
 
     async def _grant(self) -> int:
         """Grant a lease. Return its ID, or 0 if that failed."""
-        granted = await self.call("grant", req.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=self.rng.choice((2, 3))))
+        granted = await self.call("grant", rpcs.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=self.rng.choice((2, 3))))
         return granted.response.ID if granted.ok else 0
 
     async def _revoke(self, lease_id: int) -> None:
-        await self.call("revoke", req.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id))
+        await self.call("revoke", rpcs.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id))
 
     async def _renew(self, lease_id: int) -> bool:
         """Renew a lease once. Return False if it no longer exists."""
-        operation = self.begin("renew", rpc_pb2.LeaseKeepAliveRequest(ID=lease_id))
-        client = self._members[self.member] if self.pinned else self.client
-        try:
-            answer = await client.lease_keep_alive_once(lease_id)
-        except ClientError as error:
-            self.failed(operation, error)
-            return not isinstance(error, errors.LeaseNotFound)
-        operation.returned, operation.response = time.monotonic_ns(), answer
-        self.recording.history.renewals.append((lease_id, operation.invoked, answer.TTL))
+        renewal = await self.call("renew", rpcs.LEASE_KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=lease_id))
+        if _gone(renewal) is not None:
+            return False
+        if renewal.ok:
+            self.recording.history.renewals.append((lease_id, renewal.invoked, renewal.response.TTL))
         return True
 
 
@@ -83,7 +71,7 @@ class LeasingClient(RecordingHolder):
             return
         key = b"l/%d" % self.number
         value = b"%d" % (len(self.recording.history.operations) + 1)
-        await self.call("put", req.PUT, rpc_pb2.PutRequest(key=key, value=value, lease=lease_id))
+        await self.call("put", rpcs.PUT, rpc_pb2.PutRequest(key=key, value=value, lease=lease_id))
         for _ in range(self.rng.randrange(5)):
             await self._pause()
             if self.recording.stopping or not await self._renew(lease_id):
@@ -97,7 +85,7 @@ class LeasingClient(RecordingHolder):
 
     async def _lives(self, lease_id: int) -> bool:
         """Return False if a lease no longer exists."""
-        asked = await self.call("ttl", req.LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id))
+        asked = await self.call("ttl", rpcs.LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id))
         return not asked.ok or asked.response.TTL != GONE
 
 
@@ -129,11 +117,11 @@ class LockingClient(RecordingHolder):
             await self._pause()
 
     async def _write(self, key: bytes) -> None:
-        asked = await self.call("range", req.RANGE, rpc_pb2.RangeRequest(key=key))
+        asked = await self.call("range", rpcs.RANGE, rpc_pb2.RangeRequest(key=key))
         kvs = asked.response.kvs if asked.ok else []
         for _ in range(self.rng.randrange(1, 4)) if kvs else ():
             await self.call(
-                "txn", req.TXN, _fenced(key, kvs[0].create_revision, len(self.recording.history.operations) + 1)
+                "txn", rpcs.TXN, _fenced(key, kvs[0].create_revision, len(self.recording.history.operations) + 1)
             )
             await self._pause()
         if self.rng.random() < 0.7:
@@ -194,7 +182,8 @@ def _gone(operation: ClientOperation) -> int | None:
     left = left_of(operation)
     if left is not None:
         return left.ID if left.TTL == GONE else None
-    missing = operation.error is not None and operation.refused and operation.error.message == errors.LeaseNotFound.TEXT
+    # The response to a renewal reports a missing lease as a TTL of 0.
+    missing = operation.kind == "renew" and operation.ok and operation.response.TTL <= 0
     return operation.request.ID if missing and isinstance(operation.request, rpc_pb2.LeaseKeepAliveRequest) else None
 
 

@@ -16,12 +16,13 @@ from typing import Self
 from raftkv.checkers.history import WatchRecord, WatchSegment
 from raftkv.checkers.linearizability import FOREVER, Access
 from raftkv.checkers.responses import LOGGED
-from raftkv.client import AsyncClient, AsyncWatch, NotConnected, WatchCompacted
-from raftkv.client import requests as req
-from raftkv.pb import rpc_pb2
+from raftkv.client import AsyncClient, AsyncWatch, ClientError, Event, Item, WatchCompacted, rpcs
+from raftkv.client.errors import is_transient
+from raftkv.client.scope import key_bytes
+from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.testing.workload.holders import LEASERS, LOCKERS, LeasingClient, LockingClient, is_gone
 from raftkv.testing.workload.recording import Recording
-from raftkv.testing.workload.recording_client import CALL_SECONDS, RecordingClient
+from raftkv.testing.workload.recording_client import RecordingClient
 
 CLIENTS = 6
 PAUSE_SECONDS = 0.08
@@ -123,7 +124,7 @@ class Recorder(Recording):
     async def _ask_progress(self) -> None:
         for watcher in self._watchers:
             if watcher.watch is not None:
-                await watcher.watch.request_progress()
+                watcher.watch.request_progress()
 
 
 class _RandomClient(RecordingClient):
@@ -161,25 +162,25 @@ class _RandomClient(RecordingClient):
     async def _put(self) -> None:
         await self.call(
             "put",
-            req.PUT,
+            rpcs.PUT,
             rpc_pb2.PutRequest(key=self._key(), value=self._value(), prev_kv=self.rng.random() < 0.3),
         )
 
     async def _get(self) -> None:
         request = rpc_pb2.RangeRequest(key=self._key(), serializable=self.rng.random() < 0.2)
-        await self.call("range", req.range_rpc(request), request)
+        await self.call("range", rpcs.range_rpc(request), request)
 
     async def _range(self) -> None:
         request = rpc_pb2.RangeRequest(key=b"k/", range_end=b"k0", limit=self.rng.choice((0, 0, 2)))
         if self.rng.random() < 0.3:
             request.revision = max(1, self.recording.revision - self.rng.randrange(20))
-        await self.call("range", req.range_rpc(request), request)
+        await self.call("range", rpcs.range_rpc(request), request)
 
     async def _delete(self) -> None:
         request = rpc_pb2.DeleteRangeRequest(key=self._key(), prev_kv=self.rng.random() < 0.3)
         if self.rng.random() < 0.2:
             request.range_end = b"k0"
-        await self.call("delete", req.DELETE_RANGE, request)
+        await self.call("delete", rpcs.DELETE_RANGE, request)
 
     async def _txn(self) -> None:
         request = rpc_pb2.TxnRequest()
@@ -192,11 +193,11 @@ class _RandomClient(RecordingClient):
             put.key, put.value = first, self._value()
             branch.add().request_range.key = second
         request.failure.add().request_delete_range.key = second
-        await self.call("txn", req.TXN, request)
+        await self.call("txn", rpcs.TXN, request)
 
     async def _compact(self) -> None:
         revision = max(1, self.recording.revision - 100)
-        await self.call("compact", req.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
+        await self.call("compact", rpcs.COMPACT, rpc_pb2.CompactionRequest(revision=revision))
 
     async def _register(self) -> None:
         """Access a key that the linearizability checker treats as a register."""
@@ -207,11 +208,11 @@ class _RandomClient(RecordingClient):
         kind = rng.choices(kinds, (3, 4, 1, 2)[: len(kinds)])[0]
         access = Access(kind, time.monotonic_ns(), FOREVER, None if kind in ("get", "delete") else value)
         if kind == "put":
-            operation = await self.call("put", req.PUT, rpc_pb2.PutRequest(key=key, value=value))
+            operation = await self.call("put", rpcs.PUT, rpc_pb2.PutRequest(key=key, value=value))
         elif kind == "get":
-            operation = await self.call("range", req.RANGE, rpc_pb2.RangeRequest(key=key))
+            operation = await self.call("range", rpcs.RANGE, rpc_pb2.RangeRequest(key=key))
         elif kind == "delete":
-            operation = await self.call("delete", req.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=key))
+            operation = await self.call("delete", rpcs.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=key))
         else:
             known = [known.value for known in accesses[-4:] if known.value is not None]
             access.expected = rng.choice(known) if known else b"none"
@@ -220,7 +221,7 @@ class _RandomClient(RecordingClient):
             compare.result = rpc_pb2.Compare.EQUAL
             put = request.success.add().request_put
             put.key, put.value = key, value
-            operation = await self.call("txn", req.TXN, request)
+            operation = await self.call("txn", rpcs.TXN, request)
         if operation.number in self.recording.definite:
             return
         accesses.append(access)
@@ -238,40 +239,66 @@ class _Watcher:
         place = number % len(endpoints)
         self._endpoints = endpoints[place:] + endpoints[:place]
         self.received = WatchSegment(1, 0)
-        self.watch: AsyncWatch | None = None
+        self.watch: AsyncWatch[bytes] | None = None
         watched.segments.append(self.received)
         recording.history.watches.append(watched)
 
     async def run(self) -> None:
-        async with AsyncClient(self._endpoints, dial_timeout=CALL_SECONDS) as client:
+        async with AsyncClient(self._endpoints) as client:
             while True:
                 try:
-                    await self._follow(client)
+                    async with await self._open(client) as self.watch:
+                        await self._follow(self.watch)
                 except WatchCompacted as gap:
                     self._watched.gaps.append(
                         (max(self.received.reached + 1, self.received.start), gap.compact_revision)
                     )
                     self.received = WatchSegment(gap.compact_revision, gap.compact_revision - 1)
                     self._watched.segments.append(self.received)
-                except NotConnected:
-                    await asyncio.sleep(0.1)
 
-    async def _follow(self, client: AsyncClient) -> None:
+    async def _open(self, client: AsyncClient) -> AsyncWatch[bytes]:
+        """Create the watch, however long that takes. From then on, the client must handle all faults itself."""
         watched = self._watched.request
-        start = max(self.received.reached + 1, self.received.start)
-        async with client.watch(
-            watched.key,
-            watched.range_end or None,
-            start_revision=start,
-            prev_kv=watched.prev_kv,
-            progress_notify=True,
-        ) as self.watch:
-            async for answer in self.watch:
-                if answer.events:
-                    now = time.monotonic_ns()
-                    for event in answer.events:
-                        self._recording.seen_at.setdefault(event.kv.mod_revision, now)
-                    self.received.responses.append(answer.events)
-                    self.received.reached = max(self.received.reached, answer.events[-1].kv.mod_revision)
-                else:
-                    self.received.reached = max(self.received.reached, answer.header.revision)
+        while True:
+            try:
+                return await client.watch(
+                    watched.key,
+                    watched.range_end or None,
+                    start_revision=max(self.received.reached + 1, self.received.start),
+                    previous=watched.prev_kv,
+                    progress_notify=True,
+                )
+            except ClientError as error:
+                if not is_transient(error):
+                    raise
+            await asyncio.sleep(0.1)
+
+    async def _follow(self, watch: AsyncWatch[bytes]) -> None:
+        while True:
+            batch = await watch.next_batch()
+            if batch.events:
+                now = time.monotonic_ns()
+                for event in batch.events:
+                    self._recording.seen_at.setdefault(event.revision, now)
+                self.received.responses.append([_event_message(event) for event in batch.events])
+            self.received.reached = max(self.received.reached, batch.revision)
+
+
+def _event_message(event: Event[bytes]) -> kv_pb2.Event:
+    """Convert an event back to its message, which the checks compare with the log."""
+    previous = None if event.previous is None else _item_message(event.previous)
+    if event.item is not None:
+        return kv_pb2.Event(type=kv_pb2.Event.PUT, kv=_item_message(event.item), prev_kv=previous)
+    tombstone = kv_pb2.KeyValue(key=key_bytes(event.key), mod_revision=event.revision)
+    return kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=tombstone, prev_kv=previous)
+
+
+def _item_message(item: Item[bytes]) -> kv_pb2.KeyValue:
+    return kv_pb2.KeyValue(
+        key=key_bytes(item.key),
+        value=item.value,
+        create_revision=item.create_revision,
+        mod_revision=item.revision,
+        version=item.version,
+        lease=item.lease,
+    )

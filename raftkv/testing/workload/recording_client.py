@@ -5,8 +5,7 @@ import time
 
 from raftkv.checkers.history import ClientOperation, marked
 from raftkv.checkers.responses import LOGGED
-from raftkv.client import AsyncClient, ClientError, NotConnected, Refused
-from raftkv.client import requests as req
+from raftkv.client import AsyncClient, ClientError, NotConnected, Refused, rpcs
 from raftkv.status import StatusError
 from raftkv.testing.workload.recording import Recording
 
@@ -28,14 +27,14 @@ class RecordingClient:
         self._moves = member is None
         self.member = number % len(endpoints) if member is None else member
         self.pinned = pinned
-        self.client = AsyncClient(endpoints, timeout=CALL_SECONDS, dial_timeout=CALL_SECONDS)
+        self.client = AsyncClient(endpoints, timeout=CALL_SECONDS)
 
     async def call(
-        self, kind: str, rpc: req.Rpc[req.Q, req.A], request: req.Q, timeout: float = CALL_SECONDS
+        self, kind: str, rpc: rpcs.Rpc[rpcs.Q, rpcs.A], request: rpcs.Q, timeout: float = CALL_SECONDS
     ) -> ClientOperation:
         """Make a call and record it, whatever its outcome."""
         recording = self.recording
-        operation = self.begin(kind, request)
+        operation = self._begin(kind, request)
         sent = type(request).FromString(marked(request, operation.number)) if kind in LOGGED else request
         endpoint = recording.endpoints[self.member] if self.pinned else None
         try:
@@ -43,10 +42,10 @@ class RecordingClient:
             operation.returned = time.monotonic_ns()
             recording.note_revision(operation.response.header.revision)
         except ClientError as error:
-            self.failed(operation, error)
+            self._failed(operation, error)
         return operation
 
-    def begin(self, kind: str, request: req.Q) -> ClientOperation:
+    def _begin(self, kind: str, request: rpcs.Q) -> ClientOperation:
         """Record a request that is about to be sent."""
         operations = self.recording.history.operations
         member = self.member if self.pinned else -1
@@ -54,7 +53,7 @@ class RecordingClient:
         operations.append(operation)
         return operation
 
-    def failed(self, operation: ClientOperation, error: ClientError) -> None:
+    def _failed(self, operation: ClientOperation, error: ClientError) -> None:
         """Record an error, and choose another member."""
         operation.returned = time.monotonic_ns()
         if isinstance(error, Refused | NotConnected):

@@ -15,8 +15,7 @@ from raftkv.checkers.history import ClientOperation, one_line
 from raftkv.checkers.linearizability import linearizable
 from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
-from raftkv.client import Client, ClientError
-from raftkv.client import requests as req
+from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.testing.cluster import Cluster
 from raftkv.testing.waiting import until
@@ -141,7 +140,8 @@ def settle(cluster: CheckedCluster, recorder: Recorder) -> Settled:
 
 def _keys(member: CheckedMember, revision: int) -> list[kv_pb2.KeyValue]:
     with Client(member.endpoint, timeout=10.0) as client:
-        return list(client.range(b"\0", b"\0", revision=revision, serializable=True).kvs)
+        request = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", revision=revision, serializable=True)
+        return list(client.call(rpcs.SERIALIZABLE_RANGE, request).kvs)
 
 
 def _positions(cluster: CheckedCluster) -> set[tuple[int, int]]:
@@ -149,13 +149,13 @@ def _positions(cluster: CheckedCluster) -> set[tuple[int, int]]:
     for member in cluster.members:
         try:
             with Client(member.endpoint, timeout=2.0) as client:
-                leases = client.leases().leases
-                status = client.status()
+                leases = client.lease_ids()
+                status = client.admin.status()
         except ClientError:
             return set()
-        if leases or status.raftIndex != status.raftAppliedIndex:
+        if leases or status.raft_index != status.raft_applied_index:
             return set()
-        found.add((status.header.revision, status.raftIndex))
+        found.add((status.revision, status.raft_index))
     return found
 
 
@@ -165,7 +165,7 @@ def _compare_hashes(cluster: CheckedCluster, client: Client, revision: int) -> N
 
         def asked(endpoint: str = member.endpoint, name: str = member.name) -> bool:
             with contextlib.suppress(ClientError):
-                answer = client.call(req.HASH_KV, rpc_pb2.HashKVRequest(revision=revision), endpoint=endpoint)
+                answer = client.admin.hash_keys(endpoint, revision=revision)
                 found[name] = answer.hash, answer.compact_revision
                 return True
             return False
@@ -179,7 +179,7 @@ def _compare_members(cluster: CheckedCluster) -> None:
     """Check that the member list of each member contains exactly the current members."""
     for member in cluster.members:
         with Client(member.endpoint, timeout=10.0) as client:
-            known = sorted(one.name for one in client.member_list().members)
+            known = sorted(one.name for one in client.admin.members())
         if known != sorted(one.name for one in cluster.members):
             raise Violation(f"I22: {member.name} knows the members {known}")
 
