@@ -7,8 +7,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from raftkv.client import Client, Refused
-from raftkv.client import requests as rpc
+from raftkv.client import Client, Refused, rpcs
 from raftkv.mvcc import Store, validate
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import StatusError
@@ -16,10 +15,10 @@ from raftkv.steps import finish
 from tests.support.etcd_programs import etcd_cluster
 
 Response = pb.RangeResponse | pb.TxnResponse | pb.CompactionResponse
-METHODS: dict[type[Message], rpc.Rpc[Any, Any]] = {
-    pb.RangeRequest: rpc.RANGE,
-    pb.TxnRequest: rpc.TXN,
-    pb.CompactionRequest: rpc.COMPACT,
+METHODS: dict[type[Message], rpcs.Rpc[Any, Any]] = {
+    pb.RangeRequest: rpcs.RANGE,
+    pb.TxnRequest: rpcs.TXN,
+    pb.CompactionRequest: rpcs.COMPACT,
 }
 
 

@@ -2,7 +2,7 @@
 
 import random
 
-from raftkv.client import Client
+from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2 as pb
 
 KEYS = 10_000
@@ -22,18 +22,18 @@ def delete(key: int) -> pb.RequestOp:
 def fill(client: Client, rng: random.Random) -> int:
     """Write 10,000 keys with history, and return the revision to which it was compacted."""
     for lease in (*LEASES, REVOKED):
-        client.lease_grant(TTL + lease, lease)
+        client.lease(TTL + lease, lease_id=lease)
     for first in range(0, KEYS, 100):
         ops = [put(key, rng.randbytes(rng.randrange(300))) for key in range(first, first + 100)]
-        client.txn(pb.TxnRequest(success=ops))
+        client.call(rpcs.TXN, pb.TxnRequest(success=ops))
     change(client, rng, 60)
-    compacted = client.status().header.revision
+    compacted = client.admin.status().revision
     change(client, rng, 60)
-    client.lease_revoke(REVOKED)
+    client.revoke_lease(REVOKED)
     for number in range(3):
         # The values are larger than one page, and larger than many.
         client.put(f"/large/{number}", rng.randbytes(5_000 << (4 * number)))
-    client.compact(compacted, physical=True)
+    client.admin.compact(compacted, physical=True)
     return compacted
 
 
@@ -43,6 +43,6 @@ def change(client: Client, rng: random.Random, txns: int) -> None:
         keys = rng.sample(range(KEYS), 60)
         lease = rng.choice((0, 0, *LEASES, REVOKED))
         ops = [delete(key) if rng.random() < 0.2 else put(key, rng.randbytes(20), lease) for key in keys]
-        client.txn(pb.TxnRequest(success=ops))
+        client.call(rpcs.TXN, pb.TxnRequest(success=ops))
         client.put(b"/registry/k%05d" % rng.choice(keys), b"again")
         client.delete(b"/registry/k%05d" % rng.choice(keys))

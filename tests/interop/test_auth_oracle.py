@@ -11,8 +11,7 @@ import grpc
 import pytest
 
 from raftkv import errors
-from raftkv.client import access
-from raftkv.client import requests as rpc
+from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.auth_cases import KEYS, Cases, Permission, Request, allowed
 from tests.support.etcd_programs import required
@@ -23,12 +22,12 @@ pytestmark = required
 ROLES, USERS, LEASES = 6, 8, (1, 2, 3)
 CASES_PER_SETUP = 500
 """Number of requests before all roles get new permissions."""
-LEASE_REVOKE: rpc.Rpc[Any, Any] = rpc.LEASE_REVOKE
-PATHS: dict[type[Request], "rpc.Rpc[Any, Any]"] = {
-    pb.RangeRequest: rpc.RANGE,
-    pb.PutRequest: rpc.PUT,
-    pb.DeleteRangeRequest: rpc.DELETE_RANGE,
-    pb.TxnRequest: rpc.TXN,
+LEASE_REVOKE: rpcs.Rpc[Any, Any] = rpcs.LEASE_REVOKE
+PATHS: dict[type[Request], "rpcs.Rpc[Any, Any]"] = {
+    pb.RangeRequest: rpcs.RANGE,
+    pb.PutRequest: rpcs.PUT,
+    pb.DeleteRangeRequest: rpcs.DELETE_RANGE,
+    pb.TxnRequest: rpcs.TXN,
     pb.LeaseRevokeRequest: LEASE_REVOKE,
 }
 
@@ -40,7 +39,7 @@ class Server:
         self._channel = grpc.insecure_channel(endpoint)
         self._tokens: dict[str, str] = {}
 
-    def call(self, user: str, rpc_: "rpc.Rpc[Any, Any]", request: Any) -> Any:
+    def call(self, user: str, rpc_: "rpcs.Rpc[Any, Any]", request: Any) -> Any:
         """Return the response, or the text of the error."""
         for _ in range(2):
             method = self._channel.unary_unary(
@@ -58,7 +57,7 @@ class Server:
             self.log_in(user)
         raise AssertionError("a new token is invalid")
 
-    def do(self, user: str, rpc_: "rpc.Rpc[Any, Any]", request: Any) -> Any:
+    def do(self, user: str, rpc_: "rpcs.Rpc[Any, Any]", request: Any) -> Any:
         answer = self.call(user, rpc_, request)
         assert not isinstance(answer, str), (answer, request)
         return answer
@@ -66,7 +65,7 @@ class Server:
     def log_in(self, user: str) -> None:
         self._tokens.pop(user, None)
         request = pb.AuthenticateRequest(name=user, password=f"s3cret of {user}")
-        self._tokens[user] = self.do("", rpc.AUTHENTICATE, request).token
+        self._tokens[user] = self.do("", rpcs.AUTHENTICATE, request).token
 
     def close(self) -> None:
         self._channel.close()
@@ -83,22 +82,22 @@ class Pair:
         self.outcomes: Counter[str] = Counter()
         self.users: dict[str, list[str]] = {}
 
-    def both(self, user: str, rpc_: "rpc.Rpc[Any, Any]", request: Any) -> None:
+    def both(self, user: str, rpc_: "rpcs.Rpc[Any, Any]", request: Any) -> None:
         for server in self.servers:
             server.do(user, rpc_, request)
 
     def set_up(self) -> None:
         """Create the users and roles, and enable authentication."""
         rng = self.cases.rng
-        self.both("", access.ROLE_ADD, pb.AuthRoleAddRequest(name="root"))
+        self.both("", rpcs.ROLE_ADD, pb.AuthRoleAddRequest(name="root"))
         for role in self.roles:
-            self.both("", access.ROLE_ADD, pb.AuthRoleAddRequest(name=role))
+            self.both("", rpcs.ROLE_ADD, pb.AuthRoleAddRequest(name=role))
         for user in ("root", *(f"u{number}" for number in range(USERS))):
-            self.both("", access.USER_ADD, pb.AuthUserAddRequest(name=user, password=f"s3cret of {user}"))
+            self.both("", rpcs.USER_ADD, pb.AuthUserAddRequest(name=user, password=f"s3cret of {user}"))
             self.users[user] = rng.sample(sorted(self.roles), rng.randrange(1, 4)) if user != "root" else ["root"]
             for role in self.users[user]:
-                self.both("", access.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=user, role=role))
-        self.both("", access.AUTH_ENABLE, pb.AuthEnableRequest())
+                self.both("", rpcs.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=user, role=role))
+        self.both("", rpcs.AUTH_ENABLE, pb.AuthEnableRequest())
         for server in self.servers:
             for user in self.users:
                 server.log_in(user)
@@ -108,24 +107,24 @@ class Pair:
         for role, old in self.roles.items():
             for one in old:
                 request = pb.AuthRoleRevokePermissionRequest(role=role, key=one.key, range_end=one.range_end)
-                self.both("root", access.ROLE_REVOKE_PERMISSION, request)
+                self.both("root", rpcs.ROLE_REVOKE_PERMISSION, request)
             self.roles[role] = self.cases.permissions()
             for one in self.roles[role]:
                 grant = pb.AuthRoleGrantPermissionRequest(name=role, perm=one)
-                self.both("root", access.ROLE_GRANT_PERMISSION, grant)
+                self.both("root", rpcs.ROLE_GRANT_PERMISSION, grant)
         self.granted = {user: [one for role in roles for one in self.roles[role]] for user, roles in self.users.items()}
 
     def attach(self) -> None:
         """Grant the leases and attach some keys."""
         for lease in LEASES:
             for server in self.servers:
-                server.call("root", rpc.LEASE_GRANT, pb.LeaseGrantRequest(ID=lease, TTL=100_000))
+                server.call("root", rpcs.LEASE_GRANT, pb.LeaseGrantRequest(ID=lease, TTL=100_000))
             for key in self.cases.rng.sample(KEYS, self.cases.rng.randrange(3)):
-                self.both("root", rpc.PUT, pb.PutRequest(key=key, lease=lease))
+                self.both("root", rpcs.PUT, pb.PutRequest(key=key, lease=lease))
 
     def attached(self) -> dict[int, list[bytes]]:
         requests = [pb.LeaseTimeToLiveRequest(ID=lease, keys=True) for lease in LEASES]
-        answers = [self.servers[1].do("root", rpc.LEASE_TIME_TO_LIVE, one) for one in requests]
+        answers = [self.servers[1].do("root", rpcs.LEASE_TIME_TO_LIVE, one) for one in requests]
         return {answer.ID: list(answer.keys) for answer in answers}
 
     def compare(self) -> None:

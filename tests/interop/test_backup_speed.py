@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.machine.cpu_time import process_cpu_seconds
-from raftkv.client import Client
+from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.testing.program import RAFTKV, Program
 from tests.support import etcd_programs
@@ -35,7 +35,7 @@ def fill(client: Client, first: int) -> None:
     txn = rpc_pb2.TxnRequest()
     for number in range(first, first + PUTS_PER_TXN):
         txn.success.add().request_put.CopyFrom(rpc_pb2.PutRequest(key=b"/registry/%08d" % number, value=VALUE))
-    client.txn(txn)
+    client.call(rpcs.TXN, txn)
 
 
 def p99_of_puts(client: Client, until: threading.Event) -> float:

@@ -11,8 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
-from raftkv.client import Client, Refused
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.client import Client, Event, Item, LeaseInfo, Refused
 from tests.interop.sample_data import LEASES, REVOKED, change, fill
 from tests.support.etcd_programs import required, run, serving
 from tests.support.processes import Cluster, Process
@@ -27,14 +26,14 @@ class Content(NamedTuple):
 
     revision: int
     hash: int
-    past: dict[int, list[kv_pb2.KeyValue]]
+    past: dict[int, list[Item[bytes]]]
     """All keys at some revisions since the compaction."""
-    events: list[bytes]
-    leases: list[tuple[int, int, list[bytes]]]
+    events: list[Event[bytes]]
+    leases: list[tuple[int, int, list[str]]]
 
 
 def content(client: Client, endpoint: str, compacted: int) -> Content:
-    revision = client.status().header.revision
+    revision = client.admin.status().revision
     with pytest.raises(Refused, match="required revision has been compacted"):
         client.range("\0", "\0", revision=compacted - 1)
     return Content(
@@ -43,12 +42,12 @@ def content(client: Client, endpoint: str, compacted: int) -> Content:
         {one: all_keys(client, one) for one in (compacted, compacted + 1, revision - 100, revision)},
         # etcd does not have the previous values of changes at the compacted revision.
         changes(client, compacted + 1, revision),
-        [(one.ID, one.grantedTTL, sorted(one.keys)) for one in attached(client)],
+        [(one.id, one.ttl, one.keys) for one in attached(client) if one],
     )
 
 
-def attached(client: Client) -> Iterator[rpc_pb2.LeaseTimeToLiveResponse]:
-    return (client.lease_time_to_live(lease, keys=True) for lease in (*LEASES, REVOKED))
+def attached(client: Client) -> Iterator[LeaseInfo | None]:
+    return (client.lease_info(lease, keys=True) for lease in (*LEASES, REVOKED))
 
 
 def add_users(endpoint: str) -> None:
@@ -81,10 +80,10 @@ def test_a_backup_is_moved_from_etcd_to_raftkv_and_back(tmp_path: Path, unstarte
     with restored(tmp_path / "raftkv", 1, tmp_path / "first.db") as running, running.client() as client:
         assert content(client, running.endpoints, compacted) == expected
         # The revoked lease is granted again, and keys are attached to it.
-        client.lease_grant(5_000, REVOKED)
+        client.lease(5_000, lease_id=REVOKED)
         change(client, rng, 20)
         compacted += 10
-        client.compact(compacted, physical=True)
+        client.admin.compact(compacted, physical=True)
         expected = content(client, running.endpoints, compacted)
         run("etcdctl", "--endpoints", running.endpoints, "snapshot", "save", tmp_path / "back.db")
     status = json.loads(run("etcdutl", "snapshot", "status", tmp_path / "back.db", "-w", "json"))
@@ -100,8 +99,8 @@ def test_a_backup_is_moved_from_etcd_to_raftkv_and_back(tmp_path: Path, unstarte
     )
     with serving(last), last.client() as client:
         assert content(client, last.endpoint, compacted) == expected
-        assert client.put("/large/0", "again").header.revision == expected.revision + 1
-        client.lease_revoke(LEASES[0])
+        assert client.put("/large/0", "again") == expected.revision + 1
+        client.revoke_lease(LEASES[0])
         assert all(client.get(key) is None for key in expected.leases[0][2])
         run("etcdctl", "--endpoints", last.endpoint, "--user", "root:s3cret", "auth", "enable")
         with last.client(user="reader", password="s3cret-word") as reader:

@@ -63,10 +63,10 @@ def test_both_programs_observe_the_leaders_of_both(tools: tuple[tuple[str, ...],
 def test_etcdctl_keeps_its_lease_and_leadership_while_the_raft_leader_is_killed(tmp_path: Path) -> None:
     with cluster(tmp_path, 3) as three, three.client() as client:
         endpoints = three.endpoints
-        lease = client.lease_grant(TTL)
-        client.put("kept", "v", lease=lease.ID)
+        lease = client.lease(TTL)
+        client.put("kept", "v", lease=lease.id)
         with (
-            running(endpoints, "lease", "keep-alive", f"{lease.ID:x}", tool=ETCDCTL) as keeper,
+            running(endpoints, "lease", "keep-alive", f"{lease.id:x}", tool=ETCDCTL) as keeper,
             running(endpoints, "elect", "post", "one", tool=ETCDCTL) as first,
             running(endpoints, "elect", "-l", "post", tool=ETCDCTL) as observer,
         ):

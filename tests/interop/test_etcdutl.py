@@ -10,7 +10,7 @@ import pytest
 
 from raftkv import ETCD_API_VERSION
 from raftkv.client import Client
-from raftkv.client.requests import HASH_KV
+from raftkv.client.rpcs import HASH_KV
 from raftkv.pb import rpc_pb2
 from tests.support.etcd_programs import required, run, serving
 from tests.support.processes import Cluster, cluster
@@ -28,7 +28,7 @@ def ours(*arguments: str | Path) -> bytes:
 
 
 def save(client: Client, path: Path) -> Path:
-    path.write_bytes(b"".join(piece.blob for piece in client.snapshot()))
+    client.admin.save_snapshot(path)
     return path
 
 
@@ -46,7 +46,7 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
             client.put(f"key{number % 15}", str(number))
         for number in range(5):
             client.delete(f"key{number}")
-        client.compact(50, physical=True)
+        client.admin.compact(50, physical=True)
         return save(client, directory / "backup.db")
 
 
@@ -72,7 +72,7 @@ def hashes_while_changing(client: Client, directory: Path) -> list[tuple[object,
 
     client.put("key7", "after the restore")
     seen = [observe()]
-    client.compact(client.put("new", "1").header.revision, physical=True)
+    client.admin.compact(client.put("new", "1"), physical=True)
     client.put("new", "2")
     seen.append(observe())
     # The hash of a store without keys is a special case, unless its revision was bumped.
@@ -94,7 +94,7 @@ def test_bumped_revisions_give_the_same_hashes_and_backups_as_in_etcd(backup: Pa
         unstarted = shutil.copy(etcd.members[0].data / "member/snap/db", directory / "unstarted.db")
         assert ours("hashkv", unstarted) == run("etcdutl", "hashkv", unstarted)
         with etcd, serving(etcd.members[0]), etcd.members[0].client() as client:
-            revision = client.status().header.revision
+            revision = client.admin.status().revision
             expected = hashes_while_changing(client, directory)
             last = client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash
             following = save(client, directory / "etcd.db")
@@ -112,9 +112,9 @@ def test_a_stopped_member_is_defragmented_and_hashed(tmp_path: Path) -> None:
         store = member.data / "member/store/data.mdb"
         with member.client() as client:
             for number in range(100):
-                revision = client.put(f"key{number % 5}", bytes(50_000)).header.revision
+                revision = client.put(f"key{number % 5}", bytes(50_000))
             client.call(HASH_KV, rpc_pb2.HashKVRequest())
-            client.compact(revision, physical=True)
+            client.admin.compact(revision, physical=True)
             keys, crc = all_keys(client), client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash
         refused = raftctl("defrag", "--data-dir", str(member.data))
         assert (refused.status, "is in use by" in refused.stderr) == (1, True)

@@ -66,7 +66,7 @@ def talk(endpoint: str) -> list[object]:
         for value in ("1", "2"):
             client.put("a", value)
             responses.append(watch.text())
-        client.lease_grant(600, 77)
+        client.lease(600, lease_id=77)
     watch.close()
     renewals = WebSocket(endpoint, "/v3/lease/keepalive")
     responses += [renewals.ask('{"ID":"77"}'), renewals.ask('{"ID":"78"}'), renewals.ask('{"ID":77}')]

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from raftkv.client.requests import HASH_KV
+from raftkv.client.rpcs import HASH_KV
 from raftkv.mvcc import LmdbBackend, Store, hash_as_etcd
 from raftkv.pb import rpc_pb2 as pb
 from tests.interop.oracle import ask_etcd, ask_store
@@ -45,7 +45,7 @@ def test_hashes_match_etcd_before_and_after_compactions(seed: int, etcd: Client,
             assert ask_store(store, empty) == ask_etcd(etcd, empty)
         revision = store.compacted_revision + 1 + (store.revision - store.compacted_revision) * (number % 3) // 2
         if number and revision <= store.revision:
-            etcd.compact(revision, physical=True)
+            etcd.admin.compact(revision, physical=True)
             compact(store, revision)
         flush(store)
         view = store.backend.view()

@@ -223,7 +223,7 @@ def test_no_event_is_lost_when_each_member_is_killed(kubernetes: Kubernetes) -> 
         received = [watch.result() for watch in watching]
 
     with cluster.client() as client:
-        stored = client.range(STORED.format("events", ""), prefix=True).kvs
+        stored = client.range(prefix=STORED.format("events", "")).items
     for seen in received:
         revisions = [revision for revision, _, _ in seen]
         assert revisions == sorted(set(revisions))
@@ -258,7 +258,7 @@ def test_api_servers_go_on_with_a_restored_store(kubernetes: Kubernetes, tmp_pat
     assert kubernetes.cached.call("POST", widgets, widget("saved"))[0] == 201
     backup = tmp_path / "backup.db"
     with cluster.client() as client:
-        backup.write_bytes(b"".join(part.blob for part in client.snapshot()))
+        client.admin.save_snapshot(backup)
     _, lost = kubernetes.cached.call("POST", widgets, widget("lost"))
 
     for place, member in enumerate(cluster.members):

@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 from google.protobuf.message import Message
 
-from raftkv.client import Client, ClientError
-from raftkv.client import requests as rpc
+from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.etcd_programs import required
 from tests.support.servers import serve
@@ -38,21 +37,21 @@ class Requests:
 
     def grant(self) -> Call:
         request = pb.LeaseGrantRequest(ID=self._rng.choice(IDS), TTL=self._rng.choice(TTLS))
-        return lambda client: client.call(rpc.LEASE_GRANT, request)
+        return lambda client: client.call(rpcs.LEASE_GRANT, request)
 
     def revoke(self) -> Call:
         lease_id = self._rng.choice((*IDS, 0, 99))
-        return lambda client: client.lease_revoke(lease_id)
+        return lambda client: client.call(rpcs.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease_id))
 
     def keep_alive(self) -> Call:
         lease_id = self._rng.choice((*IDS, 0, 99))
-        return lambda client: client.lease_keep_alive_once(lease_id)
+        return lambda client: client.call(rpcs.LEASE_KEEP_ALIVE, pb.LeaseKeepAliveRequest(ID=lease_id))
 
     def time_to_live(self) -> Call:
         lease_id, keys = self._rng.choice((*IDS, 0, 99)), self._rng.random() < 0.7
 
         def call(client: Client) -> Message:
-            answer = client.lease_time_to_live(lease_id, keys=keys)
+            answer = client.call(rpcs.LEASE_TIME_TO_LIVE, pb.LeaseTimeToLiveRequest(ID=lease_id, keys=keys))
             # etcd returns the keys in no particular order, and a second may have passed.
             answer.keys[:] = sorted(answer.keys)
             answer.TTL = min(answer.TTL, 1)
@@ -62,7 +61,7 @@ class Requests:
 
     def leases(self) -> Call:
         def call(client: Client) -> Message:
-            answer = client.leases()
+            answer = client.call(rpcs.LEASE_LEASES, pb.LeaseLeasesRequest())
             ordered = sorted(answer.leases, key=lambda lease: lease.ID)
             del answer.leases[:]
             answer.leases.extend(ordered)
@@ -79,13 +78,13 @@ class Requests:
 
     def put(self) -> Call:
         request = self._put()
-        return lambda client: client.call(rpc.PUT, request)
+        return lambda client: client.call(rpcs.PUT, request)
 
     def delete(self) -> Call:
         request = pb.DeleteRangeRequest(
             key=self._rng.choice(KEYS), range_end=self._rng.choice((b"", b"c")), prev_kv=True
         )
-        return lambda client: client.call(rpc.DELETE_RANGE, request)
+        return lambda client: client.call(rpcs.DELETE_RANGE, request)
 
     def txn(self) -> Call:
         request = pb.TxnRequest()
@@ -96,10 +95,10 @@ class Requests:
                 put = self._put()
                 put.key = key
                 branch.add().request_put.CopyFrom(put)
-        return lambda client: client.txn(request)
+        return lambda client: client.call(rpcs.TXN, request)
 
     def range(self) -> Call:
-        return lambda client: client.range("", prefix=True)
+        return lambda client: client.call(rpcs.RANGE, pb.RangeRequest(key=b"\0", range_end=b"\0"))
 
 
 def answer(client: Client, call: Call) -> Message | str:

@@ -95,7 +95,7 @@ def without_ids(answer: Message) -> Message:
 async def connect(endpoint: str) -> AsyncIterator[Caller]:
     async with grpc.aio.insecure_channel(endpoint) as channel, AsyncClient(endpoint) as client:
         for lease in (A, B, C):
-            await client.lease_grant(600, lease)
+            await client.lease(600, lease_id=lease)
         yield Caller(channel, client)
 
 
@@ -112,7 +112,7 @@ async def use_locks(caller: Caller) -> None:
     await caller.record(second)
     assert not third.done()
     # Revoking its lease removes the second key from the queue.
-    await caller.client.lease_revoke(B)
+    await caller.client.revoke_lease(B)
     await caller.record(third)
     await caller.record(caller.unlock(b"name/b2"))
     await caller.record(caller.unlock(b"name/c3"))
@@ -129,7 +129,7 @@ async def use_elections(caller: Caller) -> None:
     await caller.wait_queued(b"name/b2")
     kv = await caller.client.get("name/a1")
     assert kv is not None
-    key = election.LeaderKey(name=NAME, key=kv.key, rev=kv.create_revision, lease=A)
+    key = election.LeaderKey(name=NAME, key=kv.key.encode(), rev=kv.create_revision, lease=A)
     await caller.record(caller.proclaim(key, b"again"))
     await caller.record(caller.leader())
     await caller.record(caller.campaign(A, b"a third time"))
@@ -187,14 +187,14 @@ def test_observers_see_every_leader(endpoint: str) -> None:
             await caller.wait_queued(b"name/b2")
             kv = await caller.client.get("name/a1")
             assert kv is not None
-            key = election.LeaderKey(name=NAME, key=kv.key, rev=kv.create_revision, lease=A)
+            key = election.LeaderKey(name=NAME, key=kv.key.encode(), rev=kv.create_revision, lease=A)
             await caller.proclaim(key, b"again")
             assert (await anext(leaders)).kv.value == b"again"
             await caller.resign(key)
             await second
             assert (await anext(leaders)).kv.value == b"second"
             # After the last leader has gone, the observer must still see the next one.
-            await caller.client.lease_revoke(B)
+            await caller.client.revoke_lease(B)
             await caller.campaign(C, b"third")
             assert (await anext(leaders)).kv.value == b"third"
 
@@ -207,7 +207,7 @@ def test_observers_see_every_proclaimed_value(endpoint: str) -> None:
             await caller.campaign(A, b"first")
             kv = await caller.client.get("name/a1")
             assert kv is not None
-            key = election.LeaderKey(name=NAME, key=kv.key, rev=kv.create_revision, lease=A)
+            key = election.LeaderKey(name=NAME, key=kv.key.encode(), rev=kv.create_revision, lease=A)
             method = caller.channel.unary_stream(
                 ELECTION + "Observe",
                 request_serializer=election.LeaderRequest.SerializeToString,
@@ -232,7 +232,7 @@ def test_an_expired_lease_never_gets_the_lock(kind: str, tmp_path_factory: pytes
             await (caller.lock(A) if kind == "lock" else caller.campaign(A, b"first"))
             second = caller.lock(B) if kind == "lock" else caller.campaign(B, b"second")
             await caller.wait_queued(b"name/b2")
-            await caller.client.lease_revoke(B)
+            await caller.client.revoke_lease(B)
             await caller.client.delete("name/a1")
             with pytest.raises(grpc.aio.AioRpcError) as refused:
                 await second
@@ -285,6 +285,6 @@ def test_a_call_without_a_lease_gets_one_of_60_seconds(endpoint: str) -> None:
             kv = await caller.client.get(answer.key)
             assert kv is not None
             assert answer.key == b"name/%x" % kv.lease
-            assert (await caller.client.lease_time_to_live(kv.lease)).grantedTTL == 60
+            assert (await caller.client.lease_info(kv.lease)).ttl == 60
 
     asyncio.run(main())

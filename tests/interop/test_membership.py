@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.client import rpcs
+from raftkv.pb import rpc_pb2
 from tests.support.membership import FAST, wait_until
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
 from tests.support.raftctl import LONG_TIMEOUTS
@@ -50,7 +52,7 @@ def test_etcdctl_adds_promotes_updates_and_removes_a_member(tmp_path: Path) -> N
         status, output, error = etcdctl(running, "member", "add", "m1", f"--peer-urls={joining.peer_url}", "--learner")
         assert status == 0, error
         with running.members[0].client() as client:
-            listed = client.member_list()
+            listed = client.call(rpcs.MEMBER_LIST, rpc_pb2.MemberListRequest())
         added = next(member.ID for member in listed.members if member.isLearner)
         own = next(member.ID for member in listed.members if not member.isLearner)
         cluster_id = listed.header.cluster_id
@@ -91,9 +93,9 @@ def test_updating_a_learner_does_not_promote_it(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *FAST) as running:
         etcdctl(running, "member", "add", "m1", "--peer-urls=http://127.0.0.1:9", "--learner")
         with running.members[0].client() as client:
-            (learner,) = [member.ID for member in client.member_list().members if member.isLearner]
+            (learner,) = [member.id for member in client.admin.members() if member.is_learner]
             etcdctl(running, "member", "update", f"{learner:x}", "--peer-urls=http://127.0.0.1:19")
-            (member,) = [member for member in client.member_list().members if learner == member.ID]
-            assert member.isLearner
-            assert list(member.peerURLs) == ["http://127.0.0.1:19"]
+            (member,) = [member for member in client.admin.members() if learner == member.id]
+            assert member.is_learner
+            assert member.peer_urls == ["http://127.0.0.1:19"]
             client.put("key", "the only voter still has a quorum")

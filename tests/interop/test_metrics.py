@@ -14,7 +14,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv import errors
-from raftkv.client import Client, ClientError
+from raftkv.client import Client, ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from tests.support.etcd_programs import required
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports
@@ -144,25 +144,29 @@ def counted(endpoint: str) -> dict[str, dict[str, float]]:
     get, put = (rpc_pb2.RequestOp(request_range=GET), rpc_pb2.RequestOp(request_put=PUT))
     compare = rpc_pb2.Compare(key=b"a", result=rpc_pb2.Compare.GREATER, target=rpc_pb2.Compare.VERSION)
     with Client(endpoint, timeout=CALL_SECONDS) as client:
-        lease = client.lease_grant(600).ID
+        lease = client.lease(600).id
         for name, call in {
             "get": lambda: client.range("a"),
             "put": lambda: client.put("a", "1"),
-            "put with the previous value": lambda: client.put("a", "1", prev_kv=True),
+            "put with the previous value": lambda: client.call(rpcs.PUT, rpc_pb2.PutRequest(key=b"a", prev_kv=True)),
             "put with a lease": lambda: client.put("leased/1", "1", lease=lease),
             "put with the same lease": lambda: client.put("leased/2", "1", lease=lease),
-            "txn that writes": lambda: client.txn(rpc_pb2.TxnRequest(compare=[compare], success=[put])),
-            "txn that writes twice": lambda: client.txn(rpc_pb2.TxnRequest(compare=[compare] * 2, success=[put, get])),
-            "txn that could write": lambda: client.txn(
-                rpc_pb2.TxnRequest(compare=[compare], success=[get], failure=[put])
+            "txn that writes": lambda: client.call(rpcs.TXN, rpc_pb2.TxnRequest(compare=[compare], success=[put])),
+            "txn that writes twice": lambda: client.call(
+                rpcs.TXN, rpc_pb2.TxnRequest(compare=[compare] * 2, success=[put, get])
             ),
-            "txn that reads": lambda: client.txn(rpc_pb2.TxnRequest(compare=[compare], success=[get])),
+            "txn that could write": lambda: client.call(
+                rpcs.TXN, rpc_pb2.TxnRequest(compare=[compare], success=[get], failure=[put])
+            ),
+            "txn that reads": lambda: client.call(rpcs.TXN, rpc_pb2.TxnRequest(compare=[compare], success=[get])),
             "delete": lambda: client.delete("a"),
             "delete of a missing key": lambda: client.delete("a"),
-            "delete with the previous value": lambda: client.delete("a", prev_kv=True),
+            "delete with the previous value": lambda: client.call(
+                rpcs.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"a", prev_kv=True)
+            ),
             "failed get": lambda: client.range("a", revision=1000),
             "failed put": lambda: client.put("a", "1", lease=7),
-            "revocation": lambda: client.lease_revoke(lease),
+            "revocation": lambda: client.revoke_lease(lease),
         }.items():
             before = values(scrape(endpoint))
             with contextlib.suppress(errors.EtcdError, ClientError):
@@ -271,15 +275,14 @@ def test_requests_are_counted_by_client_version(member: Process) -> None:
     assert len(found) < 70
 
 
-def test_maintenance_is_timed(member: Process) -> None:
+def test_maintenance_is_timed(member: Process, tmp_path: Path) -> None:
     before = values(scrape(member.endpoint))
     with member.client() as client:
         client.put("timed", "0")
         client.put("timed", "1")
-        revision = client.put("timed", "2").header.revision
-        client.compact(revision, physical=True)
-        for _ in client.snapshot():
-            continue
+        revision = client.put("timed", "2")
+        client.admin.compact(revision, physical=True)
+        client.admin.save_snapshot(tmp_path / "snapshot.db")
     for path in ("defragment", "hash"):
         post(member, f"/v3/maintenance/{path}", b"{}")
     after = values(scrape(member.endpoint))
@@ -332,7 +335,7 @@ def post(member: Process, path: str, body: bytes, **headers: str) -> bytes:
 def test_logs_and_pages_contain_no_values_or_secrets(member: Process) -> None:
     with member.client() as client:
         client.put("secrets/1", SECRET)
-        client.range("secrets/", prefix=True)
+        client.range(prefix="secrets/")
     post(member, "/v3/kv/txn", b'{"success":[{"request_put":{"key":"c2VjcmV0cy8y","value":"aHVudGVyMg=="}}]}')
     try:
         post(member, "/v3/auth/authenticate", b'{"name":"root","password":"hunter2"}', authorization=SECRET)
@@ -373,7 +376,7 @@ def check_peers(three: Cluster, leader: Process) -> None:
     assert len(sent) == 2
     assert min(sent) > 1000
     with three.client() as client:
-        ids = {one.endpoint: client.status(one.endpoint).header.member_id for one in three.members}
+        ids = {one.endpoint: client.admin.status(one.endpoint).member_id for one in three.members}
     for name in ("sent_bytes_total", "sent_failures_total", "round_trip_time_seconds_count"):
         to = re.findall(rf'^etcd_network_peer_{name}{{To="(\w+)"}} ', text, re.MULTILINE)
         assert sorted(to) == sorted(f"{ids[one.endpoint]:x}" for one in three.members if one is not leader)

@@ -11,9 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
-from raftkv.client import Client, Refused, WatchCompacted
-from raftkv.client import requests as rpc
-from raftkv.pb import kv_pb2
+from raftkv.client import Client, Event, Item, LeaseInfo, Refused, WatchCompacted, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from tests.interop.oracle import started_etcd_endpoint
 from tests.interop.sample_data import KEYS, LEASES, REVOKED, fill
@@ -32,9 +30,9 @@ class Source(NamedTuple):
     file: Path
     revision: int
     compacted: int
-    past: dict[int, list[kv_pb2.KeyValue]]
-    events: list[bytes]
-    leases: list[pb.LeaseTimeToLiveResponse]
+    past: dict[int, list[Item[bytes]]]
+    events: list[Event[bytes]]
+    leases: list[LeaseInfo]
 
 
 @pytest.fixture(scope="module")
@@ -42,11 +40,11 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Source:
     directory = tmp_path_factory.mktemp("etcd")
     with started_etcd_endpoint(directory) as endpoint, Client(endpoint, timeout=60.0) as client:
         compacted = fill(client, random.Random(4))
-        revision = client.status().header.revision
+        revision = client.admin.status().revision
         revisions = [compacted, compacted + 1, (compacted + revision) // 2, revision - 1, revision]
         past = {one: all_keys(client, one) for one in revisions}
         events = changes(client, compacted, revision)
-        leases = [client.lease_time_to_live(lease, keys=True) for lease in (*LEASES, REVOKED)]
+        leases = [client.lease_info(lease, keys=True) for lease in LEASES]
         file = save(endpoint, directory)
     assert len(past[revision]) > KEYS * 0.8
     return Source(file, revision, compacted, past, events, leases)
@@ -80,7 +78,7 @@ def test_all_keys_are_equal_at_every_revision(source: Source, client: Client) ->
     for revision, expected in source.past.items():
         assert all_keys(client, revision) == expected, revision
     assert all_keys(client) == source.past[source.revision]
-    assert client.status().header.revision == source.revision
+    assert client.admin.status().revision == source.revision
 
 
 def test_compacted_revisions_are_still_compacted(source: Source, client: Client) -> None:
@@ -90,7 +88,7 @@ def test_compacted_revisions_are_still_compacted(source: Source, client: Client)
         changes(client, source.compacted - 1, source.revision)
     assert refusal.value.compact_revision == source.compacted
     with pytest.raises(Refused, match="required revision has been compacted"):
-        client.compact(source.compacted)
+        client.admin.compact(source.compacted)
 
 
 def test_a_watch_receives_the_same_events_as_from_etcd(source: Source, client: Client) -> None:
@@ -100,11 +98,12 @@ def test_a_watch_receives_the_same_events_as_from_etcd(source: Source, client: C
 
 def test_leases_keep_their_keys_and_ttls(source: Source, client: Client) -> None:
     for expected in source.leases:
-        found = client.lease_time_to_live(expected.ID, keys=True)
-        assert (found.grantedTTL, list(found.keys)) == (expected.grantedTTL, sorted(expected.keys))
-        assert (found.TTL > 0) == (expected.TTL > 0)
+        found = client.lease_info(expected.id, keys=True)
+        assert (found.ttl, found.keys) == (expected.ttl, expected.keys)
+        assert found.remaining > 0
+    assert client.lease_info(REVOKED) is None
     assert sum(len(one.keys) for one in source.leases) > 100
-    assert {one.ID for one in client.leases().leases} == set(LEASES)
+    assert set(client.lease_ids()) == set(LEASES)
 
 
 def test_the_history_continues(source: Source, tmp_path: Path) -> None:
@@ -114,17 +113,17 @@ def test_the_history_continues(source: Source, tmp_path: Path) -> None:
         running.client() as client,
     ):
         before = source.past[source.revision][-1]
-        assert client.put(before.key, "new").header.revision == source.revision + 1
+        assert client.put(before.key, "new") == source.revision + 1
         after = client.get(before.key)
         assert after is not None
         assert (after.version, after.create_revision) == (before.version + 1, before.create_revision)
         attached = list(source.leases[0].keys)
-        client.lease_revoke(LEASES[0])
+        client.revoke_lease(LEASES[0])
         assert all(client.get(key) is None for key in attached)
         running.members[0].kill()
         running.members[0].start()
         running.wait_ready(running.members[0])
-        assert client.status().header.revision == source.revision + 2
+        assert client.admin.status().revision == source.revision + 2
 
 
 def test_a_snapshot_is_restored_to_three_members(source: Source, tmp_path: Path) -> None:
@@ -133,7 +132,7 @@ def test_a_snapshot_is_restored_to_three_members(source: Source, tmp_path: Path)
         for member in running.members:
             with member.client() as client:
                 assert all_keys(client) == source.past[source.revision]
-                answer = client.call(rpc.HASH_KV, pb.HashKVRequest())
+                answer = client.call(rpcs.HASH_KV, pb.HashKVRequest())
                 hashes.add((answer.hash, answer.compact_revision))
         assert len(hashes) == 1
 

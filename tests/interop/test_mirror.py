@@ -15,13 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client
-from raftkv.client.tls import ClientTls
+from raftkv.client import Client, ClientTls, Delete, rpcs
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.certificates import Authority
 from tests.support.processes import free_ports
 from tests.support.raftctl import environment, raftctl
-from tests.support.restoring import all_keys, changes
+from tests.support.restoring import changes
 from tests.support.servers import ETCD, serve, serve_tls
 from tests.support.terminal import TERMINAL
 from tests.support.zygote import Zygote
@@ -58,7 +57,7 @@ def wait_for(client: Client, key: bytes, value: bytes) -> None:
 
 def content(client: Client, prefix: bytes) -> dict[bytes, bytes]:
     """Return the keys with a prefix, without the prefix."""
-    return {kv.key[len(prefix) :]: kv.value for kv in all_keys(client) if kv.key.startswith(prefix)}
+    return {item.key.encode(): item.value for item in client.namespace(prefix).scan()}
 
 
 def write(client: Client, rng: random.Random, times: int) -> None:
@@ -66,7 +65,7 @@ def write(client: Client, rng: random.Random, times: int) -> None:
         keys = rng.sample(range(100), 4)
         ops = [pb.RequestOp(request_put=pb.PutRequest(key=b"/a/%d" % key, value=rng.randbytes(9))) for key in keys[1:]]
         ops.append(pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"/a/%d" % keys[0])))
-        client.txn(pb.TxnRequest(success=ops))
+        client.call(rpcs.TXN, pb.TxnRequest(success=ops))
 
 
 @pytest.mark.parametrize(("source", "destination"), PAIRS)
@@ -85,18 +84,18 @@ def test_all_keys_and_every_change_are_copied(source: str, destination: str, tmp
         with mirror(here, there, "--prefix", "/a/", "--dest-prefix", "/copy/of/a/"):
             ours.put("/a/~copied", "1")
             wait_for(theirs, b"/copy/of/a/~copied", b"1")
-            began = theirs.status().header.revision
-            first = ours.status().header.revision + 1
+            began = theirs.admin.status().revision
+            first = ours.admin.status().revision + 1
             write(ours, rng, 40)
-            ours.delete("/a/first/", prefix=True)
+            ours.delete(prefix="/a/first/")
             ours.put("/a/done", "2")
             wait_for(theirs, b"/copy/of/a/done", b"2")
         assert content(theirs, b"/copy/of/a/") == content(ours, b"/a/")
         assert content(theirs, b"") == {b"/copy/of/a/" + key: value for key, value in content(ours, b"/a/").items()}
         # One revision for each of the 40 transactions, three for the 300 deletions (128 per transaction), and one for
         # the last put.
-        assert theirs.status().header.revision - began == 44
-        assert len(changes(ours, first, ours.status().header.revision)) > 400
+        assert theirs.admin.status().revision - began == 44
+        assert len(changes(ours, first, ours.admin.status().revision)) > 400
 
 
 @pytest.mark.parametrize("victim", ["source", "destination"])
@@ -159,7 +158,7 @@ def test_the_last_of_several_changes_of_a_key_in_one_revision_is_copied(
             ours.put(key, "old")
         with mirror(here, there):
             wait_for(theirs, b"c", b"old")
-            revision = ours.txn(rewrite).header.revision
+            revision = ours.call(rpcs.TXN, rewrite).header.revision
             assert len(changes(ours, revision, revision)) == 5
             wait_for(theirs, b"b", b"new")
         with mirror(here, there, "--rev", str(revision)):
@@ -181,8 +180,8 @@ def test_a_mirror_can_be_resumed_after_a_compaction_even_if_its_keys_did_not_cha
             os.close(other_end)
             wait_for(theirs, b"/a/1", b"1")
             for number in range(10):
-                revision = ours.put("/b", str(number)).header.revision
-            ours.compact(revision)
+                revision = ours.put("/b", str(number))
+            ours.admin.compact(revision)
             output = ""
             while f"up to revision {revision}" not in output:
                 assert select.select([terminal], [], [], SECONDS)[0], output
@@ -212,12 +211,12 @@ def test_an_interrupted_mirror_shows_the_revision_to_resume_from(tmp_path: Path,
         with mirror(here, there):
             wait_for(theirs, b"c", b"1")
         theirs.delete("a")
-        revision = ours.delete("b").header.revision
+        revision = ours.txn(then=[Delete("b")]).revision
         output = interrupted(here, there, revision, ours, theirs, number)
         # A key that only the destination lost is not copied again, but keys deleted in the source are deleted.
         assert content(theirs, b"") == {b"c": b"1", b"d": b"1"}
         # If the response to the last write has not arrived yet, that write is to be repeated.
-        last = ours.status().header.revision
+        last = ours.admin.status().revision
         assert re.search(rf"mirrored; resume with --rev ({last}|{last + 1})\r\n", output), output
         assert "\r" in output
 
@@ -316,7 +315,7 @@ def test_a_mirror_from_a_compacted_revision_fails(tmp_path: Path) -> None:
     with serve("raftkv", tmp_path / "one") as one, Client(one) as client:
         for number in range(10):
             client.put("a", str(number))
-        client.compact(8)
+        client.admin.compact(8)
         done = raftctl("--endpoints", one, "make-mirror", "--rev", "3", "--dest-prefix", "copy/", one)
     assert done.status == 1
     assert "required revision has been compacted" in done.stderr

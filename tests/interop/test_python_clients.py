@@ -89,7 +89,7 @@ def wait_until(condition: Callable[[], bool], running: list[Session]) -> None:
 
 def test_no_event_is_lost_or_repeated(three: Cluster, tmp_path: Path) -> None:
     with three.client() as client:
-        first = client.put("w/k", "begin").header.revision
+        first = client.put("w/k", "begin")
         with sessions(three, tmp_path, "follow", first) as running:
             wait_until(lambda: all(len(session.lines("event")) >= 3 for session in running), running)
             for number in range(60):
@@ -102,7 +102,7 @@ def test_no_event_is_lost_or_repeated(three: Cluster, tmp_path: Path) -> None:
                 if number in (30, 50):
                     leader.start()
                     three.wait_ready(leader)
-            last = client.put("w/k", "end").header.revision
+            last = client.put("w/k", "end")
             for session in running:
                 session.finish()
     for session in running:

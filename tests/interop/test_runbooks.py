@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftkv.client import Client
+from raftkv.client import Client, rpcs
+from raftkv.pb import rpc_pb2
 from tests.support.etcd_programs import required, run
 from tests.support.processes import CALL_SECONDS
 from tests.support.raftctl import raftctl
@@ -23,7 +24,7 @@ def endpoint(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 def test_debug_vars_shows_the_state_of_raft(endpoint: str) -> None:
     with Client(endpoint, timeout=CALL_SECONDS, dial_timeout=CALL_SECONDS) as client:
-        header = client.put("k", "v").header
+        header = client.call(rpcs.PUT, rpc_pb2.PutRequest(key=b"k", value=b"v")).header
     with urllib.request.urlopen(f"http://{endpoint}/debug/vars", timeout=CALL_SECONDS) as response:
         variables = json.load(response)
     status = variables["raft.status"]

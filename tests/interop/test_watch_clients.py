@@ -95,7 +95,7 @@ def watch_through_kills(directory: Path, *, puts: int, kills: int) -> str:
     """
     started = time.monotonic()
     with cluster(directory, 3) as running, running.client() as client:
-        first = client.put("k", "begin").header.revision
+        first = client.put("k", "begin")
         programs = {"etcdctl": ["etcdctl"], "raftctl": [sys.executable, "-m", "raftctl"]}
         followers = [
             Follower(program, running.endpoints, first, directory / f"{name}.errors")
@@ -108,7 +108,7 @@ def watch_through_kills(directory: Path, *, puts: int, kills: int) -> str:
         portion = -(-puts // (kills + 1))
         for number in range(kills + 1):
             write_through_kill(running, writer, portion, all_members=number == kills // 2)
-        last = client.put("k", END).header.revision
+        last = client.put("k", END)
         for follower in followers:
             follower.finish()
     assert len(writer.acknowledged) >= puts

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client
+from raftkv.client import Client, rpcs
 from raftkv.mvcc.interval import interval
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -95,7 +95,7 @@ class Pair:
                 ops.append(pb.RequestOp(request_put=pb.PutRequest(key=key, value=value)))
                 self.history.put(revision, key, value)
         for side in (self.ours, self.theirs):
-            side.client.txn(pb.TxnRequest(success=ops))
+            side.client.call(rpcs.TXN, pb.TxnRequest(success=ops))
         if changed:
             self.revision = revision
             for stream, watchers in enumerate(self.watchers):
@@ -161,7 +161,7 @@ class Pair:
         if revision > max(self.compacted, 1):
             self.compacted = revision
             for side in (self.ours, self.theirs):
-                side.client.compact(revision, physical=True)
+                side.client.admin.compact(revision, physical=True)
 
     def compare(self, stream: int, count: int) -> None:
         ours, theirs = self.ours.take(stream, count), self.theirs.take(stream, count)
@@ -215,7 +215,7 @@ def test_fragments_match_etcd(pair: Pair) -> None:
         side.streams[0].create(key=b"f/", range_end=b"f0", prev_kv=True)
         assert side.streams[0].next().created
         assert side.streams[0].next().created
-        side.client.delete("f/", prefix=True)
+        side.client.delete(prefix="f/")
     fragments = [answers(side.streams[0]) for side in (pair.ours, pair.theirs)]
     assert fragments[0] == fragments[1]
     assert [count for count, _ in fragments[0][1]] == [100]
