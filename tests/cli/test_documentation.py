@@ -90,7 +90,7 @@ def test_the_client_example_of_the_readme(live: str, tmp_path: Path) -> None:
         writing = threading.Thread(target=write)
         writing.start()
         try:
-            assert process.stdout.readline().startswith("[kv {")
+            assert process.stdout.readline() == "/registry/hello b'again'\n"
         finally:
             received.set()
             writing.join()
