@@ -11,7 +11,7 @@ from typing import NamedTuple
 import click
 from click.shell_completion import get_completion_class
 
-from raftctl.failure import INTERRUPTED, Failure
+from raftctl.failure import BAD_ARGUMENTS, INTERRUPTED, Failure
 from raftctl.flags import GLOBAL_OPTIONS, CommandGroup, program_name
 from raftctl.session import Session
 from raftkv import ETCD_API_VERSION, __version__
@@ -198,6 +198,9 @@ def _run() -> int:
 def _invoke(context: click.Context) -> None:
     try:
         raftctl.invoke(context)
+    except UnicodeEncodeError as error:
+        # Text fields of requests refuse other bytes. The text may be a password, so it is not printed.
+        raise Failure("a name, password or URL is not valid UTF-8: convert it with iconv", BAD_ARGUMENTS) from error
     except Exception as error:
         # Imported here because `raftctl --help` does not need the client.
         from raftkv.client import ClientError

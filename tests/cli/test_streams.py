@@ -54,6 +54,13 @@ def test_a_failed_stream_is_reported(variables: dict[str, str], line: str, statu
     assert (process.returncode, printed) == (status, errors)
 
 
+def test_a_password_in_another_encoding_is_refused(variables: dict[str, str]) -> None:
+    with start("raftctl user add name --interactive=false", variables) as process:
+        printed = process.communicate("sécret\n".encode("latin-1"), timeout=BOUND_SECONDS)[1]
+    assert process.returncode == 128
+    assert printed == b"Error: a name, password or URL is not valid UTF-8: convert it with iconv\n"
+
+
 def test_a_closed_pipe_ends_a_command_that_writes_in_a_thread(variables: dict[str, str]) -> None:
     with start("raftctl watch -i", variables) as process:
         process.stdout.close()
