@@ -1,6 +1,6 @@
 """One part of test_python_clients.py, with aetcd as installed from PyPI: `aetcd_failover.py PART PORTS ARGUMENT`.
 
-It is a separate program for the reasons given in aetcd_session.py. It exits with 0 if all checks pass.
+It runs beside etcd3_session.py and has the same interface. It exits with 0 if all checks pass.
 """
 
 import asyncio

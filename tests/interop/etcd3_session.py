@@ -1,8 +1,7 @@
 """One part of test_python_clients.py, with python-etcd3 as installed from PyPI: `etcd3_session.py PART PORTS ARGUMENT`.
 
 It is a separate program that runs with PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python, because the generated code of
-etcd3 is too old for protobuf's C implementation. It also registers the same messages as raftkv, so nothing is imported
-from raftkv. It exits with 0 if all checks pass.
+etcd3 is too old for protobuf's C implementation. It exits with 0 if all checks pass.
 """
 
 import contextlib
