@@ -5,6 +5,7 @@ import os
 import signal
 import sys
 from collections.abc import Generator, Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -43,6 +44,14 @@ def _measure_killed_members() -> Iterator[None]:
         if "COVERAGE_PROCESS_START" in os.environ:
             measuring.save_before_kill(patch)
         yield
+
+
+@pytest.fixture(scope="session")
+def pure_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The wheel in plain Python, for `tests.support.installation.install`."""
+    from tests.support.installation import build_pure_wheel
+
+    return build_pure_wheel(tmp_path_factory.mktemp("wheel"))
 
 
 @pytest.hookimpl(wrapper=True)

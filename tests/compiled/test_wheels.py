@@ -8,15 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.testing import Program
 from scripts import compile as script
 from tests.compiled.compiler import needs_compiler
-from tests.support.processes import STABLE_LEADER, cluster
-from tests.support.raftctl import LONG_TIMEOUTS
+from tests.support.installation import PIP, ROOT, install
 
-ROOT = Path(__file__).parents[2]
 UNPACKED = str(ROOT / "build" / "compiled")
-PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 
 
 def run(*command: str | Path, **variables: str) -> "subprocess.CompletedProcess[str]":
@@ -42,29 +38,21 @@ def wheels() -> dict[str, Path]:
     return {"compiled": compiled, "plain Python": plain}
 
 
-def install(package: Path) -> Path:
-    """Install a package and the dependencies that it declares in an empty environment. Return its bin directory."""
-    run(sys.executable, "-m", "venv", "--without-pip", "venv")
-    lines = (ROOT / "requirements/run.lock").read_text().splitlines()
-    Path("versions").write_text("\n".join(line.rstrip("\\ ") for line in lines if line[0] != " "))
-    run(*PIP, "--python", "venv", "install", "--no-compile", "--constraint", "versions", package)
-    return Path("venv/bin").resolve()
-
-
-def check_cluster(programs: Path, form: str) -> None:
-    """Start three members of an installation, write to one and read from another."""
-    assert f" ({form})\n" in run(programs / "raftkv", "--version").stdout
-    with cluster(Path.cwd(), 3, *STABLE_LEADER, program=Program([str(programs / "raftkv")])) as running:
-        first, _, last = ((programs / "raftctl", *LONG_TIMEOUTS, "--endpoints", m.endpoint) for m in running.members)
-        assert run(*first, "put", "hello", "world").stdout == "OK\n"
-        assert run(*last, "get", "hello").stdout == "hello\nworld\n"
+def check_cluster(package: Path, form: str) -> None:
+    """Install a package, start three members, write to one and read from another."""
+    installation = install(Path.cwd() / "venv", package)
+    assert f" ({form})\n" in installation.run("raftkv", "--version")
+    with installation.cluster(Path.cwd()) as running:
+        first, _, last = (member.endpoint for member in running.members)
+        assert installation.raftctl(first, "put", "hello", "world") == "OK\n"
+        assert installation.raftctl(last, "get", "hello") == "hello\nworld\n"
         assert all(f"({form})" in member.log() for member in running.members)
 
 
 @needs_compiler
 @pytest.mark.parametrize("form", ["compiled", "plain Python"])
 def test_a_wheel_runs_a_cluster(wheels: dict[str, Path], form: str) -> None:
-    check_cluster(install(wheels[form]), form)
+    check_cluster(wheels[form], form)
 
 
 @needs_compiler
@@ -108,4 +96,4 @@ def test_an_editable_installation_leaves_no_extension_module_in_the_sources() ->
 @needs_compiler
 @pytest.mark.soak
 def test_an_installation_from_source_is_compiled(source: Path) -> None:
-    check_cluster(install(source), "compiled")
+    check_cluster(source, "compiled")

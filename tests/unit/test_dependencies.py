@@ -8,6 +8,11 @@ from collections.abc import Iterable
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
+from packaging.requirements import Requirement
+from packaging.version import Version
+
+from tests.support.installation import pins
+
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 PAGE = (ROOT / "docs/dependencies.md").read_text().lower()
@@ -47,3 +52,20 @@ def test_shipped_code_imports_exactly_the_run_time_dependencies() -> None:
     external = imported - sys.stdlib_module_names - {"raftkv", "raftctl", "pytest"}
     distributions = packages_distributions()
     assert names(one for module in external for one in distributions[module]) == names(PROJECT["dependencies"])
+
+
+def versions(requirements: Iterable[str]) -> dict[str, Version]:
+    """Return the one version that each requirement names, by the package's name in lower case."""
+    parsed = map(Requirement, requirements)
+    return {one.name.lower(): Version(specifier.version) for one in parsed for specifier in one.specifier}
+
+
+def test_the_lowest_lock_pins_every_lower_bound() -> None:
+    bounds = versions(PROJECT["dependencies"])
+    assert bounds.keys() == names(PROJECT["dependencies"])
+    assert bounds.items() <= versions(pins("lowest")).items()
+
+
+def test_protoc_belongs_to_the_oldest_supported_protobuf() -> None:
+    """grpcio-tools requires the major version of protobuf that its protoc generates code for."""
+    assert versions(pins("protoc"))["protobuf"].release[:2] == versions(PROJECT["dependencies"])["protobuf"].release[:2]

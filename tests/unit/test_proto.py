@@ -1,15 +1,30 @@
-"""The wire format equals etcd's in every message, field, number, type, enum and method."""
+"""The generated modules have the wire format of etcd and gRPC, and leave protobuf's default pool alone."""
 
+import copy
+import os
+import pickle
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 from google.protobuf.descriptor import FieldDescriptor
 
-from raftkv.pb import auth_pb2, kv_pb2, log_pb2, peer_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
+from raftkv.pb import (
+    auth_pb2,
+    health_pb2,
+    kv_pb2,
+    log_pb2,
+    peer_pb2,
+    reflection_pb2,
+    rpc_pb2,
+    v3election_pb2,
+    v3lock_pb2,
+)
 from raftkv.pb.descriptors import POOL, is_repeated
 
-MODULES = (auth_pb2, kv_pb2, log_pb2, peer_pb2, rpc_pb2, v3election_pb2, v3lock_pb2)
+MODULES = (auth_pb2, health_pb2, kv_pb2, log_pb2, peer_pb2, reflection_pb2, rpc_pb2, v3election_pb2, v3lock_pb2)
 EXPECTED = (Path(__file__).parent / "data" / "etcd_api.txt").read_text().splitlines()
 PROTO = Path(__file__).parents[2] / "proto"
 
@@ -52,3 +67,27 @@ def test_every_field_is_documented(path: Path) -> None:
     for number, line in enumerate(lines):
         if re.match(r"\s+(repeated )?[\w.]+ \w+ = \d+;", line):
             assert "//" in line or lines[number - 1].strip().startswith("//"), f"{path.name}:{number + 1}: {line}"
+
+
+def test_every_message_can_be_pickled_and_copied() -> None:
+    for module in MODULES:
+        for name in module.DESCRIPTOR.message_types_by_name:
+            message = getattr(module, name)()
+            for same in (pickle.loads(pickle.dumps(message)), copy.deepcopy(message)):
+                assert (type(same), same) == (type(message), message)
+
+
+@pytest.mark.parametrize("implementation", ["upb", "python"])
+def test_nothing_is_registered_in_the_default_pool(implementation: str) -> None:
+    """In plain Python, protobuf's own builder would register the messages there, although their pool is private."""
+    program = f"""
+import contextlib, importlib
+from google.protobuf import descriptor_pool
+
+for module in map(importlib.import_module, {[module.__name__ for module in MODULES]}):
+    for message in module.DESCRIPTOR.message_types_by_name.values():
+        with contextlib.suppress(KeyError):
+            print(descriptor_pool.Default().FindMessageTypeByName(message.full_name).full_name)
+"""
+    environment = os.environ | {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": implementation}
+    assert subprocess.check_output([sys.executable, "-c", program], env=environment, text=True, timeout=120) == ""

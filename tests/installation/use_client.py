@@ -1,0 +1,38 @@
+"""A program for a plain installation that uses both clients: `use_client.py ENDPOINTS`. It prints `OK`."""
+
+import asyncio
+import sys
+
+from raftkv.client import AsyncClient, Client
+
+TIMEOUT_SECONDS = 60
+
+
+def use_blocking(endpoints: str) -> None:
+    with Client(endpoints, timeout=TIMEOUT_SECONDS, dial_timeout=TIMEOUT_SECONDS) as client:
+        with client.watch("blocking") as changes, client.lease(300) as lease:
+            changes.ready()
+            client.put("blocking", "1", lease=lease.id)
+            assert next(changes).events[0].kv.value == b"1"
+            found = client.get("blocking")
+            assert found is not None
+            assert (found.value, found.lease) == (b"1", lease.id)
+        assert client.get("blocking") is None
+
+
+async def use_asyncio(endpoints: str) -> None:
+    async with AsyncClient(endpoints, timeout=TIMEOUT_SECONDS, dial_timeout=TIMEOUT_SECONDS) as client:
+        async with client.watch("asyncio") as changes, client.lease(300) as lease:
+            await changes.ready()
+            await client.put("asyncio", "1", lease=lease.id)
+            assert (await anext(changes)).events[0].kv.value == b"1"
+            found = await client.get("asyncio")
+            assert found is not None
+            assert (found.value, found.lease) == (b"1", lease.id)
+        assert await client.get("asyncio") is None
+
+
+if __name__ == "__main__":
+    use_blocking(sys.argv[1])
+    asyncio.run(use_asyncio(sys.argv[1]))
+    print("OK")
