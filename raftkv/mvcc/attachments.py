@@ -14,7 +14,7 @@ class AttachedKeys:
     """Attached keys; None until the first is attached.
 
     A dict, because the garbage collector does not traverse a dict of bytes, but does traverse a set: with a hundred
-    thousand leases that takes longer than a heartbeat interval.
+    thousand leases that takes longer than a heartbeat interval. Python 3.14 and later traverse both.
     """
     lowest: bytes = b""
     highest: bytes = b""

@@ -1,6 +1,7 @@
 """Collections stop the event loop, so the number of tracked objects must not grow with the number of keys."""
 
 import gc
+import sys
 
 from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import LeaseStore
@@ -24,6 +25,7 @@ def test_the_garbage_collector_tracks_no_keys_or_versions() -> None:
 
 
 def test_the_garbage_collector_tracks_one_object_per_lease() -> None:
+    """Python 3.14 and later track every dict, and so also the one with the keys of a lease."""
     store = Store(MemoryBackend())
     leases = LeaseStore(store)
     gc.collect()
@@ -33,7 +35,7 @@ def test_the_garbage_collector_tracks_one_object_per_lease() -> None:
         for number in range(10):
             store.leases.attach(lease_id, b"%d/%d" % (lease_id, number))
     gc.collect()
-    assert len(gc.get_objects()) - before < 1100
+    assert len(gc.get_objects()) - before < (1100 if sys.version_info < (3, 14) else 2100)
     assert len(leases.keys_of(7)) == 10
 
 
