@@ -33,16 +33,17 @@ class StreamError(Exception):
 class _Stream(io.RawIOBase):
     """A standard stream without a buffer. It waits for a non-blocking descriptor, and remembers its first error."""
 
-    def __init__(self, original: TextIO | None, name: str) -> None:
+    def __init__(self, original: TextIO | None, description: str) -> None:
         buffer = original and original.buffer
         # Not the descriptor itself, because a console on Windows needs other system calls.
         self._raw: Any = getattr(buffer, "raw", buffer)
-        self.name = name
+        self.name = getattr(original, "name", description)
+        self._description = description
         self.error: OSError | None = None
 
     def fileno(self) -> int:
         if self._raw is None:
-            raise io.UnsupportedOperation(f"{self.name} is closed")
+            raise io.UnsupportedOperation(f"{self._description} is closed")
         return int(self._raw.fileno())
 
     def isatty(self) -> bool:
@@ -64,7 +65,7 @@ class _Stream(io.RawIOBase):
         except OSError as error:
             self.error = self.error or error
             reason = (error.strerror or str(error)).lower()
-            raise StreamError(f"could not {'read' if reading else 'write to'} {self.name}: {reason}") from error
+            raise StreamError(f"could not {'read' if reading else 'write to'} {self._description}: {reason}") from error
 
 
 class _Input(_Stream):
