@@ -9,6 +9,9 @@ import h2.config
 import h2.connection
 import h2.events
 
+from raftkv.client import rpcs
+from raftkv.status import Code
+
 Fault = Callable[["FaultyServer", h2.connection.H2Connection, int], bool]
 """Handles a complete request on a stream; returns False to close the connection."""
 
@@ -36,14 +39,14 @@ def answer(code: int, message: str) -> Fault:
 
 
 class FaultyServer:
-    """A server that handles every request with the same fault."""
+    """A server that handles every request with the same fault, except the probes of the client, which it answers."""
 
     def __init__(self, fault: Fault) -> None:
         self._fault = fault
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.requests: list[dict[str, str]] = []
-        """Headers of each complete request."""
+        """Headers of each complete request, except probes."""
         self._threads: list[threading.Thread] = []
         self._open: list[socket.socket] = []
         self._accept = threading.Thread(target=self._accept_all, daemon=True)
@@ -79,10 +82,15 @@ class FaultyServer:
                         headers[event.stream_id] = {str(name): str(value) for name, value in event.headers or []}
                     elif isinstance(event, h2.events.StreamEnded):
                         assert event.stream_id is not None
-                        self.requests.append(headers[event.stream_id])
-                        if not self._fault(self, connection, event.stream_id):
+                        if not self._handle(connection, event.stream_id, headers[event.stream_id]):
                             return
                 accepted.sendall(connection.data_to_send())
+
+    def _handle(self, connection: h2.connection.H2Connection, stream: int, headers: dict[str, str]) -> bool:
+        if headers[":path"] == rpcs.PROBE.path:
+            return answer(int(Code.UNIMPLEMENTED), "unknown service")(self, connection, stream)
+        self.requests.append(headers)
+        return self._fault(self, connection, stream)
 
 
 @contextlib.contextmanager
