@@ -12,9 +12,10 @@ from raftctl.golang import raw
 from raftctl.kv import key_range
 from raftctl.printers import shown, write_line
 from raftctl.session import ask_password, session
+from raftctl.startup import when_ready
 from raftkv import errors
-from raftkv.client import access
-from raftkv.client.requests import A, Q, Rpc
+from raftkv.client import rpcs
+from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.pb.auth_pb2 import Permission
 from raftkv.prefix import prefix_end
@@ -58,11 +59,15 @@ role = CommandGroup(
 )
 
 
+def _call(rpc: Rpc[Q, A], request: Q) -> A:
+    """Make a call about users or roles. The output formats need its whole response, with the header."""
+    with session().client() as client:
+        return when_ready(lambda: client.call(rpc, request))
+
+
 def _change(rpc: Rpc[Q, A], request: Q, text: str) -> None:
     """Make a call, and print its response. `text` describes it."""
-    printer = session().printer()
-    with session().client() as client:
-        printer.answer(client.call(rpc, request), text)
+    session().printer().answer(_call(rpc, request), text)
 
 
 @auth.command("enable")
@@ -77,13 +82,13 @@ def enable() -> None:
     """
     with session().client() as client:
         try:
-            client.call(access.AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
+            client.auth.enable()
         except errors.RootRoleNotExist:
             # etcdctl also grants the role.
             with contextlib.suppress(errors.RoleAlreadyExist):
-                client.call(access.ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name="root"))
-            client.call(access.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
-            client.call(access.AUTH_ENABLE, rpc_pb2.AuthEnableRequest())
+                client.auth.add_role("root")
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
     print("Authentication Enabled")
 
 
@@ -98,7 +103,7 @@ def disable() -> None:
       raftctl auth disable --user root
     """
     with session().client() as client:
-        client.call(access.AUTH_DISABLE, rpc_pb2.AuthDisableRequest())
+        client.auth.disable()
     print("Authentication Disabled")
 
 
@@ -112,7 +117,7 @@ def status() -> None:
     """
     printer = session().printer(*WITHOUT_FIELDS)
     with session().client() as client:
-        response = client.call(access.AUTH_STATUS, rpc_pb2.AuthStatusRequest())
+        response = client.call(rpcs.AUTH_STATUS, rpc_pb2.AuthStatusRequest())
     enabled = str(response.enabled).lower()
     printer.answer(response, f"Authentication Status: {enabled}", f"AuthRevision: {response.authRevision}")
 
@@ -157,7 +162,7 @@ def user_add(name: str, *, interactive: bool, new_user_password: str, no_passwor
         if not given:
             password = _new_password(name, interactive=interactive)
     request = rpc_pb2.AuthUserAddRequest(name=name, password=password, options={"no_password": no_password})
-    _change(access.USER_ADD, request, f"User {name} created")
+    _change(rpcs.USER_ADD, request, f"User {name} created")
 
 
 @user.command("delete", arguments="NAME")
@@ -168,7 +173,7 @@ def user_delete(name: str) -> None:
     Example:
       raftctl user delete ann
     """
-    _change(access.USER_DELETE, rpc_pb2.AuthUserDeleteRequest(name=name), f"User {name} deleted")
+    _change(rpcs.USER_DELETE, rpc_pb2.AuthUserDeleteRequest(name=name), f"User {name} deleted")
 
 
 @user.command("get", arguments="NAME")
@@ -182,14 +187,14 @@ def user_get(name: str, *, detail: bool) -> None:
     """
     printer = session().printer(*WITHOUT_FIELDS)
     with session().client() as client:
-        response = client.call(access.USER_GET, rpc_pb2.AuthUserGetRequest(name=name))
+        response = when_ready(lambda: client.call(rpcs.USER_GET, rpc_pb2.AuthUserGetRequest(name=name)))
         if not detail:
             printer.answer(response, f"User: {name}", " ".join(["Roles:", *response.roles]))
             return
         write_line(f"User: {name}")
         for one in response.roles:
             write_line("")
-            found = client.call(access.ROLE_GET, rpc_pb2.AuthRoleGetRequest(role=one))
+            found = client.call(rpcs.ROLE_GET, rpc_pb2.AuthRoleGetRequest(role=one))
             printer.answer(found, *role_lines(one, found))
 
 
@@ -202,8 +207,7 @@ def user_list() -> None:
       raftctl user list
     """
     printer = session().printer(*WITHOUT_FIELDS)
-    with session().client() as client:
-        response = client.call(access.USER_LIST, rpc_pb2.AuthUserListRequest())
+    response = _call(rpcs.USER_LIST, rpc_pb2.AuthUserListRequest())
     printer.answer(response, *response.users)
 
 
@@ -218,7 +222,7 @@ def user_passwd(name: str, *, interactive: bool) -> None:
     """
     password = _new_password(name, interactive=interactive)
     request = rpc_pb2.AuthUserChangePasswordRequest(name=name, password=password)
-    _change(access.USER_CHANGE_PASSWORD, request, "Password updated")
+    _change(rpcs.USER_CHANGE_PASSWORD, request, "Password updated")
 
 
 @user.command("grant-role", arguments="NAME ROLE")
@@ -230,7 +234,7 @@ def user_grant_role(name: str, role: str) -> None:
       raftctl user grant-role ann readers
     """
     request = rpc_pb2.AuthUserGrantRoleRequest(user=name, role=role)
-    _change(access.USER_GRANT_ROLE, request, f"Role {role} is granted to user {name}")
+    _change(rpcs.USER_GRANT_ROLE, request, f"Role {role} is granted to user {name}")
 
 
 @user.command("revoke-role", arguments="NAME ROLE")
@@ -242,7 +246,7 @@ def user_revoke_role(name: str, role: str) -> None:
       raftctl user revoke-role ann readers
     """
     request = rpc_pb2.AuthUserRevokeRoleRequest(name=name, role=role)
-    _change(access.USER_REVOKE_ROLE, request, f"Role {role} is revoked from user {name}")
+    _change(rpcs.USER_REVOKE_ROLE, request, f"Role {role} is revoked from user {name}")
 
 
 @role.command("add", arguments="NAME")
@@ -253,7 +257,7 @@ def role_add(name: str) -> None:
     Example:
       raftctl role add readers
     """
-    _change(access.ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name=name), f"Role {name} created")
+    _change(rpcs.ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name=name), f"Role {name} created")
 
 
 @role.command("delete", arguments="NAME")
@@ -264,7 +268,7 @@ def role_delete(name: str) -> None:
     Example:
       raftctl role delete readers
     """
-    _change(access.ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest(role=name), f"Role {name} deleted")
+    _change(rpcs.ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest(role=name), f"Role {name} deleted")
 
 
 @role.command("get", arguments="NAME")
@@ -276,8 +280,7 @@ def role_get(name: str) -> None:
       raftctl role get readers
     """
     printer = session().printer()
-    with session().client() as client:
-        response = client.call(access.ROLE_GET, rpc_pb2.AuthRoleGetRequest(role=name))
+    response = _call(rpcs.ROLE_GET, rpc_pb2.AuthRoleGetRequest(role=name))
     printer.answer(response, *role_lines(name, response))
 
 
@@ -290,8 +293,7 @@ def role_list() -> None:
       raftctl role list
     """
     printer = session().printer()
-    with session().client() as client:
-        response = client.call(access.ROLE_LIST, rpc_pb2.AuthRoleListRequest())
+    response = _call(rpcs.ROLE_LIST, rpc_pb2.AuthRoleListRequest())
     printer.answer(response, *response.roles)
 
 
@@ -315,7 +317,7 @@ def role_grant_permission(
     first, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     permission = Permission(permType=KINDS[kind.lower()], key=first, range_end=end)
     request = rpc_pb2.AuthRoleGrantPermissionRequest(name=name, perm=permission)
-    _change(access.ROLE_GRANT_PERMISSION, request, f"Role {name} updated")
+    _change(rpcs.ROLE_GRANT_PERMISSION, request, f"Role {name} updated")
 
 
 @role.command("revoke-permission", arguments="NAME KEY [END]")
@@ -336,7 +338,7 @@ def role_revoke_permission(
     request = rpc_pb2.AuthRoleRevokePermissionRequest(role=name, key=first, range_end=end)
     # etcdctl prints the argument, not the key that an empty prefix stands for.
     what = f"range {_span(raw(key), end)}" if end else f"key {key}"
-    _change(access.ROLE_REVOKE_PERMISSION, request, f"Permission of {what} is revoked from role {name}")
+    _change(rpcs.ROLE_REVOKE_PERMISSION, request, f"Permission of {what} is revoked from role {name}")
 
 
 def role_lines(name: str, response: rpc_pb2.AuthRoleGetResponse) -> Iterator[str]:

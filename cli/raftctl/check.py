@@ -9,18 +9,18 @@ import time
 import urllib.request
 from collections import Counter
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import NamedTuple
 
 import click
 
-from raftctl.client_errors import ssl_context
 from raftctl.failure import BAD_ARGUMENTS, BAD_FEATURE, ERROR, INVALID_INPUT, Failure
 from raftctl.flags import DURATION, CommandGroup, switch
 from raftctl.session import session
-from raftkv.client import AsyncClient, ClientError
-from raftkv.client.requests import DEFRAGMENT
+from raftctl.startup import when_ready
+from raftkv.client import AsyncClient, ClientError, ClientTls, Delete
+from raftkv.http.tls import DialTls
 from raftkv.observe.progress_bars import progress_bars
-from raftkv.pb.rpc_pb2 import DefragmentRequest
 
 VALUE = b"v" * 1024
 MEBIBYTE = 1 << 20
@@ -149,7 +149,7 @@ def _size(name: str) -> Size:
 
 def _refuse_keys(prefix: str, endpoints: list[str]) -> None:
     with session().client(endpoints) as client:
-        if client.range(prefix, prefix=True, limit=1, keys_only=True).kvs:
+        if when_ready(lambda: client.count(prefix)):
             raise Failure(
                 f"--prefix {prefix} has keys: delete them (`raftctl del --prefix {prefix}`) or use another prefix",
                 INVALID_INPUT,
@@ -196,14 +196,14 @@ def _put(endpoints: list[str], prefix: str, count: int, clients: int, rate: int 
 
 def _clear(prefix: str, endpoints: list[str], compact: bool, defragment: bool) -> None:
     with session().client(endpoints) as client:
-        revision = client.delete(prefix, prefix=True).header.revision
+        revision = client.txn(then=[Delete(prefix=prefix)]).revision
         if compact:
             print(f"Compacting with revision {revision}")
-            client.compact(revision, physical=True)
+            client.admin.compact(revision, physical=True)
             print(f"Compacted with revision {revision}")
         for one in endpoints if defragment else ():
             print(f'Defragmenting "{one}"')
-            client.call(DEFRAGMENT, DefragmentRequest(), endpoint=one)
+            client.admin.defragment(one)
             print(f'Defragmented "{one}"')
 
 
@@ -230,8 +230,10 @@ def _resident_bytes(endpoint: str, when: str) -> float:
     """Return the memory of a member from its metrics. Exit if they cannot be read."""
     tls = session().tls()
     address = endpoint if "://" in endpoint else f"{'http' if tls is None else 'https'}://{endpoint}"
+    files = tls or ClientTls()
+    certificate, key, ca = (Path(file) if file else None for file in (files.certificate, files.key, files.ca))
     try:
-        context = ssl_context(tls)
+        context = DialTls(certificate=certificate, key=key, ca=ca, verify=files.verify).context()
     except ValueError as error:
         raise Failure(str(error), BAD_ARGUMENTS) from error
     # urllib does not support HTTP/2.

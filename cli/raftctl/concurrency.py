@@ -4,21 +4,27 @@ import asyncio
 import contextlib
 import os
 import signal
-from collections.abc import Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 import click
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, Command, switch
+from raftctl.golang import raw
+from raftctl.messages import key_value
 from raftctl.printers import Printer
 from raftctl.session import FORMATS, session
+from raftctl.startup import await_without_limit
 from raftkv import system
-from raftkv.client import AsyncClient, AsyncLock
+from raftkv.client import AsyncClient, AsyncHeldLock, AsyncTerm, ClientError, rpcs
 from raftkv.pb import rpc_pb2
 
 T = TypeVar("T")
+H = TypeVar("H", AsyncHeldLock, AsyncTerm[bytes])
 
+SESSION_TTL = 60
+"""TTL in seconds of a candidate, and of a lock whose --ttl is not above 0, as in etcdctl."""
 _EXPIRED = "the lock was lost: its lease expired"
 
 
@@ -39,32 +45,46 @@ def lock(name: str, *command: str, ttl: int) -> None:
     """
     # A command prints the same in every format.
     printer = session().printer(*(FORMATS if command else ()))
-    asyncio.run(_lock(session().async_client(), name, command, ttl, printer))
+    asyncio.run(_lock(session().async_client(), name, command, ttl if ttl > 0 else SESSION_TTL, printer))
 
 
 async def _lock(client: AsyncClient, name: str, command: Sequence[str], ttl: int, printer: Printer) -> None:
     stop = Stop()
-    async with client, contextlib.AsyncExitStack() as stack:
-        held = await stop.unless(stack.enter_async_context(client.lock(os.fsencode(name), ttl=ttl)))
+    async with client, _holding(client.lock(os.fsencode(name), ttl=ttl).acquire, stop) as (held, lost):
         if command:
-            await _run(command, held, stop)
+            await _run(command, held, lost, stop)
             return
-        response = await client.range(held.key)
+        response = await client.call(rpcs.RANGE, rpc_pb2.RangeRequest(key=raw(held.key)))
         if not response.kvs:
             raise Failure(_EXPIRED)
         printer.keys(response)
-        await first(stop.asked, held.lost)
+        await first(stop.asked, lost)
         if not stop.asked.is_set():
             raise Failure(_EXPIRED)
 
 
-async def _run(command: Sequence[str], held: AsyncLock, stop: "Stop") -> None:
+@contextlib.asynccontextmanager
+async def _holding(acquire: Callable[[], Awaitable[H]], stop: "Stop") -> AsyncIterator[tuple[H, asyncio.Future[bool]]]:
+    """Acquire a lock or a leadership for the block. The future is done when its lease is lost."""
+    holder = await stop.unless(await_without_limit(acquire))
+    # As in etcdctl, only the lease counts: a command may delete all keys without ending itself.
+    lost = asyncio.ensure_future(holder.lease.wait_lost())
+    try:
+        yield holder, lost
+    finally:
+        lost.cancel()
+        # The lease then expires, and the exit status stays that of the command.
+        with contextlib.suppress(ClientError):
+            await holder.release()
+
+
+async def _run(command: Sequence[str], held: AsyncHeldLock, lost: asyncio.Future[bool], stop: "Stop") -> None:
     """Run a command, and terminate it if the lock is lost.
 
     Raises:
         Failure: the lock was lost, or the command failed.
     """
-    variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.revision)}
+    variables = {"ETCD_LOCK_KEY": os.fsdecode(raw(held.key)), "ETCD_LOCK_REV": str(held.revision)}
     try:
         process = await asyncio.create_subprocess_exec(*command, env=os.environ | variables)
     except FileNotFoundError as error:
@@ -72,12 +92,12 @@ async def _run(command: Sequence[str], held: AsyncLock, stop: "Stop") -> None:
     except OSError as error:
         raise Failure(f"could not run {command[0]}: {error.strerror}") from error
     ended = asyncio.ensure_future(process.wait())
-    await first(ended, stop.terminated, held.lost)
+    await first(ended, stop.terminated, lost)
     if not ended.done():
         with contextlib.suppress(ProcessLookupError):
             process.terminate()
     status = await ended
-    if held.lost.is_set():
+    if held.lost:
         raise Failure(_EXPIRED)
     if status < 0:
         raise Failure(f"{command[0]} was killed by signal {-status}", 128 - status)
@@ -110,10 +130,10 @@ def elect(name: str, value: str | None = None, *, listen: bool) -> None:
 
 async def _campaign(client: AsyncClient, name: bytes, value: bytes, printer: Printer) -> None:
     stop = Stop()
-    async with client, client.election(name) as election:
-        await stop.unless(election.campaign(value))
-        printer.keys(await client.range(election.key))
-        await first(stop.asked, election.lease.lost)
+    election = client.election(name, ttl=SESSION_TTL)
+    async with client, _holding(lambda: election.campaign(value), stop) as (term, lost):
+        printer.keys(await client.call(rpcs.RANGE, rpc_pb2.RangeRequest(key=raw(term.key))))
+        await first(stop.asked, lost)
         if not stop.asked.is_set():
             raise Failure("leadership was lost: the lease expired")
 
@@ -121,9 +141,15 @@ async def _campaign(client: AsyncClient, name: bytes, value: bytes, printer: Pri
 async def _observe(client: AsyncClient, name: bytes, printer: Printer) -> None:
     stop = Stop()
 
+    async def header() -> rpc_pb2.ResponseHeader:
+        request = rpc_pb2.RangeRequest(key=name + b"/", count_only=True)
+        return (await client.call(rpcs.RANGE, request)).header
+
     async def show() -> None:
+        await await_without_limit(header)
         async for leader in client.election(name).observe():
-            printer.keys(rpc_pb2.RangeResponse(header=leader.header, kvs=[leader.kv]))
+            shown = None if session().form == "simple" else await await_without_limit(header)
+            printer.keys(rpc_pb2.RangeResponse(header=shown, kvs=[key_value(leader)]))
 
     async with client:
         with contextlib.suppress(asyncio.CancelledError):

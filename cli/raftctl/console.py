@@ -39,7 +39,7 @@ def console(*, listen: str, no_browser: bool) -> None:
     async def run() -> None:
         async with client:
             # Report a wrong endpoint or password in the terminal, where it can be corrected.
-            await client.member_list()
+            await client.admin.members()
             await serve(site, listener, browser=not no_browser)
 
     run_until_signal(run)

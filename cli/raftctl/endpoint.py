@@ -15,7 +15,7 @@ from raftctl.printers import Row
 from raftctl.progress import at
 from raftctl.session import TABLE_FORMATS, session
 from raftkv.client import AsyncClient, ClientError, NotConnected
-from raftkv.client.requests import ALARM, HASH_KV, STATUS, A, Q, Rpc
+from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, A, Q, Rpc
 from raftkv.observe.enum_names import enum_name
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
@@ -52,10 +52,10 @@ def endpoints(cluster: bool) -> list[str]:
         return session().endpoints
     with session().client() as client:
         try:
-            members = client.member_list().members
+            members = client.admin.members()
         except ClientError as error:
             raise Failure(f"--cluster: could not list the members: {text(error)}") from error
-    return [url for member in members for url in member.clientURLs]
+    return [url for member in members for url in member.client_urls]
 
 
 def _call_each(
@@ -175,7 +175,7 @@ async def _check_all(client: AsyncClient, targets: Sequence[str]) -> list[tuple[
 async def _check(client: AsyncClient, one: str) -> tuple[str, str, str]:
     started, error = time.perf_counter_ns(), ""
     try:
-        await client.health(one)
+        await client.admin.health(one)
     except ClientError as caught:
         # Printed on stdout, so it must be as in etcdctl.
         late = caught.code is Code.DEADLINE_EXCEEDED or isinstance(caught, NotConnected)
@@ -187,7 +187,7 @@ async def _check(client: AsyncClient, one: str) -> tuple[str, str, str]:
 async def _alarms(client: AsyncClient, one: str) -> str:
     """Return the active alarms as etcdctl prints them, or an empty text."""
     try:
-        alarms = (await client.call(ALARM, rpc_pb2.AlarmRequest(), endpoint=one)).alarms
+        alarms = (await client.call(ALARM_LIST, rpc_pb2.AlarmRequest(), endpoint=one)).alarms
     except ClientError:
         return "Unable to fetch the alarm list"
     names = (enum_name(rpc_pb2.AlarmType.DESCRIPTOR, one.alarm) for one in alarms)

@@ -3,7 +3,7 @@
 import contextlib
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, BinaryIO
 
@@ -17,7 +17,8 @@ from raftctl.printers import Printer
 from raftctl.progress import waiting
 from raftctl.ranges import Range, fetch
 from raftctl.session import MESSAGE_FORMATS, session
-from raftkv.client.requests import DELETE_RANGE, PUT, range_rpc
+from raftkv.client import Client
+from raftkv.client.rpcs import DELETE_RANGE, PUT, RANGE_STREAM, range_rpc
 from raftkv.pb import rpc_pb2
 from raftkv.prefix import prefix_end
 
@@ -102,7 +103,7 @@ def put(*words: str, file: BinaryIO | None, lease: str, **switches: Any) -> None
 
         printer = session().printer()
         with session().client() as client:
-            printer.keys(write_back(client, file, *words))
+            printer.keys(rpc_pb2.PutResponse(header={"revision": write_back(client, file, *words)}))
         return
     request = put_request(sys.stdin.buffer.read, *words, lease=lease, **switches)
     printer = session().printer()
@@ -208,9 +209,14 @@ def get(*words: str, print_value_only: bool, stream: bool, **flags: Any) -> None
     printer = range_printer(request, value_only=print_value_only)
     with contextlib.ExitStack() as stack:
         with session().client() as client:
-            chunks = client.range_stream if stream else None
+            chunks = partial(_chunks, client) if stream else None
             found = stack.enter_context(fetch(partial(client.call, range_rpc(request)), request, chunks))
         print_range(printer, request, found)
+
+
+def _chunks(client: Client, request: rpc_pb2.RangeRequest) -> Iterator[rpc_pb2.RangeResponse]:
+    for chunk in client.call_stream(RANGE_STREAM, request, timeout=client.timeout):
+        yield chunk.range_response
 
 
 def range_printer(request: rpc_pb2.RangeRequest, *, value_only: bool) -> Printer:
@@ -290,5 +296,5 @@ def compaction(revision: str, *, physical: bool) -> None:
     except ValueError as error:
         raise Failure(f"REVISION: {error}") from error
     with session().client() as client, waiting(f"compacting to revision {number}"):
-        client.compact(number, physical=physical)
+        client.admin.compact(number, physical=physical)
     print(f"compacted revision {number}")

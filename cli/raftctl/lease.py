@@ -1,11 +1,20 @@
 """lease grant, revoke, timetolive, list, keep-alive."""
 
+import time
+from collections.abc import Iterator
+
 from raftctl import golang
 from raftctl.client_errors import failing
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, ERROR, Failure
 from raftctl.flags import CommandGroup, switch
 from raftctl.printers import shown, write_line
 from raftctl.session import session
+from raftctl.startup import when_ready
+from raftkv import errors
+from raftkv.client import Client, ClientError, rpcs
+from raftkv.client.errors import is_transient
+from raftkv.client.failover import PAUSE_SECONDS
+from raftkv.pb import rpc_pb2
 
 lease = CommandGroup(
     "lease",
@@ -45,7 +54,7 @@ def grant(text: str) -> None:
         raise Failure(f"TTL: {error}; give it in seconds, such as 60", BAD_ARGUMENTS) from error
     printer = session().printer()
     with session().client() as client, failing(ERROR, "could not grant the lease: {}"):
-        response = client.lease_grant(ttl)
+        response = client.call(rpcs.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=ttl))
     printer.answer(response, f"lease {response.ID:016x} granted with TTL({response.TTL}s)")
 
 
@@ -60,7 +69,8 @@ def revoke(text: str) -> None:
     lease_id = _lease_id(text)
     printer = session().printer()
     with session().client() as client, failing(ERROR, "could not revoke the lease: {}"):
-        printer.answer(client.lease_revoke(lease_id), f"lease {lease_id:016x} revoked")
+        response = client.call(rpcs.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id))
+    printer.answer(response, f"lease {lease_id:016x} revoked")
 
 
 @lease.command("timetolive", arguments="ID")
@@ -75,7 +85,8 @@ def timetolive(text: str, *, keys: bool) -> None:
     lease_id = _lease_id(text)
     printer = session().printer()
     with session().client() as client, failing(BAD_CONNECTION):
-        response = client.lease_time_to_live(lease_id, keys=keys)
+        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
+        response = when_ready(lambda: client.call(rpcs.LEASE_TIME_TO_LIVE, request))
     state = f"granted with TTL({response.grantedTTL}s), remaining({response.TTL}s)"
     if response.TTL == -1 and not response.grantedTTL:
         state = "already expired"
@@ -94,7 +105,7 @@ def lease_list(*_: str) -> None:
     """
     printer = session().printer()
     with session().client() as client, failing(BAD_CONNECTION):
-        response = client.leases()
+        response = when_ready(lambda: client.call(rpcs.LEASE_LEASES, rpc_pb2.LeaseLeasesRequest()))
     leases = response.leases
     printer.answer(response, f"found {len(leases)} leases", *(f"{one.ID:016x}" for one in leases))
 
@@ -114,8 +125,34 @@ def keep_alive(text: str, *, once: bool) -> None:
     lease_id = _lease_id(text)
     printer = session().printer()
     with session().client() as client, failing(BAD_CONNECTION):
-        responses = [client.lease_keep_alive_once(lease_id)] if once else client.lease_keep_alive(lease_id)
-        for response in responses:
+        for response in _renewals(client, lease_id):
             printer.answer(response, f"lease {response.ID:016x} keepalived with TTL({response.TTL})")
-    if not once and session().form == "simple":
+            if once:
+                return
+    if once:
+        raise Failure(errors.LeaseNotFound.TEXT, BAD_CONNECTION)
+    if session().form == "simple":
         write_line(f"lease {lease_id:016x} expired or revoked.")
+
+
+def _renewals(client: Client, lease_id: int) -> Iterator[rpc_pb2.LeaseKeepAliveResponse]:
+    """Renew a lease whenever a third of its TTL has passed, and yield each response, until it may have expired.
+
+    `Client.lease` keeps alive only a lease that it has granted, and revokes it at the end.
+    """
+    request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id)
+    response = when_ready(lambda: client.call(rpcs.LEASE_KEEP_ALIVE, request))
+    while response.TTL > 0:
+        renewed, ttl = time.monotonic(), response.TTL
+        yield response
+        time.sleep(max(0.0, renewed + ttl / 3 - time.monotonic()))
+        while True:
+            try:
+                response = client.call(rpcs.LEASE_KEEP_ALIVE, request, timeout=min(client.timeout, ttl / 3))
+                break
+            except ClientError as error:
+                if not is_transient(error):
+                    raise
+            if time.monotonic() >= renewed + ttl:
+                return
+            time.sleep(PAUSE_SECONDS)

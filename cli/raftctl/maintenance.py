@@ -15,7 +15,7 @@ from raftctl.progress import at
 from raftctl.session import session
 from raftkv import errors
 from raftkv.client import ClientError
-from raftkv.client.requests import ALARM, DEFRAGMENT, DOWNGRADE, MOVE_LEADER
+from raftkv.client.rpcs import ALARM, ALARM_LIST, DOWNGRADE, MOVE_LEADER
 from raftkv.observe.enum_names import enum_name
 from raftkv.pb import rpc_pb2
 
@@ -34,10 +34,10 @@ def move_leader(member: str) -> None:
     printer = session().printer("json", "protobuf", "simple")
     with session().client() as client:
         for one in session().endpoints:
-            status = client.status(one)
-            if status.leader == status.header.member_id:
+            status = client.admin.status(one)
+            if status.is_leader:
                 response = client.call(MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target), endpoint=one)
-                printer.answer(response, f"Leadership transferred from {status.leader:x} to {target:x}")
+                printer.answer(response, f"Leadership transferred from {status.leader_id:x} to {target:x}")
                 return
     raise Failure(f"the leader is not among --endpoints {','.join(session().endpoints)}: add it", BAD_ARGUMENTS)
 
@@ -73,11 +73,11 @@ def defrag(*_: str, cluster: bool, data_dir: str | None) -> None:
         for one in targets:
             try:
                 with at("defragmenting", one, targets):
-                    before = client.status(one).dbSize
+                    before = client.admin.status(one).db_size
                     started = time.perf_counter_ns()
-                    client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest(), endpoint=one)
+                    client.admin.defragment(one, timeout=client.timeout)
                     took = golang.format_duration(time.perf_counter_ns() - started)
-                    after = client.status(one).dbSize
+                    after = client.admin.status(one).db_size
             except ClientError as error:
                 print(f"could not defragment {one}: {text(error)}", file=sys.stderr)
                 failed += 1
@@ -110,7 +110,7 @@ def alarm_list() -> None:
     """
     printer = session().printer()
     with session().client() as client:
-        response = client.call(ALARM, rpc_pb2.AlarmRequest())
+        response = client.call(ALARM_LIST, rpc_pb2.AlarmRequest())
     printer.answer(response, *map(alarm_text, response.alarms))
 
 
@@ -127,7 +127,7 @@ def alarm_disarm() -> None:
     printer = session().printer()
     disarmed = rpc_pb2.AlarmResponse()
     with session().client() as client:
-        for one in client.call(ALARM, rpc_pb2.AlarmRequest()).alarms:
+        for one in client.call(ALARM_LIST, rpc_pb2.AlarmRequest()).alarms:
             request = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=one.memberID, alarm=one.alarm)
             disarmed.alarms.extend(client.call(ALARM, request).alarms)
     printer.answer(disarmed, *map(alarm_text, disarmed.alarms))

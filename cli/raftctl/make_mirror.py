@@ -20,9 +20,10 @@ from raftctl.flags import INT, UINT, Command, switch
 from raftctl.golang import raw
 from raftctl.ranges import fetch
 from raftctl.session import session
+from raftctl.startup import when_ready
 from raftkv import system
-from raftkv.client import Client, ClientError, Unavailable, Watch
-from raftkv.client.requests import RANGE, TXN
+from raftkv.client import Client, ClientError, Delete, Event, Put, Unavailable, Watch
+from raftkv.client.rpcs import RANGE
 from raftkv.observe.progress_bars import progress_bars
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.prefix import prefix_end
@@ -132,31 +133,31 @@ class Mirror:
         Raises:
             ClientError: a cluster refuses a request, or cannot be reached at the start.
         """
-        self._sink.get(self._target or b"\0", serializable=True)
+        when_ready(lambda: self._sink.get(self._target or b"\0", serializable=True))
+        when_ready(lambda: self._source.get(self._first))
         self._next_revision = max(revision, 0)
         with contextlib.ExitStack() as stack:
             watch = self._watch(stack, revision) if revision > 0 else self._copy(stack, show)
             show(self._position())
-            for response in watch:
-                for revision, events in groupby(response.events, key=lambda event: event.kv.mod_revision):
+            while True:
+                batch = watch.next_batch()
+                for revision, events in groupby(batch.events, key=lambda event: event.revision):
                     self._follow(events)
                     self._next_revision = revision + 1
-                if not response.events:
-                    self._next_revision = response.header.revision + 1
+                self._next_revision = batch.revision + 1
                 show(self._position())
 
-    def _watch(self, stack: contextlib.ExitStack, revision: int) -> Watch:
+    def _watch(self, stack: contextlib.ExitStack, revision: int) -> Watch[bytes]:
         # Progress notifications advance the position of a mirror whose keys do not change. Otherwise a compaction
         # would overtake it, and it could not resume.
         watch = self._source.watch(self._first, self._end, start_revision=revision, progress_notify=True)
-        stack.enter_context(watch).ready()
-        return watch
+        return stack.enter_context(watch)
 
-    def _follow(self, events: Iterable[kv_pb2.Event]) -> None:
+    def _follow(self, events: Iterable[Event[bytes]]) -> None:
         """Write the changes of one revision."""
         # A revision can delete a key and put it again, but a transaction may change each key only once.
-        last = {event.kv.key: event for event in events}
-        ops = [self._op(event.kv, deleted=event.type == kv_pb2.Event.DELETE) for event in last.values()]
+        last = {raw(event.key): event.value for event in events}
+        ops = [self._op(key, value) for key, value in last.items()]
         for start in range(0, len(ops), self._max_ops):
             self._write(ops[start : start + self._max_ops])
 
@@ -169,7 +170,7 @@ class Mirror:
         if self._next_revision:
             print(f"{self.changes} changes mirrored; resume with --rev {self._next_revision}", file=sys.stderr)
 
-    def _copy(self, stack: contextlib.ExitStack, show: Callable[[str], None]) -> Watch:
+    def _copy(self, stack: contextlib.ExitStack, show: Callable[[str], None]) -> Watch[bytes]:
         """Copy all keys as of one revision, and return the watch of the later changes, which `stack` closes."""
         with fetch(self._range, rpc_pb2.RangeRequest(key=self._first, range_end=self._end)) as found:
             following = found.summary.header.revision + 1
@@ -192,30 +193,28 @@ class Mirror:
             time.sleep(PAUSE_SECONDS)
 
     def _put(self, kvs: Iterable[kv_pb2.KeyValue]) -> None:
-        ops: list[rpc_pb2.RequestOp] = []
+        ops: list[Put | Delete] = []
         size = 0
         for kv in kvs:
             cost = len(kv.key) + len(kv.value)
             if ops and (len(ops) == self._max_ops or size + cost > BATCH_BYTES):
                 self._write(ops)
                 ops, size = [], 0
-            ops.append(self._op(kv, deleted=False))
+            ops.append(self._op(kv.key, kv.value))
             size += cost
         self._write(ops)
 
-    def _op(self, kv: kv_pb2.KeyValue, *, deleted: bool) -> rpc_pb2.RequestOp:
-        key = self._target + kv.key[len(self._prefix) :]
-        if deleted:
-            return rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key))
-        return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=kv.value))
+    def _op(self, key: bytes, value: bytes | None) -> Put | Delete:
+        """Return the write at the destination for a key of the source; a `value` of None deletes it."""
+        key = self._target + key[len(self._prefix) :]
+        return Delete(key) if value is None else Put(key, value)
 
-    def _write(self, ops: Sequence[rpc_pb2.RequestOp]) -> None:
+    def _write(self, ops: Sequence[Put | Delete]) -> None:
         if not ops:
             return
-        request = rpc_pb2.TxnRequest(success=ops)
         while True:
             try:
-                self._sink.call(TXN, request)
+                self._sink.txn(then=ops)
                 break
             except ClientError as error:
                 if error.code not in _TRANSIENT:

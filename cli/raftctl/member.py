@@ -11,8 +11,8 @@ from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import CommandGroup, switch
 from raftctl.kv import is_serializable
 from raftctl.session import MESSAGE_FORMATS, session
-from raftkv.client import requests as req
-from raftkv.client.requests import Q, Rpc
+from raftkv.client import rpcs
+from raftkv.client.rpcs import Q, Rpc
 from raftkv.pb import rpc_pb2
 
 C = TypeVar("C", rpc_pb2.MemberRemoveResponse, rpc_pb2.MemberUpdateResponse, rpc_pb2.MemberPromoteResponse)
@@ -45,7 +45,8 @@ def member_list(*_: str, consistency: str) -> None:
     linearizable = not is_serializable(consistency)
     printer = session().printer(*MESSAGE_FORMATS, "table")
     with session().client() as client:
-        response = client.member_list(linearizable=linearizable)
+        rpc = rpcs.LINEARIZABLE_MEMBER_LIST if linearizable else rpcs.MEMBER_LIST
+        response = client.call(rpc, rpc_pb2.MemberListRequest(linearizable=linearizable))
     rows = [
         (
             f"{one.ID:x}",
@@ -79,7 +80,7 @@ def member_add(name: str, *more: str, peer_urls: str, learner: bool) -> None:
     urls = _urls(peer_urls)
     printer = session().printer(*CHANGE_FORMATS)
     with session().client() as client:
-        response = client.member_add(urls, learner=learner)
+        response = client.call(rpcs.MEMBER_ADD, rpc_pb2.MemberAddRequest(peerURLs=urls, isLearner=learner))
     added = response.member
     members = [f"{name if one.ID == added.ID else one.name}={url}" for one in response.members for url in one.peerURLs]
     cluster = ",".join(members)
@@ -108,7 +109,7 @@ def member_remove(member: str) -> None:
       raftctl member remove 8211f1d0f64f3269
     """
     wanted = member_id(member)
-    _change(req.MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=wanted), wanted, "removed from")
+    _change(rpcs.MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=wanted), wanted, "removed from")
 
 
 @member.command("update", arguments="MEMBER")
@@ -124,7 +125,7 @@ def member_update(member: str, *, peer_urls: str) -> None:
     """
     wanted = member_id(member)
     request = rpc_pb2.MemberUpdateRequest(ID=wanted, peerURLs=_urls(peer_urls))
-    _change(req.MEMBER_UPDATE, request, wanted, "updated in")
+    _change(rpcs.MEMBER_UPDATE, request, wanted, "updated in")
 
 
 @member.command("promote", arguments="MEMBER")
@@ -138,7 +139,7 @@ def member_promote(member: str) -> None:
       raftctl member promote 8211f1d0f64f3269
     """
     wanted = member_id(member)
-    _change(req.MEMBER_PROMOTE, rpc_pb2.MemberPromoteRequest(ID=wanted), wanted, "promoted in")
+    _change(rpcs.MEMBER_PROMOTE, rpc_pb2.MemberPromoteRequest(ID=wanted), wanted, "promoted in")
 
 
 def _change(rpc: Rpc[Q, C], request: Q, member: int, what: str) -> None:

@@ -22,8 +22,7 @@ from raftkv.duration import parse_duration
 
 if TYPE_CHECKING:
     from raftctl.printers import Printer
-    from raftkv.client import AsyncClient, Client
-    from raftkv.client.tls import ClientTls
+    from raftkv.client import AsyncClient, Client, ClientTls
 
 C = TypeVar("C")
 
@@ -49,8 +48,8 @@ class Setting(NamedTuple):
 
 SETTINGS = {
     "endpoints": Setting("127.0.0.1:2379", "HOST:PORT", "Endpoints, separated by commas or given repeatedly."),
-    "command-timeout": Setting("5s", "DURATION", "Time limit for a command, or for each page of a range."),
-    "dial-timeout": Setting("2s", "DURATION", "Time limit for connecting; 0: --command-timeout."),
+    "command-timeout": Setting("5s", "DURATION", "Time limit for a request, including the wait for a server."),
+    "dial-timeout": Setting("0", "DURATION", "With --user, a shorter limit for that wait; 0: none."),
     "write-out": Setting("simple", "FORMAT", f"Output format: {', '.join(FORMATS)}.", "w"),
     "hex": Setting("false", "", "Print keys and values as \\x escapes, and IDs as hexadecimal numbers."),
     "debug": Setting("false", "", "Print the settings, and the traceback of an error."),
@@ -113,6 +112,10 @@ class Session:
                     return text, source
         return self._given.get(name, SETTINGS[name].default), f"--{self._prefix}{name}"
 
+    def is_set(self, name: str) -> bool:
+        """Return whether a setting comes from a flag or a variable, and not from its default."""
+        return name in self._given or not self._find(name)[1].startswith("--")
+
     def __getitem__(self, name: str) -> Any:
         """Return the value of a setting: text, a boolean, or a duration in seconds.
 
@@ -140,7 +143,7 @@ class Session:
                 self["discovery-srv"],
                 self["discovery-srv-name"],
                 secure=not self["insecure-discovery"],
-                seconds=self._dial_seconds,
+                seconds=self["dial-timeout"] if self["dial-timeout"] > 0 else self["command-timeout"],
             )
         return [one.strip() for one in self["endpoints"].split(",") if one.strip()]
 
@@ -177,20 +180,25 @@ class Session:
             return kind(
                 endpoints,
                 timeout=self["command-timeout"],
-                dial_timeout=self._dial_seconds,
+                dial_timeout=self.login_seconds,
                 user=user,
                 password=password,
                 token=self["auth-jwt-token"],
                 tls=tls,
             )
-        except ValueError as error:
+        except (OSError, ValueError) as error:
             raise Failure(str(error), BAD_ARGUMENTS) from error
 
     @property
-    def _dial_seconds(self) -> float:
-        # As in etcdctl, 0 means that connecting has no time limit of its own.
-        timeout: float = self["command-timeout"]
-        return min(timeout, self["dial-timeout"]) if self["dial-timeout"] > 0 else timeout
+    def logs_in(self) -> bool:
+        """Whether requests are made as a user with a password."""
+        return bool(self._credentials[0])
+
+    @property
+    def login_seconds(self) -> float | None:
+        """--dial-timeout, if it applies. As in etcdctl, it limits only the wait of a command that logs in."""
+        seconds: float = self["dial-timeout"]
+        return seconds if seconds > 0 and self.logs_in else None
 
     @cached_property
     def _credentials(self) -> tuple[str, str]:

@@ -1,7 +1,6 @@
 """snapshot save, status, restore, read-etcd, and the other commands that work on files: hashkv, defrag --data-dir."""
 
 import contextlib
-import os
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -14,8 +13,8 @@ from raftctl.failure import BAD_ARGUMENTS, ERROR, NOT_SAVED, Failure
 from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, switch
 from raftctl.ranges import whole
 from raftctl.session import TABLE_FORMATS, session
-from raftkv import system
-from raftkv.backup import EtcdFile, OfflineError, Summary, check_digest, examine, range_of_file
+from raftctl.startup import when_ready
+from raftkv.backup import EtcdFile, OfflineError, Summary, examine, range_of_file
 from raftkv.observe.progress_bars import progress_bars
 
 snapshot = CommandGroup(
@@ -34,8 +33,8 @@ def save(path: str) -> None:
     """Save a snapshot of a member to FILE.
 
     The snapshot contains all keys and their history at one revision, in etcd's format. FILE is created after the
-    snapshot has been verified and synced to disk. --command-timeout does not apply. A member of raftkv without a
-    quorum sends what it has, and a warning is printed.
+    snapshot has been verified and synced to disk. --command-timeout does not limit the transfer. A member of raftkv
+    without a quorum sends what it has, and a warning is printed.
 
     \b
     Example:
@@ -59,38 +58,20 @@ def _save(path: str) -> str:
     endpoints = session().endpoints
     if len(endpoints) != 1:
         raise Failure(f"--endpoints {','.join(endpoints)}: a snapshot is saved from exactly one endpoint")
-    part, received, version, unconfirmed = path + ".part", 0, "", False
     try:
-        with session().client() as client, open(part, "wb", opener=_private) as file, progress_bars() as bars:
+        with session().client() as client, progress_bars() as bars:
             receiving = bars.counter("receiving", golang.humanize)
-            for piece in client.snapshot():
-                file.write(piece.blob)
-                received += len(piece.blob)
-                version, unconfirmed = piece.version, piece.HasField("header")
-                receiving(received, received + piece.remaining_bytes)
-            file.flush()
-            system.sync(file.fileno())
-        with _refusals(), _checking() as progress:
-            check_digest(part, progress)
-        os.replace(part, path)
+            saved = when_ready(lambda: client.admin.save_snapshot(path, progress=receiving))
     except OSError as error:
-        raise Failure(f"could not write {part}: {(error.strerror or str(error)).lower()}") from error
-    finally:
-        # The file may not exist. In an unwritable directory, this fails as well.
-        with contextlib.suppress(OSError):
-            os.unlink(part)
-    if unconfirmed:
+        raise Failure(f"could not write {path}: {(error.strerror or str(error)).lower()}") from error
+    if saved.may_be_stale:
         print(
             f"Warning: {endpoints[0]} could not confirm with a quorum that it is up to date, so {path} may lack "
             "acknowledged writes. If other members are running, save their snapshots too, and keep the one with the "
             "highest revision.",
             file=sys.stderr,
         )
-    return version
-
-
-def _private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
+    return saved.storage_version
 
 
 @contextlib.contextmanager

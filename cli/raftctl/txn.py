@@ -22,6 +22,8 @@ from raftctl.failure import INVALID_INPUT, Failure, UsageFailure
 from raftctl.flags import Command, Line, switch
 from raftctl.printers import write_line
 from raftctl.session import session
+from raftctl.startup import when_ready
+from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2
 
 _TARGETS = {"ver": "VERSION", "c": "CREATE", "m": "MOD", "val": "VALUE"}
@@ -62,7 +64,7 @@ def txn(*, interactive: bool) -> None:
     request.success.extend(map(parse_request, part("success requests (get, put, del):")))
     request.failure.extend(map(parse_request, part("failure requests (get, put, del):")))
     with client:
-        printer.keys(client.txn(request))
+        printer.keys(when_ready(lambda: client.call(rpcs.txn_rpc(request), request)))
 
 
 def read_part(source: IO[bytes]) -> Iterator[str]:

@@ -10,14 +10,16 @@ from typing import Any
 import click
 
 from raftctl import golang
-from raftctl.client_errors import text
+from raftctl.client_errors import LOGIN_FAILED, text
 from raftctl.failure import BAD_ARGUMENTS, ERROR, INVALID_INPUT, WATCH_CANCELED, Failure, UsageFailure
 from raftctl.flags import INT, Command, Line, switch
 from raftctl.golang import raw
+from raftctl.messages import compacted_response, watch_response
 from raftctl.printers import Printer, write_line
 from raftctl.session import MESSAGE_FORMATS, session
+from raftctl.startup import without_limit
 from raftctl.txn import split_words
-from raftkv.client import Client, NotConnected, Refused, Watch, WatchCompacted
+from raftkv.client import Client, Closed, Refused, Watch, WatchCompacted
 from raftkv.observe.enum_names import enum_name
 from raftkv.pb import kv_pb2, rpc_pb2
 
@@ -69,7 +71,7 @@ def watch(*words: str, interactive: bool, **flags: Any) -> None:
         if interactive:
             _Interactive(client, printer).run()
         command = flags["command"]
-        with _begin(client, printer, words, **flags) as watching:
+        if (watching := _begin(client, printer, words, **flags)) is not None:
             _show(watching, printer, command, threading.Lock())
     raise Failure("the server canceled the watch", WATCH_CANCELED)
 
@@ -84,8 +86,8 @@ def _begin(
     rev: int,
     prev_kv: bool,
     progress_notify: bool,
-) -> Watch:
-    """Open a watch for `[KEY] [RANGE_END] [-- COMMAND...]` and the flags.
+) -> Watch[bytes] | None:
+    """Open a watch for `[KEY] [RANGE_END] [-- COMMAND...]` and the flags. None: the server refused, which is printed.
 
     Raises:
         Failure: the key is missing or ambiguous, or the command is empty.
@@ -100,34 +102,47 @@ def _begin(
     keys = list(map(raw, words or environment))
     if len(keys) == 2 and prefix:
         raise Failure("--prefix takes no RANGE_END", BAD_ARGUMENTS)
-    return client.watch(
-        keys[0],
-        # As in etcdctl, only the first of more than two arguments counts.
-        keys[1] if len(keys) == 2 else None,
-        prefix=prefix,
-        start_revision=max(0, rev),
-        prev_kv=prev_kv or printer.compares,
-        progress_notify=progress_notify,
-    )
-
-
-def _show(watching: Watch, printer: Printer, command: Sequence[str] | None, lock: threading.Lock) -> None:
-    """Print changes, and run the command for each, until the server cancels the watch."""
     try:
-        for response in watching:
+        return without_limit(
+            lambda: client.watch(
+                None if prefix else keys[0],
+                # As in etcdctl, only the first of more than two arguments counts.
+                (keys[1] or None) if len(keys) == 2 else None,
+                prefix=keys[0] if prefix else None,
+                start_revision=max(0, rev),
+                previous=prev_kv or printer.compares,
+                progress_notify=progress_notify,
+            )
+        )
+    except Refused as error:
+        if isinstance(error, LOGIN_FAILED):
+            raise
+        _print_cancellation(error, printer)
+        return None
+
+
+def _show(watching: Watch[bytes], printer: Printer, command: Sequence[str] | None, lock: threading.Lock) -> None:
+    """Print changes, and run the command for each, until the server cancels the watch or it is closed."""
+    try:
+        while True:
+            response = watch_response(watching.next_batch())
             with lock:
                 if not response.events:
                     write_line(f"progress notify: {response.header.revision}")
                 printer.keys(response)
                 for event in response.events if command else ():
                     _run(command or (), response, event)
-    except NotConnected:
-        raise
+    except Closed:
+        return
     except Refused as error:
         with lock:
-            print(f"watch canceled: {text(error)}", file=sys.stderr)
-            if isinstance(error, WatchCompacted):
-                printer.keys(error.response)
+            _print_cancellation(error, printer)
+
+
+def _print_cancellation(error: Refused, printer: Printer) -> None:
+    print(f"watch canceled: {text(error)}", file=sys.stderr)
+    if isinstance(error, WatchCompacted):
+        printer.keys(compacted_response(error))
 
 
 def _run(command: Sequence[str], response: rpc_pb2.WatchResponse, event: kv_pb2.Event) -> None:
@@ -157,7 +172,7 @@ class _Interactive:
         self._client = client
         self._printer = printer
         self._lock = threading.Lock()
-        self._watches: list[Watch] = []
+        self._watches: list[Watch[bytes]] = []
         self._line = Line(watch, without="interactive")
 
     def run(self) -> None:
@@ -195,11 +210,7 @@ class _Interactive:
         except UsageFailure as error:
             raise Failure(str(error), BAD_ARGUMENTS) from error
         watching = _begin(self._client, self._printer, arguments, command=command, **flags)
-        try:
-            # Progress can be requested only after the watch has been created.
-            watching.ready()
-        except Refused as error:
-            print(f"watch canceled: {text(error)}", file=sys.stderr)
+        if watching is None:
             return
         self._watches.append(watching)
         threading.Thread(target=_show, args=(watching, self._printer, command, self._lock), daemon=True).start()

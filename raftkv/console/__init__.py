@@ -2,8 +2,7 @@
 
 from pathlib import Path
 
-from raftkv.client import AsyncClient
-from raftkv.client.tls import ClientTls
+from raftkv.client import AsyncClient, ClientTls
 from raftkv.console.keys import KeyBrowser
 from raftkv.console.listings import Listings
 from raftkv.console.overview import Overview

@@ -5,15 +5,14 @@ import contextlib
 import re
 import time
 from collections import Counter
+from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftkv import system
-from raftkv.client import AsyncClient, ClientError
-from raftkv.client import requests as req
-from raftkv.client.tls import ClientTls
+from raftkv.client import AsyncClient, ClientError, ClientTls, Member, Status
+from raftkv.client.endpoints import HTTPS, target
 from raftkv.console.site import Json
 from raftkv.http.tls import DialTls
-from raftkv.pb import rpc_pb2
 
 PROBE_SECONDS = 2.0
 """Time limit for each question to a member, so that a dead one does not hide the others."""
@@ -35,15 +34,15 @@ class Overview:
         Raises:
             ClientError: no member responds.
         """
-        listed = (await self._client.member_list()).members
+        listed = await self._client.admin.members()
         probes = await asyncio.gather(*map(self._probe, self._endpoints))
         by_id = {probe.get("id"): probe for probe in probes}
 
-        async def describe(member: rpc_pb2.Member) -> Json:
-            identity = {"id": f"{member.ID:x}", "name": member.name, "learner": member.isLearner}
-            if not member.clientURLs:
+        async def describe(member: Member) -> Json:
+            identity = {"id": f"{member.id:x}", "name": member.name, "learner": member.is_learner}
+            if not member.client_urls:
                 return identity | {"problem": "not started", "endpoint": ""}
-            probe = by_id.get(identity["id"]) or await self._probe(member.clientURLs[0])
+            probe = by_id.get(identity["id"]) or await self._probe(member.client_urls[0])
             if probe.get("id") not in (None, identity["id"]):
                 probe = {"endpoint": probe["endpoint"], "problem": "another member responds at this URL"}
             return probe | identity
@@ -53,14 +52,12 @@ class Overview:
     async def _probe(self, endpoint: str) -> Json:
         found: Json = {"endpoint": endpoint}
         try:
-            status = await self._client.call(
-                req.STATUS, rpc_pb2.StatusRequest(), timeout=PROBE_SECONDS, endpoint=endpoint
-            )
+            status = await self._client.admin.status(endpoint, timeout=PROBE_SECONDS)
             found |= _status(status) | {"requests": await self._requests(endpoint), "time": time.monotonic()}
-            if not status.isLearner:
-                found["readSeconds"] = await asyncio.wait_for(self._client.health(endpoint), PROBE_SECONDS)
-        except (ClientError, TimeoutError, ValueError) as error:
-            found["problem"] = str(error) or "reads time out"
+            if not status.is_learner:
+                found["readSeconds"] = await self._client.admin.health(endpoint, timeout=PROBE_SECONDS)
+        except (ClientError, ValueError) as error:
+            found["problem"] = str(error)
         return found
 
     async def _requests(self, endpoint: str) -> dict[str, int] | None:
@@ -73,13 +70,14 @@ class Overview:
         return None
 
     async def _metrics(self, endpoint: str) -> bytes:
-        target = req.target(endpoint, tls=self._tls is not None)
-        url = urlsplit("//" + target.removeprefix(req.HTTPS))
-        if target.startswith("unix:"):
-            reader, writer = await system.open_unix_connection(target.removeprefix("unix:"))
-        elif target.startswith(req.HTTPS):
+        address = target(endpoint, tls=self._tls is not None)
+        url = urlsplit("//" + address.removeprefix(HTTPS))
+        if address.startswith("unix:"):
+            reader, writer = await system.open_unix_connection(address.removeprefix("unix:"))
+        elif address.startswith(HTTPS):
             tls = self._tls or ClientTls()
-            context = DialTls(certificate=tls.certificate, key=tls.key, ca=tls.ca, verify=tls.verify).context()
+            certificate, key, ca = (Path(file) if file else None for file in (tls.certificate, tls.key, tls.ca))
+            context = DialTls(certificate=certificate, key=key, ca=ca, verify=tls.verify).context()
             context.set_alpn_protocols(["http/1.1"])
             name = tls.server_name or url.hostname
             reader, writer = await asyncio.open_connection(url.hostname, url.port, ssl=context, server_hostname=name)
@@ -91,17 +89,17 @@ class Overview:
             return await reader.read()
 
 
-def _status(status: rpc_pb2.StatusResponse) -> Json:
+def _status(status: Status) -> Json:
     return {
-        "id": f"{status.header.member_id:x}",
-        "leader": status.leader == status.header.member_id,
+        "id": f"{status.member_id:x}",
+        "leader": status.is_leader,
         "version": status.version,
-        "term": status.raftTerm,
-        "commit": status.raftIndex,
-        "revision": status.header.revision,
-        "size": status.dbSize,
-        "inUse": status.dbSizeInUse,
-        "quota": status.dbSizeQuota,
+        "term": status.raft_term,
+        "commit": status.raft_index,
+        "revision": status.revision,
+        "size": status.db_size,
+        "inUse": status.db_size_in_use,
+        "quota": status.db_size_quota,
         # The Alarm RPC would append an entry to the log each time.
         "alarms": _ALARM.findall(" ".join(status.errors)),
     }

@@ -10,9 +10,9 @@ from collections import Counter
 from os.path import commonprefix
 from typing import NamedTuple
 
-from raftkv.client import AsyncClient
-from raftkv.client.requests import key_range
-from raftkv.pb.rpc_pb2 import RangeResponse
+from raftkv.client import AsyncClient, rpcs
+from raftkv.client.scope import key_range
+from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.prefix import prefix_end
 
 PAGE_KEYS = 100
@@ -46,15 +46,21 @@ async def list_children(
         ClientError: a request fails.
     """
 
-    async def count(key: bytes, range_end: bytes) -> int:
-        return (await client.range(key, range_end, count_only=True, revision=revision)).count
+    # `keys` and `count` of the client take a prefix, but this must skip from one folder to the next.
+    async def read(key: bytes, range_end: bytes) -> RangeResponse:
+        request = RangeRequest(key=key, range_end=range_end, limit=PAGE_KEYS, keys_only=True, revision=revision)
+        return await client.call(rpcs.RANGE, request)
 
-    first, end = key_range(prefix, prefix=True)
+    async def count(key: bytes, range_end: bytes) -> int:
+        request = RangeRequest(key=key, range_end=range_end, count_only=True, revision=revision)
+        return (await client.call(rpcs.RANGE, request)).count
+
+    first, end = key_range(None, prefix=prefix)
     cursor, window_end, revision = start or first, end, 0
     children: Counter[bytes] = Counter()
     deadline = time.monotonic() + PAGE_SECONDS
     while not children or (len(children) < PAGE_KEYS and time.monotonic() < deadline):
-        found = known or await client.range(cursor, window_end, limit=PAGE_KEYS, keys_only=True, revision=revision)
+        found = known or await read(cursor, window_end)
         revision, known = revision or found.header.revision, None
         children.update(b"".join(kv.key[len(prefix) :].partition(b"/")[:2]) for kv in found.kvs)
         if not found.more:

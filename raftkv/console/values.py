@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple
 
+from raftkv.client import scope
 from raftkv.console.site import SiteError
 
 _NOT_EDITABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f]")
@@ -24,9 +25,9 @@ class ObjectFormat(NamedTuple):
     """
 
 
-def key_text(key: bytes) -> str:
-    """Return a key with one character per byte, so that JavaScript sorts keys as the store does."""
-    return key.decode("latin-1")
+def key_text(key: str | bytes) -> str:
+    """Return a key of the client with one character per byte, so that JavaScript sorts keys as the store does."""
+    return scope.key_bytes(key).decode("latin-1")
 
 
 def key_bytes(text: str) -> bytes:

@@ -8,8 +8,6 @@ Where OpenSSL's rules differ from those of Go, and so of etcd, Go's apply: every
 whether or not it is a root, and a wildcard may precede a single label (`*.etcd`). `untrusted` explains the rest.
 """
 
-import asyncio
-import contextlib
 import logging
 import ssl
 from collections.abc import Mapping
@@ -318,25 +316,3 @@ def matches_host(certificate: Mapping[str, Any], host: str) -> bool:
         host = host.lower().rstrip(".")
         return host in known or f"*.{host.partition('.')[2]}" in known
     return any(kind == "IP Address" and name != "<invalid>" and ip_address(name) == address for kind, name in names)
-
-
-async def fetch_certificate(host: str, port: int, context: ssl.SSLContext) -> tuple[bytes, str]:
-    """Return a listener's current certificate as PEM, and a name for which it is valid.
-
-    Raises:
-        OSError: the connection or the TLS handshake fails.
-    """
-    from cryptography import x509
-
-    _, writer = await asyncio.open_connection(host, port, ssl=context)
-    try:
-        shown = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
-    finally:
-        writer.close()
-    certificate = x509.load_der_x509_certificate(shown)
-    names: list[str] = []
-    with contextlib.suppress(x509.ExtensionNotFound):
-        known = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        names += [*known.get_values_for_type(x509.DNSName), *map(str, known.get_values_for_type(x509.IPAddress))]
-    names += [str(found.value) for found in certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
-    return ssl.DER_cert_to_PEM_cert(shown).encode(), names[0].replace("*", "any") if names else host

@@ -11,9 +11,7 @@ from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import Json, NotAnObject, decode, identity
 from raftctl.kubernetes.schema import message_class
 from raftctl.kubernetes.yaml import load
-from raftkv.client import Client
-from raftkv.client.requests import TXN
-from raftkv.pb import rpc_pb2
+from raftkv.client import Client, Conflict
 
 ROOT = "/registry"
 """The API server's default --etcd-prefix."""
@@ -29,8 +27,8 @@ _RESOURCES = {
 """Where the API server stores the built-in kinds whose keys do not begin with the name of their resource."""
 
 
-def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResponse:
-    """Write an object that `get -w yaml` printed, unless its key has changed since.
+def write_back(client: Client, file: BinaryIO, key: str = "") -> int:
+    """Write an object that `get -w yaml` printed, unless its key has changed since. Return the new revision.
 
     `file` has the object as YAML or JSON, with the metadata.resourceVersion that was read. Without `key`, it is written
     where the API server stores such an object.
@@ -41,10 +39,9 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResp
     shown = _read(file)
     metadata = shown["metadata"]
     key = key or storage_key(shown)
-    found = client.range(raw(key)).kvs
-    if not found:
+    stored = client.get(raw(key))
+    if stored is None:
         raise Failure(f"{key} does not exist. If the object is stored elsewhere, name its key: raftctl put KEY -f FILE")
-    stored = found[0]
     try:
         if identity(shown) != identity(decode(stored.value)):
             raise Failure(f"{key} holds a different object than {file.name}")
@@ -54,19 +51,14 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResp
     except ValueError as error:
         raise Failure(f"{file.name}: {error}") from error
     print(f"Warning: {key} bypasses the API server: the object is neither validated nor defaulted", file=sys.stderr)
-    request = rpc_pb2.TxnRequest()
-    request.compare.add(key=raw(key), target="MOD", result="EQUAL", mod_revision=int(metadata["resourceVersion"]))
-    # Events have a lease, which must be kept.
-    request.success.add().request_put.MergeFrom(rpc_pb2.PutRequest(key=raw(key), value=value, ignore_lease=True))
-    response = client.call(TXN, request)
-    if not response.succeeded:
+    try:
+        # Events have a lease, which must be kept.
+        return client.put(raw(key), value, lease=stored.lease, if_revision=int(metadata["resourceVersion"]))
+    except Conflict as error:
         raise Failure(
             f"{key} was changed after revision {metadata['resourceVersion']}, at which it was read. Read it again, "
             "and repeat the change"
-        )
-    written = response.responses[0].response_put
-    written.header.CopyFrom(response.header)
-    return written
+        ) from error
 
 
 def storage_key(shown: Json) -> str:

@@ -1,0 +1,59 @@
+"""Waits for a cluster that is starting, in the commands that etcdctl runs without a deadline.
+
+Start-up scripts and sidecars rely on that. Each attempt still has a time limit, so that the cause can be printed.
+"""
+
+import sys
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from raftctl.client_errors import text
+from raftctl.session import session
+from raftkv import errors
+from raftkv.client import ClientError, NotConnected, Unavailable
+
+T = TypeVar("T")
+
+
+def when_ready(operation: Callable[[], T]) -> T:
+    """Run an operation, and again while it finds no member or no leader, unless --command-timeout is set."""
+    wait = _Wait(() if session().is_set("command-timeout") else (NotConnected, errors.NoLeader))
+    while True:
+        try:
+            return operation()
+        except ClientError as error:
+            wait.after(error)
+
+
+def without_limit(operation: Callable[[], T]) -> T:
+    """Run an operation that may be repeated, until the cluster responds."""
+    wait = _Wait((Unavailable, errors.NoLeader))
+    while True:
+        try:
+            return operation()
+        except ClientError as error:
+            wait.after(error)
+
+
+async def await_without_limit(operation: Callable[[], Awaitable[T]]) -> T:
+    """Do what `without_limit` does, with asyncio."""
+    wait = _Wait((Unavailable, errors.NoLeader))
+    while True:
+        try:
+            return await operation()
+        except ClientError as error:
+            wait.after(error)
+
+
+class _Wait:
+    def __init__(self, passing: tuple[type[Exception], ...]) -> None:
+        self._passing = passing
+        self._printed: set[str] = set()
+
+    def after(self, error: ClientError) -> None:
+        """Raise the error of an attempt if it was the last one. Otherwise print it, unless it was printed before."""
+        if not isinstance(error, self._passing) or (isinstance(error, NotConnected) and session().login_seconds):
+            raise error
+        if (problem := text(error)) not in self._printed:
+            self._printed.add(problem)
+            print(f"Warning: {problem}; still waiting", file=sys.stderr)
