@@ -1,6 +1,8 @@
 """Checks that members hold the same keys, including every acknowledged write."""
 
+from raftkv.client import rpcs
 from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.pb.rpc_pb2 import RangeRequest
 from tests.support.objects import Writers
 from tests.support.processes import Cluster, Process
 
@@ -8,7 +10,8 @@ from tests.support.processes import Cluster, Process
 def read_all(member: Process) -> dict[bytes, KeyValue]:
     """Return all keys under /registry from one member, read with raftkv.client."""
     with member.client() as client:
-        return {kv.key: kv for kv in client.range("/registry/", prefix=True).kvs}
+        response = client.call(rpcs.RANGE, RangeRequest(key=b"/registry/", range_end=b"/registry0"))
+    return {kv.key: kv for kv in response.kvs}
 
 
 def check_agreement(running: Cluster) -> dict[bytes, KeyValue]:

@@ -2,7 +2,7 @@
 
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -21,12 +21,17 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
         yield running
 
 
+def until_accepted(change: Callable[[], None], what: str) -> None:
+    """Repeat a change until it raises no error."""
+    until(lambda: change() is None, what, START_SECONDS)
+
+
 def move(member: Process, through: Process) -> None:
     """Update the peer URL of a member, and stop it. It has the new address at its next start."""
     (port,) = free_ports(1)
     url = f"http://127.0.0.1:{port}"
     with through.client() as client:
-        until(lambda: client.member_update(member.member_id, [url]), "the URL is updated", START_SECONDS)
+        until_accepted(lambda: client.admin.update_member(member.member_id, [url]), "the URL is updated")
     if member.running():
         member.stop()
     for flag in ("--listen-peer-urls", "--initial-advertise-peer-urls"):
@@ -38,9 +43,9 @@ def add(running: Cluster, through: Process, *, learner: bool) -> tuple[Process, 
     """Add a member and start it. Return it with its ID."""
     member = running.new_member("added")
     with through.client() as client:
-        added = until(lambda: client.member_add([member.peer_url], learner=learner), "it is added", START_SECONDS)
+        added = until(lambda: client.admin.add_member([member.peer_url], learner=learner), "it is added", START_SECONDS)
     member.start()
-    return member, added.member.ID
+    return member, added.id
 
 
 def assert_serve(*members: Process) -> None:
@@ -65,8 +70,8 @@ def test_a_member_elects_and_follows_one_that_was_added_while_it_was_down(three:
     three.kill_and_disconnect(outdated)
     added, added_id = add(three, removed, learner=True)
     with stopped.client() as client:
-        until(lambda: client.member_promote(added_id), "the learner is promoted", START_SECONDS)
-        until(lambda: client.member_remove(removed.member_id), "a founder is removed", START_SECONDS)
+        until_accepted(lambda: client.admin.promote_member(added_id), "the learner is promoted")
+        until_accepted(lambda: client.admin.remove_member(removed.member_id), "a founder is removed")
     added.wait_ready()
     stopped.kill()
     outdated.start()
@@ -108,9 +113,9 @@ def test_a_forwarded_change_goes_to_the_url_at_which_the_leader_responds(three: 
     follower = next(member for member in three.members if member is not leader)
     with follower.client() as client:
         urls = ["http://127.0.0.1:1", leader.peer_url]
-        until(lambda: client.member_update(leader.member_id, urls), "the URL is added", START_SECONDS)
+        until_accepted(lambda: client.admin.update_member(leader.member_id, urls), "the URL is added")
         assert_serve(follower)
-        client.member_update(follower.member_id, [follower.peer_url])
+        client.admin.update_member(follower.member_id, [follower.peer_url])
 
 
 def test_a_running_copy_of_a_member_neither_votes_nor_campaigns(three: Cluster, tmp_path: Path) -> None:
@@ -131,18 +136,18 @@ def test_a_running_copy_of_a_member_neither_votes_nor_campaigns(three: Cluster, 
         other.start()
         wait_log(other, f"responding to member {original.member_id:x} at {original.peer_url}")
         copy.wait_started()
-        term = copy.status().raftTerm
+        term = copy.status().raft_term
         time.sleep(6 * ELECTION_SECONDS)
-        assert copy.status().raftTerm == term
-        assert other.status().leader == 0
+        assert copy.status().raft_term == term
+        assert other.status().leader_id == 0
 
         original.start()
         assert_serve(original, other)
         status = copy.status()
-        assert (status.raftTerm, status.leader) == (term, 0)
+        assert (status.raft_term, status.leader_id) == (term, 0)
         assert "follows leader" not in copy.log()
         with other.client() as client:
-            listed = {url for member in client.member_list().members for url in member.peerURLs}
+            listed = {url for member in client.admin.members() for url in member.peer_urls}
         assert listed == {member.peer_url for member in three.members}
     finally:
         copy.kill()

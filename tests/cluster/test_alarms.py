@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client, ClientError
-from raftkv.client.requests import ALARM
+from raftkv.client import Alarm, Client, ClientError, Delete, Put
+from raftkv.client.rpcs import ALARM
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
 from tests.support.etcd_programs import required
@@ -43,10 +43,9 @@ def fill(client: Client) -> int:
 
 
 def is_rejected(member: Process, *, put: bool = True) -> bool:
-    operation = {"request_put": {"key": b"x"}} if put else {"request_delete_range": {"key": b"x"}}
     with member.client() as client:
         try:
-            client.txn(rpc_pb2.TxnRequest(success=[operation]))
+            client.txn(then=[Put("x", "") if put else Delete("x")])
         except ClientError as error:
             assert (error.code, error.message) == NO_SPACE
             return True
@@ -55,7 +54,7 @@ def is_rejected(member: Process, *, put: bool = True) -> bool:
 
 def size_on_disk(member: Process) -> int:
     with member.client() as client:
-        return client.status().dbSize
+        return client.admin.status().db_size
 
 
 def health(member: Process, query: str = "") -> tuple[int, bytes]:
@@ -81,7 +80,7 @@ def test_every_member_rejects_requests_that_need_space(full: Cluster) -> None:
     for member in full.members:
         assert is_rejected(member)
         with member.client() as client, pytest.raises(ClientError) as error:
-            client.lease_grant(60)
+            client.lease(60)
         assert (error.value.code, error.value.message) == NO_SPACE
 
 
@@ -90,16 +89,16 @@ def test_reads_deletions_and_compaction_are_still_served(full: Cluster) -> None:
         assert not is_rejected(member, put=False)
     with full.client() as client:
         assert client.get("key0") is not None
-        revision = client.delete("key1").header.revision
-        client.compact(revision, physical=True)
+        assert client.delete("key1") == 1
+        client.admin.compact(client.admin.status().revision, physical=True)
 
 
 def test_status_health_and_alarm_list_show_the_alarm(full: Cluster) -> None:
     assert run_command(RAFTCTL, full.endpoints, "alarm", "list").startswith(b"memberID:")
     for member in full.members:
         with member.client() as client:
-            status = client.status()
-        assert status.dbSizeQuota == QUOTA
+            status = client.admin.status()
+        assert status.db_size_quota == QUOTA
         assert [text.split(" ")[1] for text in status.errors] == ["alarm:NOSPACE"] * len(status.errors) != []
         assert health(member) == (503, b'{"health":"false","reason":"ALARM NOSPACE"}\n')
         assert health(member, "?exclude=NOSPACE")[0] == 200
@@ -141,7 +140,7 @@ def test_the_corrupt_alarm_blocks_writes_but_not_reads(full: Cluster) -> None:
     with full.client() as client:
         raised = client.call(ALARM, rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=7, alarm="CORRUPT"))
         assert [(one.memberID, one.alarm) for one in raised.alarms] == [(7, rpc_pb2.CORRUPT)]
-        for write in (lambda: client.delete("a"), lambda: client.lease_revoke(1), lambda: client.compact(10**6)):
+        for write in (lambda: client.delete("a"), lambda: client.revoke_lease(1), lambda: client.admin.compact(10**6)):
             with pytest.raises(ClientError) as error:
                 write()
             assert (error.value.code, error.value.message) == (Code.DATA_LOSS, "etcdserver: corrupt cluster")
@@ -162,8 +161,8 @@ def test_a_member_raises_the_alarm_if_writes_through_other_members_exceed_its_qu
         with three.client(small) as client:
             fill(client)
         with three.client() as client:
-            alarms = client.call(ALARM, rpc_pb2.AlarmRequest()).alarms
-        assert [(one.memberID, one.alarm) for one in alarms] == [(small.member_id, rpc_pb2.NOSPACE)]
+            alarms = client.admin.alarms()
+        assert alarms == [Alarm(small.member_id, "NOSPACE")]
         for member in three.members:
             assert is_rejected(member)
             assert not is_rejected(member, put=False)
@@ -175,11 +174,11 @@ def test_a_killed_member_restarts_after_alarms_were_listed(tmp_path: Path) -> No
     """etcd 14429: listing alarms is a log entry, which is applied again after a restart."""
     with cluster(tmp_path, 1) as one, one.client() as client:
         (member,) = one.members
-        assert not client.call(ALARM, rpc_pb2.AlarmRequest()).alarms
+        assert not client.admin.alarms()
         member.kill()
         member.start()
         one.wait_ready(member)
-        assert not client.call(ALARM, rpc_pb2.AlarmRequest()).alarms
+        assert not client.admin.alarms()
 
 
 def test_an_alarm_of_a_newer_version_is_reported_by_its_number(tmp_path: Path) -> None:
@@ -187,7 +186,8 @@ def test_an_alarm_of_a_newer_version_is_reported_by_its_number(tmp_path: Path) -
     with cluster(tmp_path, 1) as one, one.client() as client:
         (member,) = one.members
         client.call(ALARM, rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=1, alarm=7))  # type: ignore[arg-type]
-        assert client.status().errors == ["memberID:1 alarm:7"]
+        assert client.admin.status().errors == ["memberID:1 alarm:7"]
+        assert client.admin.alarms() == [Alarm(1, "7")]
         assert health(member) == (503, b'{"health":"false","reason":"ALARM UNKNOWN"}\n')
         assert health(member, "?exclude=7")[0] == 200
         for page, words in (("readyz", b"ok\n"), ("metrics", b'alarm_type="7",server_id="1"')):

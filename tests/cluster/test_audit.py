@@ -12,7 +12,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from raftkv.client import Client, ClientError, access
+from raftkv.client import Client, ClientError, Put
 from raftkv.client.tls import ClientTls
 from raftkv.mvcc.ranges import LARGE_KEYS
 from raftkv.pb import rpc_pb2 as pb
@@ -41,7 +41,7 @@ def log(member: Process) -> Path:
 
 def test_a_write_is_recorded_with_its_user_keys_and_revision(member: Process, log: Path) -> None:
     with client_of(member, "ann") as ann:
-        revision = ann.put("/ann/a", VALUE).header.revision
+        revision = ann.put("/ann/a", VALUE)
     line = await_line(log, of("Put", user="ann"))
     assert line["ts"].endswith("Z")
     assert line["remote"].startswith("127.0.0.1:")
@@ -51,13 +51,12 @@ def test_a_write_is_recorded_with_its_user_keys_and_revision(member: Process, lo
 def test_a_range_that_takes_several_event_loop_iterations_is_recorded(member: Process, log: Path) -> None:
     with client_of(member, "root") as root:
         for first in range(0, LARGE_KEYS + 100, 100):
-            puts = [pb.PutRequest(key=b"many/%05d" % number) for number in range(first, first + 100)]
-            root.txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts]))
-        found = root.range("many/", prefix=True)
-        assert found.count == len(found.kvs) == LARGE_KEYS + 100
+            root.txn(then=[Put(f"many/{number:05}", "") for number in range(first, first + 100)])
+        found = root.range(prefix="many/")
+        assert found.count == len(found.items) == LARGE_KEYS + 100
         line = await_line(log, of("Range", user="root", request={"key": "many/", "range_end": "many0"}))
-        assert (line["code"], line["revision"]) == ("OK", found.header.revision)
-        root.delete("many/", prefix=True)
+        assert (line["code"], line["revision"]) == ("OK", found.revision)
+        root.delete(prefix="many/")
 
 
 def test_a_rejected_request_is_recorded_with_its_error(member: Process, log: Path) -> None:
@@ -86,7 +85,7 @@ def test_a_login_is_recorded_without_its_password_or_token(member: Process, log:
 
 def test_users_and_roles_are_recorded(member: Process, log: Path) -> None:
     with client_of(member, "root") as root:
-        root.call(access.USER_ADD, pb.AuthUserAddRequest(name="bob", password="s3cret-bob"))
+        root.auth.add_user("bob", "s3cret-bob")
     line = await_line(log, of("UserAdd", user="root"))
     assert line["request"] == {"name": "bob"}
     assert "s3cret" not in log.read_text()
@@ -125,7 +124,7 @@ def test_accepted_and_rejected_watchers_are_recorded(member: Process, log: Path)
 
 def test_the_first_renewal_of_a_lease_is_recorded(member: Process, log: Path) -> None:
     with client_of(member, "root") as root:
-        lease = root.lease_grant(1000).ID
+        lease = root.lease(1000).id
     granted = await_line(log, of("LeaseGrant"))
     assert granted["ID"] == lease
     with grpc.insecure_channel(member.endpoint) as channel:

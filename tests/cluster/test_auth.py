@@ -18,8 +18,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.api.access import RULES, Rule, check_access_rules
-from raftkv.client import AsyncClient, Client, access
-from raftkv.client import requests as rpc
+from raftkv.client import AsyncClient, Client, rpcs
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
@@ -42,8 +41,7 @@ from tests.support.users import (
 
 
 def revoke(client: Client, role: str, key: bytes, range_end: bytes = b"") -> None:
-    request = pb.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=range_end)
-    client.call(access.ROLE_REVOKE_PERMISSION, request)
+    client.auth.revoke_permission(role, key, range_end or None)
 
 
 @pytest.fixture(scope="module")
@@ -53,8 +51,8 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
         with client_of(running) as client:
             set_up(client)
         with client_of(running, "root") as root:
-            root.put("secret", "s", lease=root.lease_grant(1000, 7).ID)
-            root.put("/ann/leased", "x", lease=root.lease_grant(1000, 8).ID)
+            root.put("secret", "s", lease=root.lease(1000, lease_id=7))
+            root.put("/ann/leased", "x", lease=root.lease(1000, lease_id=8))
         yield running.members[0]
 
 
@@ -149,7 +147,7 @@ def test_cve_2026_33413_every_rpc_rejects_the_token_of_a_deleted_user(tmp_path: 
         token = token_of(member.endpoint, "ann")
         assert call(member.endpoint, "/etcdserverpb.Cluster/MemberList", token)[0] is grpc.StatusCode.OK
         with client_of(running, "root") as root:
-            root.call(access.USER_DELETE, pb.AuthUserDeleteRequest(name="ann"))
+            root.auth.delete_user("ann")
         for path in SERVED:
             if RULES[path] is not Rule.ANYONE:
                 code, text = call(member.endpoint, path, token, request_for(path))
@@ -166,14 +164,14 @@ def test_cve_2026_33413_every_rpc_rejects_the_certificate_of_a_deleted_user(tmp_
     credentials = grpc.ssl_channel_credentials(*(path.read_bytes() for path in files))
     member_list = "/etcdserverpb.Cluster/MemberList"
     with serve_tls(tmp_path / "m", authority) as endpoint:
-        with Client(endpoint, tls=secured, timeout=60.0, dial_timeout=60.0) as client:
+        with Client(endpoint, tls=secured, timeout=60.0) as client:
             set_up(client)
         assert call(endpoint, member_list, "", tls=credentials)[0] is grpc.StatusCode.OK
         own = pb.PutRequest(key=b"/ann/a").SerializeToString()
         assert call(endpoint, "/etcdserverpb.KV/Put", "", own, tls=credentials)[0] is grpc.StatusCode.OK
-        root = {"user": "root", "password": PASSWORD, "timeout": 60.0, "dial_timeout": 60.0}
+        root = {"user": "root", "password": PASSWORD, "timeout": 60.0}
         with Client(endpoint, tls=secured, **root) as client:  # type: ignore[arg-type]
-            client.call(access.USER_DELETE, pb.AuthUserDeleteRequest(name="ann"))
+            client.auth.delete_user("ann")
         for path in SERVED:
             if RULES[path] is not Rule.ANYONE:
                 code, text = call(endpoint, path, "", request_for(path), tls=credentials)
@@ -212,25 +210,24 @@ def test_cve_2026_33413_a_member_does_not_start_if_an_access_rule_is_missing(tmp
 
 def test_a_user_can_use_its_own_keys_and_leases(one: Process) -> None:
     with client_of(one, "ann") as ann:
-        lease = ann.lease_grant(60).ID
-        ann.put("/ann/a", "1", lease=lease, prev_kv=True)
-        assert ann.range("/ann/", prefix=True).count >= 1
-        assert ann.lease_keep_alive_once(lease).TTL > 0
-        assert ann.lease_time_to_live(lease, keys=True).keys == [b"/ann/a"]
+        lease = ann.lease(60).id
+        ann.call(rpcs.PUT, pb.PutRequest(key=b"/ann/a", value=b"1", lease=lease, prev_kv=True))
+        assert ann.range(prefix="/ann/").count >= 1
+        assert ann.renew_lease(lease) > 0
+        assert ann.lease_info(lease, keys=True).keys == ["/ann/a"]
         with pytest.raises(errors.PermissionDenied):
             ann.put("/ann/b", "1", lease=7)
         with pytest.raises(errors.PermissionDenied):
             ann.range("/ann/", "/b")
         with pytest.raises(errors.PermissionDenied):
-            ann.lease_time_to_live(7, keys=True)
-        assert not ann.lease_time_to_live(7).keys
-        with ann.lock("/ann/lock"), ann.watch("/ann/", prefix=True) as watch:
-            watch.ready()
+            ann.lease_info(7, keys=True)
+        assert not ann.lease_info(7).keys
+        with ann.lock("/ann/lock"), ann.watch(prefix="/ann/") as watch:
             ann.put("/ann/a", "2", lease=lease)
-            assert next(watch).events[0].kv.value == b"2"
-        ann.lease_revoke(lease)
+            assert next(watch).value == b"2"
+        ann.revoke_lease(lease)
         assert ann.get("/ann/a") is None
-        assert list(ann.call(access.USER_GET, pb.AuthUserGetRequest(name="ann")).roles) == ["r"]
+        assert ann.auth.user_roles("ann") == ["r"]
 
 
 def test_a_user_can_use_locks_and_elections_on_its_own_keys(one: Process) -> None:
@@ -257,9 +254,8 @@ def test_a_user_can_use_locks_and_elections_on_its_own_keys(one: Process) -> Non
 def test_leases_expire_while_authentication_is_enabled(one: Process) -> None:
     """Expiries proposed by the leader have no user."""
     with client_of(one, "ann") as ann, ann.watch("/ann/short") as watch:
-        watch.ready()
-        ann.put("/ann/short", "x", lease=ann.lease_grant(4).ID)
-        assert [event.type for _ in range(2) for event in next(watch).events] == [0, 1]
+        ann.put("/ann/short", "x", lease=ann.lease(4).id)
+        assert [next(watch).deleted for _ in range(2)] == [False, True]
 
 
 def test_ghsa_xg4h_6gfc_h4m8_permission_for_one_key_does_not_include_later_keys(one: Process) -> None:
@@ -268,10 +264,9 @@ def test_ghsa_xg4h_6gfc_h4m8_permission_for_one_key_does_not_include_later_keys(
         try:
             with client_of(one, "ann") as ann:
                 for end in (b"\0", b"single\0\0"):
-                    with ann.watch("single", end) as watch, pytest.raises(errors.PermissionDenied):
-                        watch.ready()
-                with ann.watch("single") as watch:
-                    watch.ready()
+                    with pytest.raises(errors.PermissionDenied):
+                        ann.watch("single", end)
+                ann.watch("single").close()
         finally:
             revoke(root, "r", b"single")
 
@@ -281,14 +276,12 @@ def test_a_watch_ends_when_its_permission_is_revoked(one: Process) -> None:
     with client_of(one, "root") as root, client_of(one, "ann") as ann:
         grant(root, "r", b"shared")
         with ann.watch("shared") as shared, ann.watch("/ann/w") as own:
-            shared.ready()
-            own.ready()
             revoke(root, "r", b"shared")
             with pytest.raises(errors.PermissionDenied):
                 next(shared)
             root.put("shared", "not sent")
             ann.put("/ann/w", "sent")
-            assert next(own).events[0].kv.value == b"sent"
+            assert next(own).value == b"sent"
 
 
 def test_a_half_closed_watch_ends_when_the_permission_of_its_last_watcher_is_revoked(one: Process) -> None:
@@ -436,7 +429,7 @@ def test_a_token_is_valid_on_every_member_until_a_restart(tmp_path: Path) -> Non
             running.members[1].stop()
             running.members[1].start()
             # This call needs no token and may be repeated, so it detects the broken connection.
-            ann.call(rpc.AUTHENTICATE, pb.AuthenticateRequest(name="ann", password=PASSWORD))
+            ann.auth.authenticate("ann", PASSWORD)
             # The client logs in again without an error.
             ann.put("/ann/k", "2")
 
@@ -469,11 +462,11 @@ def test_a_jwt_is_valid_on_every_member_until_users_change(tmp_path: Path) -> No
         assert call(member, "/etcdserverpb.KV/Range", token, request)[0] is grpc.StatusCode.OK
         with client_of(running, "root") as root, client_of(running, "ann") as ann:
             ann.put("/ann/k", "1")
-            root.call(access.ROLE_ADD, pb.AuthRoleAddRequest(name="another"))
+            root.auth.add_role("another")
             assert call(member, "/etcdserverpb.KV/Range", token, request)[1] == errors.AuthOldRevision.TEXT
             # Clients replace their token automatically. root continues with its current one.
             ann.put("/ann/k", "2")
-            root.call(access.ROLE_ADD, pb.AuthRoleAddRequest(name="and another"))
+            root.auth.add_role("and another")
 
 
 def test_members_agree_after_auth_is_disabled_and_enabled_under_load(tmp_path: Path) -> None:
@@ -501,17 +494,17 @@ def test_members_agree_after_auth_is_disabled_and_enabled_under_load(tmp_path: P
     async def change() -> None:
         # Root does not use the member to be killed: writes through it could have unknown outcomes.
         rest = [member.endpoint for member in running.members if member is not killed]
-        async with AsyncClient(rest, user="root", password=PASSWORD, timeout=60.0, dial_timeout=60.0) as root:
+        async with AsyncClient(rest, user="root", password=PASSWORD, timeout=60.0) as root:
             for number in range(6):
                 role = f"role {number}"
-                await root.call(access.ROLE_ADD, pb.AuthRoleAddRequest(name=role))
-                await root.call(access.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="ann", role=role))
+                await root.auth.add_role(role)
+                await root.auth.grant_role("ann", role)
                 if number == 3:
                     killed.kill()
                 if number % 2:
-                    await root.call(access.AUTH_DISABLE, pb.AuthDisableRequest())
+                    await root.auth.disable()
                     await root.put("by anyone", str(number))
-                    await root.call(access.AUTH_ENABLE, pb.AuthEnableRequest())
+                    await root.auth.enable()
                 await root.put(f"number {number}", "")
 
     async def main() -> None:
@@ -555,9 +548,9 @@ def test_a_member_learns_of_users_from_a_snapshot(tmp_path: Path) -> None:
         follower = next(member for member in running.members if member is not leader)
         follower.kill()
         with client_of(running, "root") as root:
-            root.call(access.ROLE_ADD, pb.AuthRoleAddRequest(name="later"))
+            root.auth.add_role("later")
             grant(root, "later", b"later")
-            root.call(access.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user="ann", role="later"))
+            root.auth.grant_role("ann", "later")
             for number in range(200):
                 root.put(f"k{number}", "v")
             follower.start()

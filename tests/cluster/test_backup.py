@@ -11,8 +11,6 @@ from pathlib import Path
 import pytest
 
 from raftkv import ETCD_API_VERSION, testing
-from raftkv.client.requests import HASH_KV
-from raftkv.pb import rpc_pb2
 from tests.support.processes import CALL_SECONDS, Cluster, cluster
 from tests.support.restoring import history_of
 
@@ -26,8 +24,8 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         with running.client() as client:
             for number in range(400):
                 client.put(f"key{number % 40}", bytes([number % 256]) * 10_000)
-            client.compact(300, physical=True)
-            client.delete("key1", prefix=True)
+            client.admin.compact(300, physical=True)
+            client.delete(prefix="key1")
         yield running
 
 
@@ -40,12 +38,12 @@ def run(*arguments: str, program: list[str] = RAFTCTL) -> subprocess.CompletedPr
 def test_a_backup_contains_the_history_of_the_member(one: Cluster, tmp_path: Path) -> None:
     path = str(tmp_path / "s.db")
     with one.client() as client:
-        expected = client.call(HASH_KV, rpc_pb2.HashKVRequest())
+        expected = client.admin.hash_keys()
     saved = run("--endpoints", one.endpoints, "snapshot", "save", path)
     assert saved.stdout == f"Snapshot saved at {path}\nServer version {ETCD_API_VERSION}\n".encode(), saved.stderr
-    assert history_of(tmp_path / "s.db") == (expected.hash, expected.header.revision)
+    assert history_of(tmp_path / "s.db") == (expected.hash, expected.revision)
     status = json.loads(run("snapshot", "status", path, "-w", "json").stdout)
-    assert status["revision"] == expected.header.revision
+    assert status["revision"] == expected.revision
     assert status["totalSize"] + 32 == (tmp_path / "s.db").stat().st_size
     assert (tmp_path / "s.db").stat().st_mode & 0o777 == 0o600
     assert [entry.name for entry in tmp_path.iterdir()] == ["s.db"]
@@ -71,7 +69,7 @@ def test_a_backup_during_writes_is_consistent(one: Cluster, tmp_path: Path) -> N
         writer.join()
     found, revision = history_of(tmp_path / "s.db")
     with one.client() as client:
-        assert client.call(HASH_KV, rpc_pb2.HashKVRequest(revision=revision)).hash == found
+        assert client.admin.hash_keys(revision=revision).hash == found
 
 
 DAMAGES: list[Callable[[bytes], bytes]] = [
@@ -116,11 +114,10 @@ def test_a_backup_of_a_follower_that_lags_has_every_acknowledged_write(tmp_path:
         with leader.client(timeout=CALL_SECONDS) as writer, follower.client(timeout=CALL_SECONDS) as reader:
             reader.get("k")
             running.delay(0.3, leader, follower)
-            written = writer.put("k", "v").header.revision
-            pieces = list(reader.snapshot())
-    path.write_bytes(b"".join(piece.blob for piece in pieces))
+            written = writer.put("k", "v")
+            snapshot = reader.admin.save_snapshot(path)
     assert history_of(path)[1] == written
-    assert not any(piece.HasField("header") for piece in pieces)
+    assert not snapshot.may_be_stale
 
 
 def test_a_backup_without_a_quorum_is_saved_with_a_warning(tmp_path: Path) -> None:
@@ -128,7 +125,7 @@ def test_a_backup_without_a_quorum_is_saved_with_a_warning(tmp_path: Path) -> No
     with cluster(tmp_path, 2) as running:
         survivor, lost = running.members
         with survivor.client() as client:
-            written = client.put("k", "v").header.revision
+            written = client.put("k", "v")
         save = ("--endpoints", survivor.endpoint, "snapshot", "save", str(path))
         assert run(*save).stderr == b""
         lost.stop()

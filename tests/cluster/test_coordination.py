@@ -45,26 +45,26 @@ async def lead(three: Cluster, number: int, killed: asyncio.Event, elected: list
         while rounds < 2 or not killed.is_set():
             value = b"%d: %d" % (number, rounds)
             try:
-                async with client.election("post", ttl=20) as election:
-                    await election.campaign(value)
-                    elected.append((election.token, value))
+                async with client.election("post", ttl=20).campaign(value) as term:
+                    elected.append((term.token, value))
                     await asyncio.sleep(0.05)
                     rounds += 1
             except ClientError:
-                # The election was resigned, or its outcome is unknown.
+                # The term was lost, or no member responded.
                 await asyncio.sleep(0.1)
 
 
 async def listen(client: AsyncClient, began: asyncio.Event) -> list[tuple[int, bytes]]:
     """Return the token and value of every observed leader up to the last one."""
     observed: list[tuple[int, bytes]] = []
-    async for response in client.election("post").observe():
-        if response.kv.value == END:
-            return observed
-        if response.kv.value == b"begin":
-            began.set()
-        else:
-            observed.append((response.kv.create_revision, response.kv.value))
+    async with contextlib.aclosing(client.election("post").observe()) as leaders:
+        async for leader in leaders:
+            if leader.value == END:
+                return observed
+            if leader.value == b"begin":
+                began.set()
+            else:
+                observed.append((leader.create_revision, leader.value))
     raise AssertionError("the observer ended early")
 
 
@@ -78,8 +78,7 @@ def test_observers_on_every_member_see_every_leader_in_order(three: Cluster) -> 
             ]
             began = [asyncio.Event() for _ in clients]
             listeners = [group.create_task(listen(client, event)) for client, event in zip(clients, began, strict=True)]
-            async with clients[0].election("post") as election:
-                await election.campaign(b"begin")
+            async with clients[0].election("post", ttl=60).campaign(b"begin"):
                 for event in began:
                     await event.wait()
             killed = asyncio.Event()
@@ -88,8 +87,7 @@ def test_observers_on_every_member_see_every_leader_in_order(three: Cluster) -> 
                 await asyncio.sleep(0.05)
             await kill_the_leader(three, killed)
             await asyncio.gather(*leaders)
-            async with clients[0].election("post") as election:
-                await election.campaign(END)
+            async with clients[0].election("post", ttl=60).campaign(END):
                 observed = [await listener for listener in listeners]
         tokens = [token for token, _ in elected]
         assert tokens == sorted(set(tokens))
@@ -112,7 +110,7 @@ async def move_money(three: Cluster, number: int, killed: asyncio.Event, moved: 
             amount = rng.randrange(1, 5)
 
             async def body(
-                stm: AsyncTransaction, source: int = source, target: int = target, amount: int = amount
+                stm: AsyncTransaction[bytes], source: int = source, target: int = target, amount: int = amount
             ) -> None:
                 source_balance, target_balance = await balance(stm, source), await balance(stm, target)
                 stm.put(f"account/{source}", str(source_balance - amount))
@@ -123,13 +121,13 @@ async def move_money(three: Cluster, number: int, killed: asyncio.Event, moved: 
                 moved.append(amount)
 
 
-async def balance(stm: AsyncTransaction, number: int) -> int:
+async def balance(stm: AsyncTransaction[bytes], number: int) -> int:
     value = await stm.get(f"account/{number}")
     assert value is not None
     return int(value)
 
 
-async def total(stm: AsyncTransaction) -> int:
+async def total(stm: AsyncTransaction[bytes]) -> int:
     return sum([await balance(stm, number) for number in range(ACCOUNTS)])
 
 
@@ -162,7 +160,7 @@ def test_a_counter_counts_each_commit_once_while_the_leader_is_killed(three: Clu
         known, unknown = 0, 0
         killed = asyncio.Event()
 
-        async def count(stm: AsyncTransaction) -> None:
+        async def count(stm: AsyncTransaction[bytes]) -> None:
             stm.put("counter", str(int(await stm.get("counter") or 0) + 1))
 
         async def work(number: int) -> None:

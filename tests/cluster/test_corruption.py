@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client.requests import ALARM, DEFRAGMENT
+from raftkv.client import Alarm
 from raftkv.mvcc import REVISIONS, LmdbBackend
-from raftkv.pb import rpc_pb2
 from raftkv.replica.corruption import divergent, majority
 from tests.support.membership import FAST, add, served, wait_until
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
@@ -34,16 +33,16 @@ def write(three: Cluster) -> None:
     with three.client() as client:
         for number in range(10):
             client.put(f"key{number}", "value")
-        assert not client.call(ALARM, rpc_pb2.AlarmRequest()).alarms
+        assert not client.admin.alarms()
 
 
 def flush(member: Process) -> int:
     """Write all changes of a member to its disk, and return its ID."""
     with member.client() as client:
-        while client.status().header.revision < 11:
+        while client.admin.status().revision < 11:
             time.sleep(0.02)
-        client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
-        return client.status().header.member_id
+        client.admin.defragment()
+        return client.admin.status().member_id
 
 
 def change(member: Process) -> None:
@@ -64,13 +63,13 @@ def _write(backend: LmdbBackend) -> None:
     backend.end_flush(flush)
 
 
-def wait_alarms(three: Cluster) -> list[tuple[int, int]]:
+def wait_alarms(three: Cluster) -> list[Alarm]:
     deadline = time.monotonic() + START_SECONDS
     with three.client() as client:
-        while not (alarms := client.call(ALARM, rpc_pb2.AlarmRequest()).alarms):
+        while not (alarms := client.admin.alarms()):
             assert time.monotonic() < deadline, [member.log() for member in three.members]
             time.sleep(0.1)
-    return [(one.memberID, one.alarm) for one in alarms]
+    return alarms
 
 
 @pytest.mark.parametrize("flags", [PERIODIC_CHECK, INITIAL_CHECK])
@@ -83,7 +82,7 @@ def test_a_changed_record_raises_an_alarm_for_its_member(tmp_path: Path, flags: 
         change(victim)
         victim.start()
         three.wait_ready(victim)
-        assert wait_alarms(three) == [(victim_id, rpc_pb2.CORRUPT)]
+        assert wait_alarms(three) == [Alarm(victim_id, "CORRUPT")]
 
 
 def test_a_corrupt_learner_raises_an_alarm(tmp_path: Path) -> None:
@@ -96,7 +95,7 @@ def test_a_corrupt_learner_raises_an_alarm(tmp_path: Path) -> None:
         learner.stop()
         change(learner)
         learner.start()
-        assert wait_alarms(one) == [(learner_id, rpc_pb2.CORRUPT)]
+        assert wait_alarms(one) == [Alarm(learner_id, "CORRUPT")]
 
 
 def test_an_alarm_names_only_the_corrupt_member_if_all_start_together(tmp_path: Path) -> None:
@@ -106,7 +105,7 @@ def test_an_alarm_names_only_the_corrupt_member_if_all_start_together(tmp_path: 
         three.kill()
         change(three.members[1])
         three.start()
-        assert wait_alarms(three) == [(ids[1], rpc_pb2.CORRUPT)]
+        assert wait_alarms(three) == [Alarm(ids[1], "CORRUPT")]
 
 
 def test_equal_members_raise_no_alarm_when_they_start(tmp_path: Path) -> None:
@@ -120,5 +119,5 @@ def test_equal_members_raise_no_alarm_when_they_start(tmp_path: Path) -> None:
         follower.start()
         wait_log(follower, COMPARED, 2)
         with three.client() as client:
-            assert not client.call(ALARM, rpc_pb2.AlarmRequest()).alarms
+            assert not client.admin.alarms()
             client.put("all", "well")

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, ClientError
-from raftkv.client.requests import DEFRAGMENT, DOWNGRADE, HASH_KV
+from raftkv.client.rpcs import DEFRAGMENT, DOWNGRADE
 from raftkv.pb import rpc_pb2
 from tests.cluster.agreement import check_agreement, check_writes
 from tests.support.etcd_programs import missing
@@ -30,17 +30,17 @@ def test_defragmentation_frees_space_and_keeps_writes_made_during_it(tmp_path: P
     with cluster(tmp_path, 1) as one, one.client() as client:
         for number in range(600):
             client.put(f"key{number % 3}", bytes([number % 256]) * 20_000)
-        last = client.put("kept", random.Random(0).randbytes(1_000_000)).header.revision
-        client.compact(last, physical=True)
-        client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
-        full = client.status().dbSize
+        last = client.put("kept", random.Random(0).randbytes(1_000_000))
+        client.admin.compact(last, physical=True)
+        client.admin.defragment()
+        full = client.admin.status().db_size
         stop, written, put_during_copy = threading.Event(), [], threading.Event()
 
         def write() -> None:
             with one.client() as writer:
                 while not stop.is_set():
                     copies = unfinished_copies(one.members[0])
-                    written.append(writer.put("busy", f"{len(written)}").header.revision)
+                    written.append(writer.put("busy", f"{len(written)}"))
                     if copies & unfinished_copies(one.members[0]):
                         put_during_copy.set()
 
@@ -52,7 +52,7 @@ def test_defragmentation_frees_space_and_keeps_writes_made_during_it(tmp_path: P
             deadline = time.monotonic() + START_SECONDS
             while not put_during_copy.is_set():
                 assert time.monotonic() < deadline, f"none of the {len(written)} puts was acknowledged during a copy"
-                client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+                client.admin.defragment()
             done = subprocess.run(
                 [*RAFTCTL, "--command-timeout", "60s", "--endpoints", one.endpoints, "defrag"],
                 capture_output=True,
@@ -73,15 +73,15 @@ def test_defragmentation_frees_space_and_keeps_writes_made_during_it(tmp_path: P
         size = (one.members[0].data / "member/store" / "data.mdb").stat().st_size
         assert size < 3_000_000, (size, full)
         assert list((one.members[0].data / "member/snapshot.sending").iterdir()) == []
-        before = client.call(HASH_KV, rpc_pb2.HashKVRequest(revision=written[-1]))
+        before = client.admin.hash_keys(revision=written[-1])
         one.members[0].kill()
         one.members[0].start()
         one.wait_ready(one.members[0])
-        after = client.call(HASH_KV, rpc_pb2.HashKVRequest(revision=written[-1]))
+        after = client.admin.hash_keys(revision=written[-1])
         assert (after.hash, after.compact_revision) == (before.hash, before.compact_revision)
         found = client.get("busy")
         assert found is not None
-        assert found.mod_revision == written[-1]
+        assert found.revision == written[-1]
 
 
 def unfinished_copies(member: Process) -> set[str]:
@@ -111,30 +111,30 @@ def test_a_member_killed_at_each_step_restarts_with_the_same_state(tmp_path: Pat
         with one.client() as client:
             for number in range(60):
                 client.put(f"key{number % 3}", bytes([number]) * 20_000)
-            lease = client.lease_grant(600).ID
+            lease = client.lease(600).id
             client.put("leased", "x", lease=lease)
-            client.compact(40, physical=True)
-            before = client.call(HASH_KV, rpc_pb2.HashKVRequest())
-            applied = client.status().raftAppliedIndex
+            client.admin.compact(40, physical=True)
+            before = client.admin.hash_keys()
+            applied = client.admin.status().raft_applied_index
         member.kill()
         start_with_failpoint(one, STEPS[0])
         for step, following in zip(STEPS, (*STEPS[1:], None), strict=True):
             with Client(one.endpoints, timeout=20.0) as client, pytest.raises(ClientError):
-                client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+                client.admin.defragment(timeout=20.0)
             assert member.wait() == -signal.SIGKILL, step
             start_with_failpoint(one, following)
             assert leftovers(member) == [], step
             with one.client() as client:
-                after = client.call(HASH_KV, rpc_pb2.HashKVRequest())
+                after = client.admin.hash_keys()
                 assert (after.hash, after.compact_revision) == (before.hash, before.compact_revision), step
                 # Entries that were applied before are not applied again: the revision is unchanged.
-                assert after.header.revision == before.header.revision, step
-                assert client.status().raftAppliedIndex >= applied, step
-                assert [kv.key for kv in client.range("", prefix=True).kvs] == [b"key0", b"key1", b"key2", b"leased"]
+                assert after.revision == before.revision, step
+                assert client.admin.status().raft_applied_index >= applied, step
+                assert list(client.keys()) == ["key0", "key1", "key2", "leased"]
         with one.client() as client:
-            client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
-            assert client.lease_revoke(lease)
-            assert client.put("more", "x").header.revision == before.header.revision + 2
+            client.admin.defragment()
+            client.revoke_lease(lease)
+            assert client.put("more", "x") == before.revision + 2
 
 
 def test_a_member_killed_during_defragmentation_loses_nothing(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ def test_a_member_killed_during_defragmentation_loses_nothing(tmp_path: Path) ->
 
 
 def defragment_repeatedly(member: Process) -> None:
-    with Client(member.endpoint, timeout=20.0) as client, contextlib.suppress(ClientError):
+    with Client(member.endpoint, timeout=20.0, dial_timeout=2.0) as client, contextlib.suppress(ClientError):
         while True:
             client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client, ClientError
-from raftkv.client.requests import ALARM, DEFRAGMENT, HASH_KV
+from raftkv.client import Alarm, Client, ClientError
+from raftkv.client.rpcs import ALARM
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
@@ -66,7 +66,7 @@ def put_until_refused(client: Client, prefix: str) -> dict[str, int]:
     while time.monotonic() < deadline:
         key = f"{prefix}{len(written):04}"
         try:
-            written[key] = client.put(key, VALUE).header.revision
+            written[key] = client.put(key, VALUE)
         except ClientError as error:
             assert (error.code, error.message) == NO_SPACE
             return written
@@ -76,14 +76,10 @@ def put_until_refused(client: Client, prefix: str) -> dict[str, int]:
 def check(client: Client, written: dict[str, int]) -> None:
     """Check that acknowledged puts are present with their revisions and values."""
     for prefix in {key[0] for key in written}:
-        found = {kv.key.decode(): kv for kv in client.range(prefix, prefix=True).kvs}
+        found = {item.key: item for item in client.range(prefix=prefix).items}
         for key, revision in written.items():
             if key[0] == prefix:
-                assert (found[key].mod_revision, found[key].value) == (revision, VALUE)
-
-
-def alarms(client: Client) -> list[tuple[int, int]]:
-    return [(one.memberID, one.alarm) for one in client.call(ALARM, rpc_pb2.AlarmRequest()).alarms]
+                assert (found[key].revision, found[key].value) == (revision, VALUE)
 
 
 def disarm(client: Client, member_id: int) -> None:
@@ -100,68 +96,70 @@ def restart(running: Cluster, member: Process) -> None:
 def test_a_nearly_full_disk_raises_the_alarm_and_space_can_be_freed(disk: Path) -> None:
     with cluster(disk, 1) as one, one.client() as client:
         (member,) = one.members
-        member_id = client.status().header.member_id
+        member_id = client.admin.status().member_id
         fill(disk, 80 << 20)
         written = put_until_refused(client, "k")
         assert len(written) > 20
-        assert alarms(client) == [(member_id, rpc_pb2.NOSPACE)]
+        assert client.admin.alarms() == [Alarm(member_id, "NOSPACE")]
         # Reads, deletions and compaction are served, also after a crash.
         restart(one, member)
         check(client, written)
         deleted, _ = sorted(written.popitem() for _ in range(2))
-        last = client.delete(deleted[0]).header.revision
-        client.compact(last, physical=True)
+        assert client.delete(deleted[0]) == 1
+        client.admin.compact(client.admin.status().revision, physical=True)
         with pytest.raises(ClientError) as refused:
             client.put("k", "more")
         assert (refused.value.code, refused.value.message) == NO_SPACE
         # The alarm is raised again while there is no space.
         disarm(client, member_id)
         deadline = time.monotonic() + START_SECONDS
-        while not alarms(client):
+        while not client.admin.alarms():
             assert time.monotonic() < deadline
             time.sleep(0.05)
         (disk / "ballast").unlink()
-        client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+        client.admin.defragment()
         disarm(client, member_id)
-        written["more"] = client.put("more", VALUE).header.revision
+        written["more"] = client.put("more", VALUE)
         check(client, written)
-        before = client.call(HASH_KV, rpc_pb2.HashKVRequest())
+        before = client.admin.hash_keys()
         restart(one, member)
-        after = client.call(HASH_KV, rpc_pb2.HashKVRequest())
-        assert (after.hash, after.header.revision) == (before.hash, before.header.revision)
+        after = client.admin.hash_keys()
+        assert (after.hash, after.revision) == (before.hash, before.revision)
 
 
-def test_no_acknowledged_write_is_lost_if_the_disk_becomes_completely_full_during_writes(disk: Path) -> None:
+def test_no_acknowledged_write_is_lost_if_the_disk_becomes_completely_full_during_writes(
+    disk: Path, tmp_path: Path
+) -> None:
     with cluster(disk, 1) as one, one.client() as client:
         (member,) = one.members
-        member_id = client.status().header.member_id
-        written = {key: client.put(key, VALUE).header.revision for key in (f"a{number:04}" for number in range(50))}
+        member_id = client.admin.status().member_id
+        written = {key: client.put(key, VALUE) for key in (f"a{number:04}" for number in range(50))}
         # During the puts, changes that are not flushed to the store yet will find no space. The space for the log is
         # already allocated.
         with ThreadPoolExecutor(1) as pool:
             putting = pool.submit(put_until_refused, client, "b")
-            while client.range("b", prefix=True, count_only=True).count < 5:
+            while client.count("b") < 5:
                 assert not putting.done()
             member.pause()
             fill(disk, 0)
             member.signal(signal.SIGCONT)
             written |= putting.result()
         wait_log(member, "cannot write the store")
-        assert alarms(client) == [(member_id, rpc_pb2.NOSPACE)]
+        assert client.admin.alarms() == [Alarm(member_id, "NOSPACE")]
         check(client, written)
         with pytest.raises(ClientError) as refused:
-            client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+            client.admin.defragment()
         assert (refused.value.code, refused.value.message) == NO_SPACE
         restart(one, member)
         check(client, written)
         with pytest.raises(ClientError, match=r"No space left|database space exceeded"):
-            list(client.snapshot())
+            client.admin.save_snapshot(tmp_path / "s.db")
         assert not [name for _, _, names in os.walk(member.data / "member/snapshot.sending") for name in names]
         (disk / "ballast").unlink()
-        assert sum(len(piece.blob) for piece in client.snapshot()) > 50 * len(VALUE)
+        assert client.admin.save_snapshot(tmp_path / "s.db").size > 50 * len(VALUE)
         disarm(client, member_id)
-        written["c"] = client.put("c", VALUE).header.revision
-        client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+        written["c"] = client.put("c", VALUE)
+        client.admin.defragment()
         restart(one, member)
         check(client, written)
 
@@ -173,14 +171,14 @@ def test_a_nearly_full_disk_of_a_follower_raises_an_alarm_and_all_members_reject
     with cluster(tmp_path, 3) as three:
         follower = three.members[1]
         with follower.client() as client:
-            member_id = client.status().header.member_id
+            member_id = client.admin.status().member_id
         with three.client(follower) as client:
             fill(disk, 20 << 20)
             written = put_until_refused(client, "k")
-            assert alarms(client) == [(member_id, rpc_pb2.NOSPACE)]
+            assert client.admin.alarms() == [Alarm(member_id, "NOSPACE")]
             (disk / "ballast").unlink()
             disarm(client, member_id)
-            written["more"] = client.put("more", VALUE).header.revision
+            written["more"] = client.put("more", VALUE)
             check(client, written)
         with follower.client() as client:
             check(client, written)

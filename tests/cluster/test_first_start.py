@@ -54,7 +54,7 @@ def test_a_member_can_start_for_the_first_time_after_the_others_served_writes(ne
     early[0].start()
     new_three.wait_ready(late)
     with late.client() as client:
-        assert client.range("key-", prefix=True).count == 100
+        assert client.range(prefix="key-").count == 100
 
 
 def test_a_member_that_lost_its_data_does_not_start(three: Cluster) -> None:
@@ -301,4 +301,4 @@ def test_the_first_election_does_not_wait_for_the_election_timeout(tmp_path: Pat
         leader = three.leader(timeout=45.0)
         three.wait_ready()
         assert leader.id == min(member.id for member in three.members)
-        assert leader.status().raftTerm == 1
+        assert leader.status().raft_term == 1

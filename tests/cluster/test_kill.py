@@ -120,5 +120,5 @@ def test_a_killed_member_catches_up_after_a_restart(three: Cluster) -> None:
     follower.start()
     three.wait_ready(follower)
     with follower.client() as client:
-        response = client.range("key-", prefix=True)
+        response = client.range(prefix="key-")
     assert response.count == 300

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import signal
 import statistics
-import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.client import AsyncClient, Client, ClientError, Lease
+from raftkv.client import AsyncClient, Client, ClientError, LeaseLost, Put, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
 from raftkv.testing import until
@@ -58,12 +57,11 @@ def check_everywhere(three: Cluster, key: str, lease_id: int) -> None:
             kv = client.get(key)
             assert kv is not None, f"{key} is gone on {member.name}"
             assert kv.lease == lease_id
-            assert client.lease_time_to_live(lease_id, keys=True).keys == [key.encode()]
+            assert client.lease_info(lease_id, keys=True).keys == [key]
 
 
 def test_a_leader_paused_for_longer_than_a_lease_does_not_expire_it(three: Cluster) -> None:
-    lost: list[Lease] = []
-    with Client(three.endpoints, timeout=10.0) as client, client.lease(TTL, on_lost=lost.append) as lease:
+    with Client(three.endpoints, timeout=10.0) as client, client.lease(TTL) as lease:
         client.put("kept", "v", lease=lease.id)
         paused = three.leader()
         paused.pause()
@@ -71,8 +69,8 @@ def test_a_leader_paused_for_longer_than_a_lease_does_not_expire_it(three: Clust
             # Meanwhile, a lease that is granted by the new leader and not kept alive must expire.
             with three.client() as others:
                 requested_at = time.monotonic()
-                granted = others.lease_grant(SHORT)
-                others.put("expiring", "v", lease=granted.ID)
+                granted = others.lease(SHORT)
+                others.put("expiring", "v", lease=granted.id)
                 gone = wait_gone(others, "expiring", SHORT + LATE_SECONDS)
                 assert gone - requested_at >= SHORT
                 assert not lease.wait_lost(max(0.0, requested_at + TTL + 2.0 - time.monotonic()))
@@ -82,7 +80,7 @@ def test_a_leader_paused_for_longer_than_a_lease_does_not_expire_it(three: Clust
         assert not lease.wait_lost(2.5)
         lease.check()
         check_everywhere(three, "kept", lease.id)
-        assert not lost
+        assert not lease.lost
     with three.client() as client:
         assert client.get("kept") is None
 
@@ -91,14 +89,14 @@ def test_a_leader_without_a_majority_neither_renews_nor_expires_leases(three: Cl
     leader = three.leader()
     followers = [member for member in three.members if member is not leader]
     with leader.client() as client, leader.client(timeout=3.0) as client_with_timeout:
-        lease = client.lease_grant(SHORT)
-        client.put("expiring", "v", lease=lease.ID)
+        lease = client.lease(SHORT)
+        client.put("expiring", "v", lease=lease.id)
         for member in followers:
             member.pause()
         stopped = time.monotonic()
         try:
             with pytest.raises(ClientError):
-                client_with_timeout.lease_keep_alive_once(lease.ID)
+                client_with_timeout.renew_lease(lease.id)
             while time.monotonic() < stopped + SHORT + 2.5:
                 assert client.get("expiring", serializable=True) is not None
                 time.sleep(0.2)
@@ -118,9 +116,9 @@ def test_a_lease_expires_within_two_seconds_of_its_ttl_under_a_stable_leader(thr
     late: list[float] = []
     with Client(three.endpoints, timeout=10.0) as client:
         for _ in range(7):
-            lease = client.lease_grant(SHORT)
+            lease = client.lease(SHORT)
             granted = time.monotonic()
-            client.put("expiring", "v", lease=lease.ID)
+            client.put("expiring", "v", lease=lease.id)
             late.append(wait_gone(client, "expiring", SHORT + LATE_SECONDS) - granted - SHORT)
     assert statistics.median(late) <= 2, f"late by {late} seconds"
 
@@ -129,10 +127,10 @@ def test_a_lease_can_be_renewed_on_every_member_immediately_after_its_grant(thre
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(member.client()) for member in three.members]
         for number in range(30):
-            granted = clients[number % 3].lease_grant(60)
+            granted = clients[number % 3].lease(60)
             for client in clients:
-                assert client.lease_keep_alive_once(granted.ID).TTL == 60
-            clients[0].lease_revoke(granted.ID)
+                assert client.renew_lease(granted.id) == 60
+            clients[0].revoke_lease(granted.id)
 
 
 @pytest.mark.parametrize("ended", [True, False])
@@ -140,7 +138,7 @@ def test_renewals_of_a_stream_are_answered_in_order_before_the_error_that_ends_i
     """The same applies if everything arrives together, with or without the end of the requests, at the leader and at
     followers."""
     with three.members[0].client() as client:
-        leases = [client.lease_grant(ttl).ID for ttl in (60, 70)]
+        leases = [client.lease(ttl).id for ttl in (60, 70)]
 
     requested = [*leases, 5, *leases]
     messages = [message(rpc_pb2.LeaseKeepAliveRequest(ID=lease).SerializeToString()) for lease in requested]
@@ -158,7 +156,7 @@ def test_renewals_of_a_stream_are_answered_in_order_before_the_error_that_ends_i
         asyncio.run(renewed(member))
     with three.members[0].client() as client:
         for lease in leases:
-            client.lease_revoke(lease)
+            client.revoke_lease(lease)
 
 
 def keep_alive_through_kills(three: Cluster, kills: int) -> None:
@@ -189,8 +187,8 @@ def test_a_lease_that_is_kept_alive_survives_ten_kills_of_the_leader(three: Clus
 def test_a_lease_expires_after_its_ttl_although_the_leader_changes(three: Cluster) -> None:
     with Client(three.endpoints, timeout=15.0) as client:
         requested_at = time.monotonic()
-        lease = client.lease_grant(5)
-        client.put("expiring", "v", lease=lease.ID)
+        lease = client.lease(5)
+        client.put("expiring", "v", lease=lease.id)
         for _ in range(3):
             leader = three.leader()
             leader.kill()
@@ -198,29 +196,29 @@ def test_a_lease_expires_after_its_ttl_although_the_leader_changes(three: Cluste
             three.wait_ready(leader)
         gone = wait_gone(client, "expiring", 5 + LATE_SECONDS)
         assert gone - requested_at >= 5
-        assert client.lease_time_to_live(lease.ID).TTL == -1
-        assert not client.leases().leases
+        assert client.lease_info(lease.id) is None
+        assert not client.lease_ids()
 
 
 def test_leases_survive_a_kill_of_all_members(three: Cluster) -> None:
     with three.client() as client:
-        lease = client.lease_grant(600)
-        short = client.lease_grant(SHORT)
-        client.put("kept", "v", lease=lease.ID)
-        client.put("expiring", "v", lease=short.ID)
+        lease = client.lease(600)
+        short = client.lease(SHORT)
+        client.put("kept", "v", lease=lease.id)
+        client.put("expiring", "v", lease=short.id)
         three.kill()
         restarted = time.monotonic()
         three.start()
-        check_everywhere(three, "kept", lease.ID)
-        left = client.lease_time_to_live(lease.ID)
+        check_everywhere(three, "kept", lease.id)
+        left = client.lease_info(lease.id)
         running_seconds = time.monotonic() - restarted
-        assert (left.grantedTTL, 599 - running_seconds < left.TTL <= 602) == (600, True)
+        assert (left.ttl, 599 - running_seconds < left.remaining <= 602) == (600, True)
         # The remaining TTL is unknown, so the lease gets its full TTL again.
         gone = wait_gone(client, "expiring", SHORT + LATE_SECONDS)
         assert gone - restarted >= SHORT
         with pytest.raises(ClientError, match="lease not found"):
-            client.lease_keep_alive_once(short.ID)
-        client.lease_revoke(lease.ID)
+            client.renew_lease(short.id)
+        client.revoke_lease(lease.id)
 
 
 async def _fill(endpoints: str, leases: int, keys: int, ttl: int) -> None:
@@ -231,12 +229,8 @@ async def _fill(endpoints: str, leases: int, keys: int, ttl: int) -> None:
 
         async def work() -> None:
             for lease_id in rest:
-                await client.lease_grant(round(end - time.monotonic()), lease_id)
-                request = rpc_pb2.TxnRequest()
-                for number in range(keys):
-                    put = request.success.add().request_put
-                    put.key, put.lease = b"%07d/%d" % (lease_id, number), lease_id
-                await client.txn(request)
+                await client.lease(round(end - time.monotonic()), lease_id=lease_id)
+                await client.txn(then=[Put(f"{lease_id:07}/{number}", "", lease=lease_id) for number in range(keys)])
 
         await asyncio.gather(*(work() for _ in range(100)))
 
@@ -248,36 +242,36 @@ def expire_together(three: Cluster, leases: int, *, ttl: int, limit: float) -> N
         started = time.monotonic()
         asyncio.run(_fill(leader.endpoint, leases, 10, ttl))
         filled = time.monotonic() - started
-        term = client.status(leader.endpoint).raftTerm
-        assert client.range("", prefix=True, count_only=True).count == leases * 10
+        term = client.admin.status(leader.endpoint).raft_term
+        assert client.count() == leases * 10
         deadline = time.monotonic() + ttl + limit
         first = 0.0
-        while (count := client.range("", prefix=True, count_only=True).count) and time.monotonic() < deadline:
+        while (count := client.count()) and time.monotonic() < deadline:
             if count < leases * 10 and not first:
                 first = time.monotonic()
             time.sleep(0.05)
         took = time.monotonic() - first
         assert not count
-        assert client.status(leader.endpoint).raftTerm == term, "there was an election"
-        assert not client.leases().leases
+        assert client.admin.status(leader.endpoint).raft_term == term, "there was an election"
+        assert not client.lease_ids()
         print(f"{leases} leases of 10 keys: granted in {filled:.1f} s, expired in {took:.1f} s")
 
 
 def test_many_leases_expire_together_each_in_one_revision(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as one, one.client() as client:
-        first, attached = client.status().header.revision, 0
+        first, attached = client.admin.status().revision, 0
         end = time.monotonic() + SHORT
         for _ in range(200):
-            lease_id = client.lease_grant(max(1, round(end - time.monotonic()))).ID
-            puts = [rpc_pb2.PutRequest(key=b"%d/%d" % (lease_id, number), lease=lease_id) for number in range(10)]
+            lease_id = client.lease(max(1, round(end - time.monotonic()))).id
+            puts = [Put(f"{lease_id}/{number}", "", lease=lease_id) for number in range(10)]
             # A stall of the machine may outlast the lease.
             with contextlib.suppress(errors.LeaseNotFound):
-                client.txn(rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put) for put in puts]))
+                client.txn(then=puts)
                 attached += 1
-        until(lambda: not client.leases().leases, "all leases have expired")
-        left = client.range("", prefix=True, count_only=True)
+        until(lambda: not client.lease_ids(), "all leases have expired")
+        left = client.range(prefix="")
         assert attached
-        assert (left.count, left.header.revision) == (0, first + 2 * attached)
+        assert (left.count, left.revision) == (0, first + 2 * attached)
 
 
 SAMPLE = 1000
@@ -293,23 +287,19 @@ def test_100000_leases_that_expire_together_cause_no_election(three: Cluster) ->
     seconds = (time.monotonic() - started) * 100_000 / SAMPLE
     with Client(leader.endpoint, timeout=30.0) as client:
         for lease_id in range(1, SAMPLE + 1):
-            client.lease_revoke(lease_id)
+            client.revoke_lease(lease_id)
     expire_together(three, 100_000, ttl=60 + round(2 * seconds), limit=1800)
 
 
 async def _attach(endpoints: str, lease_id: int, keys: int) -> None:
     """Attach keys to one lease with concurrent requests."""
     async with AsyncClient(endpoints, timeout=60.0) as client:
-        await client.lease_grant(3600, lease_id)
+        await client.lease(3600, lease_id=lease_id)
         rest = iter(range(0, keys, 100))
 
         async def work() -> None:
             for first in rest:
-                request = rpc_pb2.TxnRequest()
-                for number in range(first, first + 100):
-                    put = request.success.add().request_put
-                    put.key, put.lease = b"%07d" % number, lease_id
-                await client.txn(request)
+                await client.txn(then=[Put(f"{number:07}", "", lease=lease_id) for number in range(first, first + 100)])
 
         await asyncio.gather(*(work() for _ in range(20)))
 
@@ -320,19 +310,18 @@ def revoke_at_once(three: Cluster, keys: int) -> None:
     leader = three.leader()
     with three.client() as client:
         asyncio.run(_attach(leader.endpoint, 7, keys))
-        before = client.status(leader.endpoint)
-        assert client.range("", prefix=True, count_only=True).count == keys
-        with client.watch("", prefix=True, prev_kv=True) as watch:
-            watch.ready()
+        before = client.admin.status(leader.endpoint)
+        assert client.count() == keys
+        with client.watch(prefix="", previous=True) as watch:
             started = time.monotonic()
-            revision = client.lease_revoke(7).header.revision
+            revision = client.call(rpcs.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=7)).header.revision
             took = time.monotonic() - started
-            events = next(watch).events
-            assert {event.kv.mod_revision for event in events} == {revision}
+            events = watch.next_batch().events
+            assert {event.revision for event in events} == {revision}
             assert len(events) == keys
-        assert not client.range("", prefix=True, count_only=True).count
+        assert not client.count()
         for member in three.members:
-            assert client.status(member.endpoint).raftTerm == before.raftTerm, "there was an election"
+            assert client.admin.status(member.endpoint).raft_term == before.raft_term, "there was an election"
         print(f"a lease of {keys} keys: revoked in {took:.2f} s")
 
 
@@ -348,12 +337,10 @@ def test_a_lease_of_100000_keys_is_revoked_in_one_revision_and_without_an_electi
 
 
 def test_a_client_learns_that_its_lease_was_revoked(three: Cluster) -> None:
-    notified = threading.Event()
-    with Client(three.endpoints, timeout=10.0) as client, client.lease(3, on_lost=lambda _: notified.set()) as lease:
-        client.lease_revoke(lease.id)
+    with Client(three.endpoints, timeout=10.0) as client, client.lease(3) as lease:
+        client.revoke_lease(lease.id)
         assert lease.wait_lost(LATE_SECONDS)
-        assert notified.wait(LATE_SECONDS)
-        with pytest.raises(ClientError, match="is lost"):
+        with pytest.raises(LeaseLost, match="is lost"):
             lease.check()
 
 

@@ -79,7 +79,7 @@ def test_json_is_limited_like_grpc(member: Process) -> None:
 
 def test_each_request_of_a_stream_counts_towards_the_rate_limit(member: Process) -> None:
     with client_of(member, "root") as root:
-        lease = root.lease_grant(1000).ID
+        lease = root.lease(1000).id
     renewal = pb.LeaseKeepAliveRequest(ID=lease).SerializeToString()
     answers = 0
     with grpc.insecure_channel(member.endpoint) as channel:
@@ -165,7 +165,7 @@ def test_flags_limit_open_streams_and_the_memory_of_watchers(tmp_path: Path) -> 
             assert error.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED  # type: ignore[attr-defined]
             # Some streams for renewals are allowed above the limit, and unary calls are served.
             with Client(member.endpoint) as client:
-                lease = client.lease_grant(1000).ID
+                lease = client.lease(1000).id
             assert next(renew(iter([pb.LeaseKeepAliveRequest(ID=lease).SerializeToString()]), timeout=60))
         deadline = time.monotonic() + START_SECONDS
         while gauge(member, "raftkv_client_streams") or gauge(member, "raftkv_watch_bytes"):
@@ -208,9 +208,8 @@ def test_locks_work_and_clients_get_an_error_while_watchers_use_all_their_memory
     ):
         [member] = running.members
         with client.watch("k") as watch, grpc.insecure_channel(member.endpoint) as channel:
-            watch.ready()
-            with pytest.raises(Refused, match="max-watch-bytes") as caught, client.watch("more") as more:
-                more.ready()
+            with pytest.raises(Refused, match="max-watch-bytes") as caught:
+                client.watch("more")
             assert caught.value.code is Code.RESOURCE_EXHAUSTED
             assert gauge(member, "raftkv_refused_calls_total") == 1
             await_line(audit, of("Watch", stage="message", code="ResourceExhausted"))
@@ -219,10 +218,10 @@ def test_locks_work_and_clients_get_an_error_while_watchers_use_all_their_memory
             keys = []
             waiting = []
             for number in range(2):
-                request = v3lock_pb2.LockRequest(name=b"n", lease=client.lease_grant(1000).ID)
+                request = v3lock_pb2.LockRequest(name=b"n", lease=client.lease(1000).id)
                 waiting.append(lock.future(request, timeout=120))
                 deadline = time.monotonic() + START_SECONDS
-                while len(keys := client.range("n/", prefix=True).kvs) <= number:
+                while len(keys := client.range(prefix="n/").items) <= number:
                     assert time.monotonic() < deadline
                     time.sleep(0.05)
             with urllib.request.urlopen(f"http://{member.endpoint}/health", timeout=60) as answer:
@@ -232,7 +231,7 @@ def test_locks_work_and_clients_get_an_error_while_watchers_use_all_their_memory
             client.delete(min(keys, key=lambda kv: kv.create_revision).key)
             waiting[1].result()
             client.put("k", "sent")
-            assert next(watch).events[0].kv.value == b"sent"
+            assert next(watch).value == b"sent"
 
 
 def responses_to_pings(endpoint: str, count: int) -> bytes:

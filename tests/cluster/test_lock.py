@@ -13,8 +13,8 @@ import grpc
 import grpc.aio
 import pytest
 
-from raftkv.client import AsyncClient, ClientError, LeaseLost, Lock, OutcomeUnknown
-from raftkv.pb import rpc_pb2, v3lock_pb2
+from raftkv.client import AsyncClient, ClientError, HeldLock, Key, LockLost, OutcomeUnknown, Put
+from raftkv.pb import v3lock_pb2
 from tests.support.processes import Cluster, cluster
 
 TIMEOUT_SECONDS = 300.0
@@ -45,13 +45,10 @@ class Holder:
             self.held = False
 
 
-async def fenced_work(client: AsyncClient, key: bytes, token: int) -> None:
+async def fenced_work(client: AsyncClient, key: str | bytes, token: int) -> None:
     """Write a key, on condition that the caller's lock key still has this fencing token."""
-    request = rpc_pb2.TxnRequest()
-    request.compare.add(key=key, target=rpc_pb2.Compare.CREATE, create_revision=token)
-    request.success.add().request_put.CopyFrom(rpc_pb2.PutRequest(key=b"work", value=b"done"))
     with contextlib.suppress(OutcomeUnknown):
-        assert (await client.txn(request)).succeeded
+        assert await client.txn(when=[Key(key).create_revision == token], then=[Put("work", "done")])
     await asyncio.sleep(0.05)
 
 
@@ -147,7 +144,7 @@ def test_a_lock_of_etcdctl_is_never_held_twice(three: Cluster, tmp_path: Path) -
     assert len(lines) == 16
 
 
-def check_for(held: Lock, seconds: float) -> None:
+def check_for(held: HeldLock, seconds: float) -> None:
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         held.check()
@@ -155,16 +152,17 @@ def check_for(held: Lock, seconds: float) -> None:
 
 
 def test_a_lock_has_a_timeout_and_reports_its_loss(three: Cluster) -> None:
-    with three.client() as first, three.client() as second, first.lock("waited", ttl=6) as held:
+    with three.client() as first, three.client() as second:
+        held = first.lock("waited", ttl=6).acquire()
         with pytest.raises(TimeoutError), second.lock("waited", timeout=0.5):
             raise AssertionError("the lock is held twice")
-        assert second.range("waited/", prefix=True).count == 1
+        assert second.range(prefix="waited/").count == 1
         kv = second.get(held.key)
         assert kv is not None
         assert kv.create_revision == held.token
         held.check()
-        second.lease_revoke(kv.lease)
+        second.revoke_lease(kv.lease)
         with second.lock("waited", timeout=TIMEOUT_SECONDS) as next_held:
             assert next_held.token > held.token
-        with pytest.raises(LeaseLost):
+        with pytest.raises(LockLost):
             check_for(held, seconds=TIMEOUT_SECONDS)

@@ -6,13 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import ClientError
-from raftkv.client.requests import HASH_KV, MOVE_LEADER, Rpc
+from raftkv.client import ClientError, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
 from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster
-
-HASH = Rpc("/etcdserverpb.Maintenance/Hash", rpc_pb2.HashRequest, rpc_pb2.HashResponse, read=True)
 
 
 @pytest.fixture(scope="module")
@@ -23,12 +20,12 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def member_id(member: Process) -> int:
     with member.client() as client:
-        return client.status().header.member_id
+        return client.admin.status().member_id
 
 
 def move(member: Process, target: int) -> None:
     with member.client() as client:
-        client.call(MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target))
+        client.admin.move_leader(target)
 
 
 def hashes(three: Cluster, revision: int) -> list[rpc_pb2.HashKVResponse]:
@@ -37,8 +34,8 @@ def hashes(three: Cluster, revision: int) -> list[rpc_pb2.HashKVResponse]:
     for member in three.members:
         with member.client() as client:
             client.get("a linearizable read waits until this member has applied all entries")
-            assert client.status().header.revision >= revision
-            found.append(client.call(HASH_KV, rpc_pb2.HashKVRequest(revision=revision)))
+            assert client.admin.status().revision >= revision
+            found.append(client.call(rpcs.HASH_KV, rpc_pb2.HashKVRequest(revision=revision)))
     return found
 
 
@@ -86,7 +83,7 @@ def test_status_has_all_fields_that_etcd_sets(three: Cluster) -> None:
     for member in three.members:
         with member.client() as client:
             client.get("status")
-            found = client.status()
+            found = client.call(rpcs.STATUS, rpc_pb2.StatusRequest())
         assert (found.version, found.storageVersion) == ("3.7.0", "3.7.0")
         assert (found.leader, found.isLearner) == (leader_id, False)
         assert found.raftIndex >= found.raftAppliedIndex > 0
@@ -119,7 +116,7 @@ def distinct_hashes(running: Cluster) -> set[int]:
     for member in running.members:
         with member.client() as client:
             client.get("a linearizable read waits until this member has applied all entries")
-            found.add(client.call(HASH, rpc_pb2.HashRequest()).hash)
+            found.add(client.admin.hash_store())
     return found
 
 
@@ -128,12 +125,12 @@ def test_hashkv_is_equal_on_all_members_after_compaction_and_restart(three: Clus
         for number in range(30):
             client.put(f"key{number % 5}", f"value{number}" * 50)
             if number % 10 == 9:
-                client.delete("key", prefix=True)
-        last = client.put("last", "one").header.revision
+                client.delete(prefix="key")
+        last = client.put("last", "one")
     for revision in (last - 20, last):
         assert len({answer.hash for answer in hashes(three, revision)}) == 1
     with three.client() as client:
-        client.compact(last - 10, physical=True)
+        client.admin.compact(last - 10, physical=True)
     follower = next(member for member in three.members if member is not three.leader())
     follower.kill()
     follower.start()
@@ -145,7 +142,7 @@ def test_hashkv_is_equal_on_all_members_after_compaction_and_restart(three: Clus
 
 def test_history_is_compacted_automatically(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, "--auto-compaction-retention=1s") as one, one.client() as client:
-        first = client.put("key", "old").header.revision
+        first = client.put("key", "old")
         client.put("key", "new")
         deadline = time.monotonic() + START_SECONDS
         while True:

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client, ClientError
+from raftkv.client import Client, ClientError, rpcs
+from raftkv.pb import rpc_pb2
 from raftkv.testing import until
 from raftkv.testing.process import reported_leader
 from raftkv.wal.dump import dump
@@ -40,11 +41,11 @@ def when_accepted(change: Callable[[], object], *temporary: str) -> None:
 
 def ids(client: Client) -> dict[str, int]:
     """Return the member IDs by name."""
-    return {member.name: member.ID for member in client.member_list(linearizable=True).members}
+    return {member.name: member.id for member in client.admin.members(linearizable=True)}
 
 
 def promote(client: Client, member: int) -> None:
-    when_accepted(lambda: client.member_promote(member), "in sync with leader", "not enough started")
+    when_accepted(lambda: client.admin.promote_member(member), "in sync with leader", "not enough started")
 
 
 def wait_voter(running: Cluster, member: Process) -> None:
@@ -64,18 +65,18 @@ def test_a_learner_is_added_and_promoted_and_the_leader_is_removed(stable: Clust
         learner, learner_id = add(stable, client, "m3", learner=True)
         with learner.client() as at_learner:
             wait_until(lambda: served(at_learner, 50), f"the learner is not ready\n{learner.log()}")
-            for refused in (at_learner.member_list, lambda: at_learner.put("a", "b"), lambda: at_learner.range("a")):
+            for refused in (at_learner.admin.members, lambda: at_learner.put("a", "b"), lambda: at_learner.range("a")):
                 with pytest.raises(ClientError, match="etcdserver: rpc not supported for learner"):
                     refused()
-            assert at_learner.status().isLearner
+            assert at_learner.admin.status().is_learner
         assert get(learner, "/readyz/non_learner") == (503, "[-]non_learner failed: not supported for learner\n\n")
         assert get(learner, "/livez") == (200, "ok\n")
         with pytest.raises(ClientError, match="etcdserver: too many learner members in cluster"):
-            client.member_add(["http://127.0.0.1:1"], learner=True)
+            client.admin.add_member(["http://127.0.0.1:1"], learner=True)
         promote(client, learner_id)
         wait_voter(stable, learner)
         with pytest.raises(ClientError, match="etcdserver: can only promote a learner member"):
-            client.member_promote(learner_id)
+            client.admin.promote_member(learner_id)
         # The promotion was counted by the leader at that time.
         counted = "".join(get(member, "/metrics")[1] for member in stable.members)
         assert "\netcd_server_learner_promote_successes 1\n" in counted
@@ -85,18 +86,18 @@ def test_a_learner_is_added_and_promoted_and_the_leader_is_removed(stable: Clust
     with stable.client() as client:
         assert removed.member_id not in ids(client).values()
         with pytest.raises(ClientError, match="etcdserver: member not found"):
-            client.member_remove(removed.member_id)
+            client.admin.remove_member(removed.member_id)
         removed.start()
         assert removed.wait() == 1
         assert "can no longer be used: add a new member" in removed.log()
-        assert client.range("key-", prefix=True).count == 50
+        assert client.range(prefix="key-").count == 50
 
 
 def remove_leader_after_transfer(running: Cluster) -> Process:
     """Remove the leader, check that it transfers leadership, and return it."""
     leader = running.leader()
     with running.client(leader) as client:
-        client.member_remove(leader.member_id)
+        client.admin.remove_member(leader.member_id)
     assert leader.wait() == 0
     assert leader.log().splitlines()[-1] == (
         f"raftkv: member {leader.member_id:x} has been permanently removed from the cluster; "
@@ -118,12 +119,12 @@ def test_all_three_members_are_replaced(three: Cluster) -> None:
             member, member_id = add(three, client, f"n{number}", learner=True)
             promote(client, member_id)
             wait_voter(three, member)
-            when_accepted(lambda name=replaced.name, c=client: c.member_remove(ids(c)[name]), "unhealthy")  # type: ignore[misc]
+            when_accepted(lambda name=replaced.name, c=client: c.admin.remove_member(ids(c)[name]), "unhealthy")  # type: ignore[misc]
         assert replaced.wait() == 0
         three.members.remove(replaced)
     with three.client() as client:
         assert sorted(ids(client)) == ["n0", "n1", "n2"]
-        assert client.range("key-", prefix=True).count == 3
+        assert client.range(prefix="key-").count == 3
     # The members restart with the configuration in their own data.
     for member in three.members:
         member.kill()
@@ -136,14 +137,14 @@ def test_all_three_members_are_replaced(three: Cluster) -> None:
 def test_a_member_removed_while_it_was_down_stops_after_its_restart(three: Cluster) -> None:
     removed = next(member for member in three.members if member is not three.leader())
     with removed.client() as client:
-        status = client.status()
+        status = client.admin.status()
     three.kill_and_disconnect(removed)
     with three.client() as client:
-        client.member_remove(status.header.member_id)
+        client.admin.remove_member(status.member_id)
     removed.start()
     assert removed.wait() == 0
     assert "permanently removed" in removed.log().splitlines()[-1]
-    assert terms_of_own_votes(removed) <= set(range(status.raftTerm + 1)), "the removed member campaigned"
+    assert terms_of_own_votes(removed) <= set(range(status.raft_term + 1)), "the removed member campaigned"
 
 
 def terms_of_own_votes(member: Process) -> set[int]:
@@ -157,7 +158,7 @@ def test_a_member_responds_to_the_call_that_removes_it(three: Cluster) -> None:
     follower = next(member for member in three.members if member is not three.leader())
     with follower.client() as client:
         own = ids(client)[follower.name]
-        answer = client.member_remove(own)
+        answer = client.call(rpcs.MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=own))
         assert own not in [member.ID for member in answer.members]
     assert follower.wait() == 0
 
@@ -169,12 +170,12 @@ def test_a_peer_url_is_updated_and_used(three: Cluster) -> None:
     with three.client(moved) as client:
         own = ids(client)[moved.name]
         with pytest.raises(ClientError, match="etcdserver: Peer URLs already exists"):
-            client.member_update(own, [next(member.peer_url for member in three.members if member is not moved)])
+            client.admin.update_member(own, [next(member.peer_url for member in three.members if member is not moved)])
         with pytest.raises(ClientError, match="etcdserver: given member URLs are invalid"):
-            client.member_update(own, ["nonsense"])
+            client.admin.update_member(own, ["nonsense"])
         with pytest.raises(ClientError, match="etcdserver: member not found"):
-            client.member_update(own + 1, ["http://127.0.0.1:1"])
-        client.member_update(own, [url])
+            client.admin.update_member(own + 1, ["http://127.0.0.1:1"])
+        client.admin.update_member(own, [url])
         moved.kill()
         moved.set_flag("--listen-peer-urls", url)
         moved.set_flag("--initial-advertise-peer-urls", url)
@@ -182,15 +183,15 @@ def test_a_peer_url_is_updated_and_used(three: Cluster) -> None:
         client.put("key", "after the change")
     three.wait_ready(moved)
     with moved.client() as client:
-        (found,) = [member for member in client.member_list().members if own == member.ID]
-        assert list(found.peerURLs) == [url]
+        (found,) = [member for member in client.admin.members() if own == member.id]
+        assert found.peer_urls == [url]
 
 
 def test_force_new_cluster_keeps_all_acknowledged_writes(three: Cluster, tmp_path: Path) -> None:
     with three.client() as client:
         for number in range(100):
             client.put(f"key-{number}", "v")
-        before = client.member_list()
+        cluster_id = client.admin.status().cluster_id
     for member in three.members:
         member.kill()
     survivor, *lost = three.members
@@ -198,10 +199,9 @@ def test_force_new_cluster_keeps_all_acknowledged_writes(three: Cluster, tmp_pat
     survivor.start()
     three.wait_ready(survivor)
     with survivor.client() as client:
-        assert client.range("key-", prefix=True).count == 100
-        after = client.member_list()
-        assert [member.name for member in after.members] == [survivor.name]
-        assert after.header.cluster_id == before.header.cluster_id
+        assert client.range(prefix="key-").count == 100
+        assert [member.name for member in client.admin.members()] == [survivor.name]
+        assert client.admin.status().cluster_id == cluster_id
         client.put("key-100", "v")
     # The lost members learn of their removal when they return, and do not disturb the survivor.
     lost[0].start()
@@ -215,10 +215,10 @@ def test_force_new_cluster_keeps_all_acknowledged_writes(three: Cluster, tmp_pat
     survivor.arguments.remove("--force-new-cluster")
     three.members[:] = [survivor]
     with survivor.client() as client:
-        assert client.range("key-", prefix=True).count == 101
+        assert client.range(prefix="key-").count == 101
         added, _ = add(three, client, "n1")
         three.wait_ready(added)
-        assert client.range("key-", prefix=True).count == 101
+        assert client.range(prefix="key-").count == 101
 
 
 def test_a_change_that_would_lose_the_majority_is_rejected(three: Cluster) -> None:
@@ -227,21 +227,21 @@ def test_a_change_that_would_lose_the_majority_is_rejected(three: Cluster) -> No
         down, other = (member for member in three.members if member is not leader)
         known = ids(client)
         with pytest.raises(ClientError, match="etcdserver: Peer URLs already exists"):
-            client.member_add([down.peer_url])
+            client.admin.add_member([down.peer_url])
         three.kill_and_disconnect(down)
         with leader.client() as at_leader:
             with pytest.raises(ClientError, match="etcdserver: unhealthy cluster"):
-                at_leader.member_add(["http://127.0.0.1:9"])
+                at_leader.admin.add_member(["http://127.0.0.1:9"])
             with pytest.raises(ClientError, match="etcdserver: unhealthy cluster"):
-                at_leader.member_remove(known[other.name])
+                at_leader.admin.remove_member(known[other.name])
             # The member that is down may be removed, but then no other change is allowed.
-            at_leader.member_remove(known[down.name])
-            answer = at_leader.member_add(["http://127.0.0.1:9"])
+            at_leader.admin.remove_member(known[down.name])
+            added = at_leader.admin.add_member(["http://127.0.0.1:9"])
             with pytest.raises(ClientError, match="re-configuration failed due to not enough started members"):
-                at_leader.member_add(["http://127.0.0.1:19"])
+                at_leader.admin.add_member(["http://127.0.0.1:19"])
             with pytest.raises(ClientError, match="re-configuration failed due to not enough started members"):
-                at_leader.member_remove(known[other.name])
-            at_leader.member_remove(answer.member.ID)
+                at_leader.admin.remove_member(known[other.name])
+            at_leader.admin.remove_member(added.id)
 
 
 def test_a_learner_is_added_while_a_member_is_down(three: Cluster) -> None:
@@ -250,21 +250,21 @@ def test_a_learner_is_added_while_a_member_is_down(three: Cluster) -> None:
     three.kill_and_disconnect(next(member for member in three.members if member is not leader))
     with leader.client() as client:
         with pytest.raises(ClientError, match="etcdserver: unhealthy cluster"):
-            client.member_add(["http://127.0.0.1:9"])
-        assert client.member_add(["http://127.0.0.1:9"], learner=True).member.isLearner
+            client.admin.add_member(["http://127.0.0.1:9"])
+        assert client.admin.add_member(["http://127.0.0.1:9"], learner=True).is_learner
 
 
 def test_a_single_member_can_grow_but_not_lose_its_last_voter(tmp_path: Path) -> None:
     with cluster(tmp_path, 1, *FAST, "--auto-promote-learners") as running, running.client() as client:
         own = ids(client)["m0"]
         with pytest.raises(ClientError, match="not enough started members"):
-            client.member_remove(own)
+            client.admin.remove_member(own)
         client.put("key-0", "v")
         learner, _ = add(running, client, "m1", learner=True)
-        wait_until(lambda: not any(m.isLearner for m in client.member_list().members), "the learner is never promoted")
+        wait_until(lambda: not any(m.is_learner for m in client.admin.members()), "the learner is never promoted")
         running.wait_ready(learner)
         promoted = ids(client)
-        client.member_remove(promoted["m1"])
+        client.admin.remove_member(promoted["m1"])
         assert learner.wait() == 0
         client.put("key-1", "v")
 
@@ -284,7 +284,7 @@ def test_a_new_member_gets_a_snapshot_if_the_log_is_compacted(tmp_path: Path) ->
         added.start()
         running.wait_ready(added)
         removed = next(member for member in running.members if member not in (added, running.leader()))
-        client.member_remove(ids(client)[removed.name])
+        client.admin.remove_member(ids(client)[removed.name])
         assert removed.wait() == 0
 
 
@@ -310,10 +310,10 @@ def test_a_new_member_does_not_start_if_it_was_not_added_or_lost_its_data(three:
 
 def test_a_learner_that_never_started_is_not_promoted(three: Cluster) -> None:
     with three.client() as client:
-        answer = client.member_add(["http://127.0.0.1:9"], learner=True)
+        added = client.admin.add_member(["http://127.0.0.1:9"], learner=True)
         with pytest.raises(ClientError, match="can only promote a learner member which is in sync with leader"):
-            client.member_promote(answer.member.ID)
-        client.member_remove(answer.member.ID)
+            client.admin.promote_member(added.id)
+        client.admin.remove_member(added.id)
 
 
 def test_a_learner_that_is_down_is_not_promoted(tmp_path: Path) -> None:
@@ -325,7 +325,7 @@ def test_a_learner_that_is_down_is_not_promoted(tmp_path: Path) -> None:
         wait_until(lambda: "m1" in ids(client), "the member does not publish its name")
         one.kill_and_disconnect(learner)
         with pytest.raises(ClientError, match="can only promote a learner member which is in sync with leader"):
-            client.member_promote(learner_id)
+            client.admin.promote_member(learner_id)
         client.put("key-1", "committed by one voter")
         learner.start()
         promote(client, learner_id)

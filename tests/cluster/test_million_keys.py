@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, OutcomeUnknown
-from raftkv.client.requests import RANGE
+from raftkv.client.rpcs import RANGE, txn_rpc
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.processes import cluster
 
@@ -35,10 +35,19 @@ def nested(ops: list[pb.RequestOp]) -> pb.RequestOp:
     return ops[0]
 
 
+def txn(client: Client, request: pb.TxnRequest) -> pb.TxnResponse:
+    return client.call(txn_rpc(request), request)
+
+
+def term_of(client: Client) -> int:
+    """Return the Raft term of a linearizable read."""
+    return client.call(RANGE, pb.RangeRequest(key=b"k")).header.raft_term
+
+
 def compare_and_put(client: Client) -> None:
     # All members compare at the same time. If they share a busy processor, that outlasts the timeout of a write.
     with contextlib.suppress(OutcomeUnknown):
-        client.txn(pb.TxnRequest(compare=[EXIST], success=[put(b"guarded")]))
+        txn(client, pb.TxnRequest(compare=[EXIST], success=[put(b"guarded")]))
     deadline = time.monotonic() + 120
     while not client.call(RANGE, pb.RangeRequest(key=b"guarded", serializable=True)).kvs:
         assert time.monotonic() < deadline
@@ -66,7 +75,7 @@ def test_no_read_of_a_million_keys_causes_an_election(tmp_path: Path) -> None:
         with running.client(timeout=60.0) as loader:
             for first in range(0, KEYS, KEYS_PER_TXN):
                 puts = [put(b"k/%07d" % number) for number in range(first, first + KEYS_PER_TXN)]
-                revision = loader.txn(pb.TxnRequest(success=[nested(puts)])).header.revision
+                revision = txn(loader, pb.TxnRequest(success=[nested(puts)])).header.revision
         leader = running.leader()
         deletes = [pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"d%d" % n)) for n in range(8192)]
         writes = pb.TxnRequest(success=[nested(deletes), nested([put(b"p%d" % n) for n in range(8192)])])
@@ -78,15 +87,15 @@ def test_no_read_of_a_million_keys_causes_an_election(tmp_path: Path) -> None:
                     pass
 
         with leader.client(timeout=600.0) as client, leader.client(timeout=60.0) as other:
-            term = other.range("k").header.raft_term
+            term = term_of(other)
             listing = pb.RequestOp(request_range=NEWEST)
             cases: dict[str, Callable[[], object]] = {
                 "nothing": lambda: time.sleep(3),
                 "newest key": lambda: client.call(RANGE, NEWEST),
-                "compare": lambda: client.txn(pb.TxnRequest(compare=[EXIST])),
+                "compare": lambda: txn(client, pb.TxnRequest(compare=[EXIST])),
                 "compare and put": lambda: compare_and_put(client),
-                "put and range": lambda: client.txn(pb.TxnRequest(success=[put(b"a"), listing])),
-                "8,192 deletions and puts": lambda: client.txn(writes),
+                "put and range": lambda: txn(client, pb.TxnRequest(success=[put(b"a"), listing])),
+                "8,192 deletions and puts": lambda: txn(client, writes),
                 "old revision": lambda: client.call(RANGE, pb.RangeRequest(**PREFIX, revision=revision // 2, limit=1)),
                 "all, sorted": lambda: client.call(
                     RANGE, pb.RangeRequest(**PREFIX, sort_target="MOD", sort_order="DESCEND")
@@ -97,4 +106,4 @@ def test_no_read_of_a_million_keys_causes_an_election(tmp_path: Path) -> None:
                 started = time.monotonic()
                 waited = longest_wait(other, call)
                 print(f"{name}: took {time.monotonic() - started:.2f} s, other reads waited up to {waited:.3f} s")
-                assert other.range("k").header.raft_term == term, name
+                assert term_of(other) == term, name

@@ -5,8 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client.requests import MOVE_LEADER
-from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.pb import log_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.testing import until
 from raftkv.wal import Wal
@@ -30,7 +29,7 @@ def write(member: Process, count: int) -> None:
 
 def save(member: Process, path: Path) -> None:
     with member.client() as client:
-        path.write_bytes(b"".join(piece.blob for piece in client.snapshot()))
+        client.admin.save_snapshot(path)
 
 
 def restore(running: Cluster, place: int, path: Path, *flags: str) -> None:
@@ -71,7 +70,7 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
         save(old, tmp_path / "s.db")
         write(old, 50)
         with old.client() as client:
-            old_term = client.status().raftTerm
+            old_term = client.admin.status().raft_term
         running.kill()
         for place, member in enumerate(restored):
             restore(running, place, tmp_path / "s.db")
@@ -82,10 +81,10 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
         def has_later_term() -> bool:
             leader = running.leader()
             with leader.client() as client:
-                if client.status().raftTerm > old_term:
+                if client.admin.status().raft_term > old_term:
                     return True
                 other = next(member for member in restored if member is not leader)
-                client.call(MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=other.member_id))
+                client.admin.move_leader(other.member_id)
             return False
 
         until(has_later_term, "the old member cannot lead", START_SECONDS)

@@ -56,7 +56,7 @@ def ids(running: Cluster) -> dict[int, Process]:
     found = {}
     for member in running.members:
         with member.client() as client:
-            found[client.status().header.member_id] = member
+            found[client.admin.status().member_id] = member
     return found
 
 
@@ -118,7 +118,7 @@ def test_move_leader_transfers_leadership(three: Cluster, program: list[str]) ->
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_compaction_and_defrag_free_space_on_all_members(three: Cluster, program: list[str]) -> None:
     with three.client() as client:
-        revision = client.put("key0", bytes(5_000)).header.revision
+        revision = client.put("key0", bytes(5_000))
     done = run(program, "--endpoints", three.endpoints, "compaction", "--physical", str(revision))
     assert (done.returncode, done.stdout) == (0, f"compacted revision {revision}\n"), done.stderr
     done = run_on_all(program, three, "defrag")

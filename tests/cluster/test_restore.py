@@ -6,9 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client, WatchCompacted
-from raftkv.client.requests import HASH_KV
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.client import Client, Put, WatchCompacted
 from tests.support.membership import add
 from tests.support.processes import Cluster, cluster, wait_log
 from tests.support.restoring import all_keys, changes, raftctl, restore_flags, restored
@@ -33,27 +31,23 @@ class Saved:
 
     def _fill(self, running: Cluster, client: Client, keys: int) -> None:
         fill(client, keys)
-        self.revision = client.status().header.revision
+        self.revision = client.admin.status().revision
         self.compacted = self.revision - 60
-        client.compact(self.compacted, physical=True)
+        client.admin.compact(self.compacted, physical=True)
         self.keys = all_keys(client)
         self.before = all_keys(client, self.compacted)
         self.events = changes(client, self.compacted, self.revision)
-        self.hash = client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash
-        self.cluster_id = client.status().header.cluster_id
+        self.hash = client.admin.hash_keys().hash
+        self.cluster_id = client.admin.status().cluster_id
         done = raftctl("--endpoints", running.endpoints, "snapshot", "save", str(self.file))
         assert done.returncode == 0, done.stderr
-        self.attached = list(client.lease_time_to_live(LEASE, keys=True).keys)
+        self.attached = client.lease_info(LEASE, keys=True).keys
 
 
 def fill(client: Client, keys: int) -> None:
-    client.lease_grant(5_000, LEASE)
+    client.lease(5_000, lease_id=LEASE)
     for first in range(0, keys, 100):
-        ops = [
-            rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"/k/%06d" % key, value=b"value %d" % key))
-            for key in range(first, first + 100)
-        ]
-        client.txn(rpc_pb2.TxnRequest(success=ops))
+        client.txn(then=[Put(b"/k/%06d" % key, b"value %d" % key) for key in range(first, first + 100)])
     for key in range(0, 300, 3):
         client.put(b"/k/%06d" % key, "again", lease=LEASE if key % 2 else 0)
         if key % 9 == 0:
@@ -73,16 +67,16 @@ def check(running: Cluster, saved: Saved) -> None:
             assert all_keys(client) == saved.keys
             assert all_keys(client, saved.compacted) == saved.before
             assert changes(client, saved.compacted, saved.revision) == saved.events
-            assert client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash == saved.hash
-            found = client.lease_time_to_live(LEASE, keys=True)
-            assert (found.grantedTTL, list(found.keys)) == (5_000, saved.attached)
-            assert found.TTL > 0
-            header = client.status().header
-            assert header.cluster_id != saved.cluster_id
-            members.add(header.member_id)
+            assert client.admin.hash_keys().hash == saved.hash
+            found = client.lease_info(LEASE, keys=True)
+            assert (found.ttl, found.keys) == (5_000, saved.attached)
+            assert found.remaining > 0
+            status = client.admin.status()
+            assert status.cluster_id != saved.cluster_id
+            members.add(status.member_id)
     assert len(members) == len(running.members)
     with running.client() as client:
-        assert client.put("/k/000001", "after").header.revision == saved.revision + 1
+        assert client.put("/k/000001", "after") == saved.revision + 1
         kv = client.get("/k/000001")
         assert kv is not None
         assert (kv.version, kv.value) == (2, b"after")
@@ -103,7 +97,7 @@ def test_a_restored_cluster_has_all_saved_data(saved: Saved, tmp_path: Path, siz
             member.kill()
         running.start()
         with running.client() as client:
-            assert client.put("/k/000001", "and again").header.revision == saved.revision + 2
+            assert client.put("/k/000001", "and again") == saved.revision + 2
 
 
 @pytest.mark.soak
@@ -173,35 +167,35 @@ def test_watches_of_the_old_cluster_end_as_compacted_after_a_revision_bump(saved
     bump = ("--bump-revision", "1000000", "--mark-compacted")
     with restored(tmp_path, 1, saved.file, *bump) as running, running.client() as client:
         revision = saved.revision + 1_000_000
-        assert client.status().header.revision == revision
+        assert client.admin.status().revision == revision
         assert all_keys(client) == saved.keys
         for first in (saved.compacted, saved.revision, saved.revision + 500, revision - 1):
             with (
                 pytest.raises(WatchCompacted) as refusal,
-                client.watch("/k/", prefix=True, start_revision=first) as old,
+                client.watch(prefix="/k/", start_revision=first) as old,
             ):
                 next(old)
             assert refusal.value.compact_revision == revision
-        with client.watch("/k/", prefix=True, start_revision=revision + 1) as watch:
+        with client.watch(prefix="/k/", start_revision=revision + 1) as watch:
             client.put("/k/new", "1")
-            assert [event.kv.mod_revision for event in next(watch).events] == [revision + 1]
+            assert [event.revision for event in watch.next_batch().events] == [revision + 1]
         kv = client.get("/k/000001")
         assert kv is not None
-        assert kv.mod_revision <= saved.revision
+        assert kv.revision <= saved.revision
         client.put("/k/000001", "2")
-        assert [one.version for one in all_keys(client) if one.key == b"/k/000001"] == [2]
+        assert [one.version for one in all_keys(client) if one.key == "/k/000001"] == [2]
         running.members[0].kill()
         running.members[0].start()
         running.wait_ready(running.members[0])
-        assert client.status().header.revision == revision + 2
+        assert client.admin.status().revision == revision + 2
 
 
 def test_a_watch_of_the_old_cluster_continues_without_a_revision_bump(saved: Saved, tmp_path: Path) -> None:
     with restored(tmp_path, 1, saved.file) as running, running.client() as client:
-        with client.watch("/k/", prefix=True, start_revision=saved.revision + 1) as watch:
+        with client.watch(prefix="/k/", start_revision=saved.revision + 1) as watch:
             client.put("/k/new", "1")
-            found: list[kv_pb2.Event] = list(next(watch).events)
-        assert [event.kv.mod_revision for event in found] == [saved.revision + 1]
+            found = watch.next_batch().events
+        assert [event.revision for event in found] == [saved.revision + 1]
 
 
 def damaged(data: bytes) -> bytes:

@@ -9,9 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Client, ClientError
-from raftkv.client.requests import HASH_KV
-from raftkv.pb import rpc_pb2
+from raftkv.client import Client, ClientError, Member, OutcomeUnknown
 from raftkv.testing import until
 from tests.support.membership import FAST, add
 from tests.support.processes import Cluster, Process, cluster
@@ -83,27 +81,27 @@ class Killer(threading.Thread):
         self.join(90)
 
 
-def change_member(running: Cluster, name: str, step: Callable[[Client, rpc_pb2.Member | None], bool]) -> None:
+def change_member(running: Cluster, name: str, step: Callable[[Client, Member | None], bool]) -> None:
     """Wait until `step` has changed a member. The cluster refuses changes while a killed member is down, and a change
     may take effect without a response, so `step` receives the member as it is listed now."""
 
     def done() -> bool:
         with Client([member.endpoint for member in running.members], timeout=5.0) as client:
-            listed = {member.name: member for member in client.member_list(linearizable=True).members}
+            listed = {member.name: member for member in client.admin.members(linearizable=True)}
             return step(client, listed.get(name))
 
     until(done, f"{name} is {step.__name__}", TIMEOUT_SECONDS, pause=0.2)
 
 
-def promoted(client: Client, member: rpc_pb2.Member | None) -> bool:
-    if member is not None and member.isLearner:
-        client.member_promote(member.ID)
+def promoted(client: Client, member: Member | None) -> bool:
+    if member is not None and member.is_learner:
+        client.admin.promote_member(member.id)
     return member is not None
 
 
-def absent(client: Client, member: rpc_pb2.Member | None) -> bool:
+def absent(client: Client, member: Member | None) -> bool:
     if member is not None:
-        client.member_remove(member.ID)
+        client.admin.remove_member(member.id)
     return True
 
 
@@ -117,7 +115,7 @@ def grow(running: Cluster, name: str) -> None:
             break
         except ClientError as error:
             running.members[:] = established
-            assert "unknown" not in type(error).__name__.lower(), "the outcome of adding the member is unknown"
+            assert not isinstance(error, OutcomeUnknown), "the outcome of adding the member is unknown"
             assert time.monotonic() < deadline, error
             time.sleep(0.2)
     change_member(running, name, promoted)
@@ -132,10 +130,10 @@ def shrink(running: Cluster, removed: Process) -> None:
 def hashes(running: Cluster) -> set[int]:
     found = set()
     with Client(running.members[0].endpoint) as client:
-        revision = client.range("load-", limit=1).header.revision
+        revision = client.range("load-").revision
         for member in running.members:
-            client.range("load-", limit=1)
-            found.add(client.call(HASH_KV, rpc_pb2.HashKVRequest(revision=revision), endpoint=member.endpoint).hash)
+            client.range("load-")
+            found.add(client.admin.hash_keys(member.endpoint, revision=revision).hash)
     return found
 
 
@@ -161,7 +159,7 @@ def roll(running: Cluster, *, new_members: int, kill_every: float | None, pause:
     for member in running.members:
         running.wait_ready(member)
     with Client([member.endpoint for member in running.members]) as client:
-        found = {kv.key.decode() for kv in client.range("load-", prefix=True).kvs}
+        found = set(client.keys("load-"))
     lost = set(load.acknowledged) - found
     assert not lost, f"{len(lost)} of {len(load.acknowledged)} acknowledged writes are lost: {sorted(lost)[:5]}"
     assert len(hashes(running)) == 1

@@ -7,8 +7,6 @@ import urllib.request
 from pathlib import Path
 
 from raftkv import ETCD_API_VERSION
-from raftkv.client.requests import DEFRAGMENT, MEMBER_REMOVE
-from raftkv.pb import rpc_pb2
 from raftkv.testing import until
 from tests.support.etcd_programs import required, serving
 from tests.support.processes import CALL_SECONDS, START_SECONDS, Cluster, Process, cluster, wait_log
@@ -48,7 +46,7 @@ def test_the_log_tells_whether_a_restarted_member_still_belongs_to_the_cluster(t
         assert len(json.loads(members_page(member)[0])) == 3
         member.stop()
         with running.client() as client:
-            client.call(MEMBER_REMOVE, rpc_pb2.MemberRemoveRequest(ID=member.member_id))
+            client.admin.remove_member(member.member_id)
         # Members keep calling a removed one for a moment, to tell it. After a restart they no longer do.
         for other in running.serving_members():
             running.wait_ready(other)
@@ -78,8 +76,8 @@ def test_the_log_is_appended_to_files_and_survives_their_rotation(tmp_path: Path
         shutil.rmtree(rotated.parent)
         with member.client() as client:
             client.put("k", "v")
-            client.compact(2, physical=True)
-            client.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+            client.admin.compact(2, physical=True)
+            client.admin.defragment()
         rotated.parent.mkdir()
         member.stop()
         assert "stopped" in rotated.read_text()

@@ -19,8 +19,7 @@ from hypothesis import strategies as st
 from raftkv.api.access import RULES
 from raftkv.api.audit import AUDITED
 from raftkv.api.audit_fields import request_type
-from raftkv.client import ClientError, access
-from raftkv.client import requests as rpcs
+from raftkv.client import ClientError, rpcs
 from raftkv.gateway.json_paths import json_routes
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.filled_messages import fill
@@ -79,7 +78,7 @@ def test_requests_of_every_rpc_are_not_revealed(member: Process) -> None:
     with client_of(member, "root") as client:
         client.put("key", SECRET)
         client.put("key", SECRET * 1000)
-        lease = client.lease_grant(100).ID
+        lease = client.lease(100).id
         client.put("leased", SECRET, lease=lease)
     wait_log(member, "took too long")
     check(member)
@@ -204,13 +203,13 @@ def test_random_secrets_are_not_revealed(
         errors += [call(member.endpoint, "/etcdserverpb.KV/Txn", root, txn.SerializeToString())[1] for txn in txns]
         name = f"drawn-{number}"
         for rpc, user_request in (
-            (access.USER_ADD, pb.AuthUserAddRequest(name=name, password=password)),
-            (access.USER_ADD, pb.AuthUserAddRequest(name=name, password=password)),
-            (access.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name=name, password=password + "2")),
-            (access.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name=f"no {name}", password=password)),
+            (rpcs.USER_ADD, pb.AuthUserAddRequest(name=name, password=password)),
+            (rpcs.USER_ADD, pb.AuthUserAddRequest(name=name, password=password)),
+            (rpcs.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name=name, password=password + "2")),
+            (rpcs.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name=f"no {name}", password=password)),
             (rpcs.AUTHENTICATE, pb.AuthenticateRequest(name=name, password=password)),
             (rpcs.AUTHENTICATE, pb.AuthenticateRequest(name=name, password=password + "2")),
-            (access.USER_DELETE, pb.AuthUserDeleteRequest(name=name)),
+            (rpcs.USER_DELETE, pb.AuthUserDeleteRequest(name=name)),
         ):
             try:
                 answer = client.call(rpc, user_request)

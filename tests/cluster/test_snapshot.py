@@ -79,7 +79,7 @@ def wait_compacted(member: Process, index: int) -> None:
 
 def last_index(member: Process) -> int:
     with member.client() as client:
-        return client.status().raftIndex
+        return client.admin.status().raft_index
 
 
 def first_index(member: Process) -> int:
@@ -175,7 +175,7 @@ def test_the_size_of_the_log_is_limited_and_a_member_restarts_from_a_compacted_l
         (member,) = running.members
         for number in range(520):
             client.put(f"k{number % 20}", value)
-        last = client.put("k0", b"last").header.revision
+        last = client.put("k0", b"last")
         wait_compacted(member, 300)
         size = sum(path.stat().st_size for path in (member.data / "member/wal").iterdir())
         # This includes the entries that are kept, those written before the next compaction, and the segments that
@@ -185,11 +185,11 @@ def test_the_size_of_the_log_is_limited_and_a_member_restarts_from_a_compacted_l
         member.start()
         running.wait_ready(member)
         with running.client() as again:
-            assert len(again.range("k", prefix=True, keys_only=True).kvs) == 20
+            assert len(list(again.keys("k"))) == 20
             found = again.get("k0")
             assert found is not None
-            assert (found.value, found.mod_revision) == (b"last", last)
-            assert again.put("k0", b"more").header.revision == last + 1
+            assert (found.value, found.revision) == (b"last", last)
+            assert again.put("k0", b"more") == last + 1
 
 
 def test_a_watch_receives_every_change_once_while_its_member_gets_a_snapshot(three: Cluster) -> None:
@@ -197,7 +197,7 @@ def test_a_watch_receives_every_change_once_while_its_member_gets_a_snapshot(thr
     with three.client(follower) as client, Stream(follower.endpoint) as stream:
         stream.create(key=b"k", range_end=b"l")
         assert stream.next().created
-        first = client.put("k", "0").header.revision
+        first = client.put("k", "0")
         stream.next()
         follower.signal(signal.SIGSTOP)
         try:
@@ -209,7 +209,7 @@ def test_a_watch_receives_every_change_once_while_its_member_gets_a_snapshot(thr
         finally:
             follower.signal(signal.SIGCONT)
         wait_log(follower, INSTALLED)
-        last = client.put("k", "600").header.revision
+        last = client.put("k", "600")
         received = [event for answer in stream.until(last) for event in answer.events]
     assert [event.kv.mod_revision for event in received] == list(range(first + 1, last + 1))
     assert [int(event.kv.value) for event in received] == list(range(1, 601))
@@ -261,11 +261,11 @@ def write_during_snapshot(three: Cluster) -> None:
         while INSTALLED not in follower.log():
             client.put("k0", str(writes))
             writes += 1
-        last = client.put("last", "x").header.revision
+        last = client.put("last", "x")
     # The transfer is throttled, and took several times as long as an election timeout.
     assert logged_at(follower, INSTALLED) - logged_at(follower, "receiving a snapshot") > 0.9 * SENT_BYTES / SENT_RATE
     assert writes > 20
     assert "has no leader" not in follower.log()[follower.log().rindex("receiving a snapshot") :]
     with follower.client() as client:
-        found = client.range("", prefix=True)
-    assert (found.header.revision, found.count) == (last, 41)
+        found = client.range(prefix="")
+    assert (found.revision, found.count) == (last, 41)

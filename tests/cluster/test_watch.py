@@ -10,16 +10,16 @@ from pathlib import Path
 import grpc
 import pytest
 
-from raftkv.client import Client, ClientError, Watch
+from raftkv.client import Client, ClientError, Event, Put, codecs
+from raftkv.client.scope import Scope
 from raftkv.pb import kv_pb2, v3election_pb2
-from raftkv.pb import rpc_pb2 as pb
 from tests.support.processes import Cluster, Process, cluster
 from tests.support.watching import SECONDS, Stream
 
 WATCHERS = 24
 PREFIXES = [b"p%d/" % number for number in range(10)]
 END = b"~end"
-Event = tuple[int, bytes]
+Encoded = tuple[int, bytes]
 """Revision and encoded event."""
 
 
@@ -44,7 +44,7 @@ class Writer(threading.Thread):
             prefix = self._random.choice(PREFIXES)
             try:
                 if self._random.random() < 0.1:
-                    self._client.delete(prefix, prefix=True)
+                    self._client.delete(prefix=prefix)
                 else:
                     self._client.put(prefix + b"%d" % self._random.randrange(20), b"%d" % self.written)
             except ClientError:
@@ -64,33 +64,33 @@ class Listener(threading.Thread):
     def __init__(self, endpoints: str, number: int) -> None:
         super().__init__(daemon=True)
         self.prefix = PREFIXES[number % len(PREFIXES)]
-        self._client = Client(endpoints, dial_timeout=20.0)
-        self._watch: Watch = self._client.watch(self.prefix, prefix=True, prev_kv=True, progress_notify=number % 2 == 0)
+        self._client = Client(endpoints, timeout=20.0)
+        self._watch = self._client.watch(prefix=self.prefix, previous=True, progress_notify=number % 2 == 0)
         self._watch.ready()
-        self.first = self._watch.next_revision
-        self.received: list[Event] = []
+        # No writes are in progress yet.
+        self.first = revision_of(self._client) + 1
+        self.received: list[Event[bytes]] = []
         self.error: BaseException | None = None
 
     @property
     def next_revision(self) -> int:
-        return self._watch.next_revision
+        return self.received[-1].revision + 1 if self.received else self.first
 
     def run(self) -> None:
         try:
-            for response in self._watch:
-                for event in response.events:
-                    self.received.append((event.kv.mod_revision, event.SerializeToString()))
-                    if event.kv.key == self.prefix + END:
-                        return
+            for event in self._watch:
+                self.received.append(event)
+                if event.key.encode() == self.prefix + END:
+                    return
         except BaseException as error:
             self.error = error
         finally:
             self._client.close()
 
 
-def history(member: Process, first: int, last: int) -> list[Event]:
+def history(member: Process, first: int, last: int) -> list[Encoded]:
     """Return the events in a member's store between two revisions."""
-    found: list[Event] = []
+    found: list[Encoded] = []
     with Stream(member.endpoint) as stream:
         stream.create(key=b"\0", range_end=b"\0", start_revision=first, prev_kv=True)
         assert stream.next().created
@@ -101,7 +101,7 @@ def history(member: Process, first: int, last: int) -> list[Event]:
 
 
 def revision_of(client: Client) -> int:
-    return int(client.range("nothing").header.revision)
+    return client.range("nothing").revision
 
 
 def watch_through_kills(running: Cluster, kills: int) -> None:
@@ -110,7 +110,7 @@ def watch_through_kills(running: Cluster, kills: int) -> None:
         writer = Writer(running.endpoints, seed=kills)
         for thread in (*listeners, writer):
             thread.start()
-        known: dict[int, list[Event]] = {}
+        known: dict[int, list[Encoded]] = {}
         compacted = 0
         for kill in range(kills):
             before = writer.written
@@ -124,11 +124,10 @@ def watch_through_kills(running: Cluster, kills: int) -> None:
                 known |= by_revision(history(leader, 2, revision_of(client)))
                 # Keep every revision that a watcher may still need after the next kill.
                 compacted = min(listener.next_revision for listener in listeners)
-                client.compact(compacted, physical=True)
+                client.admin.compact(compacted, physical=True)
         writer.stop()
-        ends = [pb.RequestOp(request_put=pb.PutRequest(key=prefix + END)) for prefix in PREFIXES]
         with running.client() as final_client:
-            last = final_client.txn(pb.TxnRequest(success=ends)).header.revision
+            last = final_client.txn(then=[Put(prefix + END, "") for prefix in PREFIXES]).revision
         for listener in listeners:
             listener.join(SECONDS)
             assert not listener.is_alive()
@@ -138,19 +137,20 @@ def watch_through_kills(running: Cluster, kills: int) -> None:
         check(listeners, known | rest[0])
 
 
-def by_revision(events: list[Event]) -> dict[int, list[Event]]:
+def by_revision(events: list[Encoded]) -> dict[int, list[Encoded]]:
     return {revision: list(group) for revision, group in itertools.groupby(events, key=lambda event: event[0])}
 
 
-def check(listeners: list[Listener], known: dict[int, list[Event]]) -> None:
+def check(listeners: list[Listener], known: dict[int, list[Encoded]]) -> None:
     """Check that each watcher received exactly the events of its prefix since it started."""
-    whole = [event for revision in sorted(known) for event in known[revision]]
+    convert = Scope(b"", codecs.BYTES).event
+    whole = [convert(kv_pb2.Event.FromString(encoded)) for revision in sorted(known) for _, encoded in known[revision]]
     assert len(known) == max(known) - 1, "every revision has events"
     for listener in listeners:
         expected = [
-            (revision, encoded)
-            for revision, encoded in whole
-            if revision >= listener.first and kv_pb2.Event.FromString(encoded).kv.key.startswith(listener.prefix)
+            event
+            for event in whole
+            if event.revision >= listener.first and event.key.encode().startswith(listener.prefix)
         ]
         assert len(expected) > 10
         assert listener.received == expected
@@ -243,15 +243,14 @@ def test_a_member_that_stops_ends_its_streams(three: Cluster) -> None:
 
 
 def test_a_watch_moves_to_another_member_if_its_member_stops_responding(three: Cluster) -> None:
-    """The connection stays open, so only an unanswered ping reveals the problem. gRPC alone would need more than a
+    """The connection stays open, so only an unanswered request reveals the problem. gRPC alone would need more than a
     minute."""
     paused = next(member for member in three.members if member is not three.leader())
     rest = [member for member in three.members if member is not paused]
     first = [paused.endpoint, *(member.endpoint for member in rest)]
     received: list[bytes] = []
-    with Client(first, dial_timeout=10.0) as client, client.watch("k") as watch:
-        watch.ready()
-        listener = threading.Thread(target=lambda: received.append(next(watch).events[0].kv.value), daemon=True)
+    with Client(first, timeout=10.0) as client, client.watch("k") as watch:
+        listener = threading.Thread(target=lambda: received.append(next(watch).value), daemon=True)
         paused.signal(signal.SIGSTOP)
         try:
             with three.client() as elsewhere:

@@ -11,9 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
-from raftkv.client import Client, ClientError
-from raftkv.client import requests as req
-from raftkv.pb import rpc_pb2
+from raftkv.client import Alarm, Client, ClientError
 from raftkv.testing import CLIENTS, MemberProcess, until
 from raftkv.testing.cluster import ELECTION_MS
 from raftkv.testing.waiting import PATIENCE_SECONDS
@@ -188,7 +186,7 @@ def members_change(cluster: FaultyCluster, recorder: Recorder) -> None:
     old = cluster.leader()
     cluster.isolate(old)
     with contextlib.suppress(ClientError), Client(old.endpoint, timeout=1.0) as client:
-        client.member_add(["http://127.0.0.1:1"])
+        client.admin.add_member(["http://127.0.0.1:1"])
         raise AssertionError("a leader without a majority added a member")
     cluster.leader(other_than=old)
     added = cluster.add_member()
@@ -218,7 +216,7 @@ def snapshot_installed(cluster: FaultyCluster, recorder: Recorder) -> None:
         for number in range(8):
             until(partial(client.put, f"large/{number}", bytes(1 << 20)), "a large value is accepted")
         # The follower may have received more than the committed entries, but none of the entries written from now on.
-        known = client.status().raftIndex
+        known = client.admin.status().raft_index
     for member in cluster.others(first, away):
         until(partial(log_begins_after, member, known), "the log begins after the follower's")
     wait_writes(recorder, "without one member")
@@ -257,7 +255,7 @@ def lead_without(cluster: FaultyCluster, unwanted: MemberProcess) -> None:
         if leader == unwanted:
             target = cluster.others(unwanted)[0]
             with leader.client(timeout=2.0) as client:
-                client.call(req.MOVE_LEADER, rpc_pb2.MoveLeaderRequest(targetID=target.id))
+                client.admin.move_leader(target.id)
         return leader != unwanted
 
     until(moved, f"{unwanted} does not lead")
@@ -284,7 +282,7 @@ def compacting(cluster: FaultyCluster, recorder: Recorder) -> Iterator[None]:
         while not done.wait(0.1):
             turn += 1
             with contextlib.suppress(ClientError), Client(cluster.members[turn % 3].endpoint, timeout=0.5) as client:
-                client.compact(max(1, recorder.revision - 15), physical=True)
+                client.admin.compact(max(1, recorder.revision - 15), physical=True)
 
     with in_background(compact):
         yield
@@ -340,12 +338,8 @@ def full_disk(cluster: FaultyCluster, recorder: Recorder) -> None:
             cluster.wait_ready(member)
 
         def disarmed() -> bool:
-            for one in alarms(client):
-                disarm = rpc_pb2.AlarmRequest(
-                    action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=one.memberID, alarm=one.alarm
-                )
-                with contextlib.suppress(ClientError):
-                    client.call(req.ALARM, disarm)
+            with contextlib.suppress(ClientError):
+                client.admin.disarm()
             with contextlib.suppress(ClientError):
                 client.put("space", "")
                 return True
@@ -355,9 +349,9 @@ def full_disk(cluster: FaultyCluster, recorder: Recorder) -> None:
     wait_writes(recorder, "after the disk was full")
 
 
-def alarms(client: Client) -> list[rpc_pb2.AlarmMember]:
+def alarms(client: Client) -> list[Alarm]:
     with contextlib.suppress(ClientError):
-        return list(client.call(req.ALARM, rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET)).alarms)
+        return client.admin.alarms()
     return []
 
 

@@ -2,13 +2,13 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from raftkv import errors
-from raftkv.client import AsyncClient, Client, ClientError, access
-from raftkv.pb import rpc_pb2 as pb
+from raftkv.client import AsyncClient, Client, ClientError
 from raftkv.testing import until
 from tests.partition.cluster import FaultyCluster, faulty_cluster
 from tests.support.users import CHEAP, PASSWORD, hashes, set_up, stored
@@ -36,7 +36,7 @@ async def write(running: FaultyCluster, user: str, name: str, done: asyncio.Even
     number = 0
     while not done.is_set():
         member = running.members[number % len(running.members)]
-        async with AsyncClient(member.endpoint, timeout=1.0, dial_timeout=1.0, **login) as client:  # type: ignore[arg-type]
+        async with AsyncClient(member.endpoint, timeout=1.0, **login) as client:  # type: ignore[arg-type]
             for _ in range(60):
                 number += 1
                 try:
@@ -56,13 +56,12 @@ async def change(running: FaultyCluster, turns: int) -> None:
             leader = await asyncio.to_thread(running.leader)
             away = leader if turn % 2 == 0 else running.others(leader)[0]
             running.partition([away], running.others(away))
-            role = pb.AuthRoleAddRequest(name=f"role {turn}")
-            await surely(lambda role=role: root.call(access.ROLE_ADD, role))
-            await surely(lambda: root.call(access.AUTH_DISABLE, pb.AuthDisableRequest()))
+            await surely(partial(root.auth.add_role, f"role {turn}"))
+            await surely(root.auth.disable)
             await surely(lambda: root.put("by anyone", "x"))
             if turn % 2:
                 running.reconnect()
-            await surely(lambda: root.call(access.AUTH_ENABLE, pb.AuthEnableRequest()))
+            await surely(root.auth.enable)
             running.reconnect()
             await surely(lambda: root.put("turn", "x"))
 

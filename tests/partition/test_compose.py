@@ -64,9 +64,8 @@ class Composed:
 
         def led() -> bool:
             for member in self.members:
-                with contextlib.suppress(ClientError), Client(member.endpoint, timeout=5.0) as client:
-                    status = client.status()
-                    if status.leader == status.header.member_id:
+                with contextlib.suppress(ClientError), Client(member.endpoint, timeout=5.0, dial_timeout=2.0) as client:
+                    if client.admin.status().is_leader:
                         found.append(member.name)
             return bool(found)
 

@@ -25,7 +25,7 @@ def test_a_lease_survives_the_isolation_of_its_leader(three: FaultyCluster) -> N
         old = three.leader()
         client.put("kept", "v", lease=lease.id)
         asked = time.monotonic()
-        client.put("let go", "v", lease=client.lease_grant(TTL).ID)
+        client.put("let go", "v", lease=client.lease(TTL).id)
         three.isolate(old)
         cut = time.monotonic()
         new = three.leader(other_than=old)

@@ -92,7 +92,7 @@ def test_a_cut_has_one_direction(cluster: Cluster, seen: list[Envelope]) -> None
     old = cluster.leader()
     cluster.cut(old, cluster.others(old))
     seen.clear()
-    until(lambda: old.status().leader == cluster.leader(other_than=old).id, "the old leader follows the new one")
+    until(lambda: old.status().leader_id == cluster.leader(other_than=old).id, "the old leader follows the new one")
     until(lambda: any(one.sender is old for one in seen))
     assert all(one.dropped == (one.sender is old) for one in seen[:])
 
@@ -180,7 +180,7 @@ def test_a_wiped_member_is_replaced_and_gets_a_snapshot(cluster: Cluster, seen: 
     until(lambda: write(member) and all("compacted the log" in one.log() for one in cluster.members), pause=0)
     with cluster.wipe(member), pytest.raises(MemberExited, match="m0 is not running"):
         cluster.restart(member)
-    assert until(member.status).header.member_id == member.id != old_id
+    assert until(member.status).member_id == member.id != old_id
     assert any(one.kind == "install_snapshot" and one.receiver is member for one in seen)
 
 
@@ -188,12 +188,12 @@ def test_members_are_added_and_removed(cluster: Cluster) -> None:
     # The member must outlive the thread that started it.
     with ThreadPoolExecutor() as pool:
         added = pool.submit(cluster.add_member, learner=True).result()
-    until(lambda: added.status().isLearner)
+    until(lambda: added.status().is_learner)
     cluster.promote(added)
     cluster.remove_member(cluster.leader())
     client = cluster.client()
-    listed = until(lambda: client.member_list(linearizable=True)).members
-    assert {one.ID for one in listed if not one.isLearner} == {member.id for member in cluster.members}
+    listed = until(lambda: client.admin.members(linearizable=True))
+    assert {one.id for one in listed if not one.is_learner} == {member.id for member in cluster.members}
 
 
 def test_heal_ends_faults_that_depend_on_each_other(cluster: Cluster) -> None:

@@ -39,7 +39,7 @@ def test_leases_expire_after_the_clock_was_patched() -> None:
                 wait_under_the_patch()
         clients = [member.client(timeout=60) for member in members]
         for client in clients:
-            client.put("key", "value", lease=client.lease_grant(2).ID)
+            client.put("key", "value", lease=client.lease(2).id)
         until(lambda: all(client.get("key") is None for client in clients), "the leases have expired", seconds=60)
 
 

@@ -75,10 +75,10 @@ def test_fails(raftkv_cluster):
 @pytest.mark.parametrize("run", [1, 2])
 def test_each_test_has_an_empty_member_that_other_programs_find(raftkv: EmbeddedMember, run: int) -> None:
     client = raftkv.client(timeout=60)
-    assert client.range("key").header.revision == 1
+    assert client.range("key").revision == 1
     subprocess.run([sys.executable, "-m", "raftctl", "--command-timeout=60s", "put", "key", "value"], check=True)
     assert client.get("key").value == b"value"
-    assert client.member_list().members[0].clientURLs == [os.environ["ETCD_ENDPOINTS"]]
+    assert client.admin.members()[0].client_urls == [os.environ["ETCD_ENDPOINTS"]]
 
 
 def test_an_embedded_member_leaves_no_thread_behind() -> None:

@@ -147,7 +147,7 @@ def test_the_checks_notice_tampering(page: Page, url: str) -> None:
     with Client(endpoint) as client:
 
         def noticed() -> bool:
-            client.delete("/lab/", prefix=True)
+            client.delete(prefix="/lab/")
             return figure(page, "Linearizable").inner_text() == "No"
 
         until(noticed, "a client reads a register that was deleted")
