@@ -84,6 +84,13 @@ class Alarm:
 
     member_id: int
     kind: str
+    """Name of the alarm, or its number if it belongs to a newer version."""
+
+    @classmethod
+    def of(cls, alarm: rpc_pb2.AlarmMember) -> "Alarm":
+        """Convert a message."""
+        known = alarm.alarm in rpc_pb2.AlarmType.values()
+        return cls(alarm.memberID, rpc_pb2.AlarmType.Name(alarm.alarm) if known else str(alarm.alarm))
 
 
 @dataclass(frozen=True, slots=True)

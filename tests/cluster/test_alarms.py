@@ -194,3 +194,5 @@ def test_an_alarm_of_a_newer_version_is_reported_by_its_number(tmp_path: Path) -
             with urllib.request.urlopen(f"http://{member.endpoint}/{page}", timeout=60.0) as answer:
                 assert words in answer.read()
         assert run_command(RAFTCTL, member.endpoint, "alarm", "list") == b"memberID:1 alarm:7\n"
+        assert client.admin.disarm() == [Alarm(1, "7")]
+        assert not client.admin.alarms()

@@ -96,7 +96,7 @@ class Admin:
     def alarms(self, *, timeout: float | None = None) -> list[Alarm]:
         """Return the active alarms."""
         response = self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)
-        return [Alarm(alarm.memberID, pb.AlarmType.Name(alarm.alarm)) for alarm in response.alarms]
+        return [Alarm.of(alarm) for alarm in response.alarms]
 
     def raise_alarm(self, member_id: int, kind: AlarmKind, *, timeout: float | None = None) -> None:
         """Activate an alarm for a member. NOSPACE refuses writes that need space, and CORRUPT refuses all requests."""
@@ -104,11 +104,11 @@ class Admin:
 
     def disarm(self, *, timeout: float | None = None) -> list[Alarm]:
         """Deactivate all alarms, and return them."""
-        alarms = self.alarms(timeout=timeout)
+        alarms = (self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)).alarms
         for alarm in alarms:
-            request = pb.AlarmRequest(action="DEACTIVATE", memberID=alarm.member_id, alarm=alarm.kind)
+            request = pb.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)
             self._call(rpcs.ALARM, request, timeout)
-        return alarms
+        return [Alarm.of(alarm) for alarm in alarms]
 
     def hash_keys(self, endpoint: str | None = None, *, revision: int = 0, timeout: float | None = None) -> KeyHash:
         """Return the hash of a member's keys and their history up to `revision`; 0: the current one."""
