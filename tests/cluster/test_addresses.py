@@ -23,7 +23,12 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
 
 def until_accepted(change: Callable[[], None], what: str) -> None:
     """Repeat a change until it raises no error."""
-    until(lambda: change() is None, what, START_SECONDS)
+
+    def accepted() -> bool:
+        change()
+        return True
+
+    until(accepted, what, START_SECONDS)
 
 
 def move(member: Process, through: Process) -> None:

@@ -66,7 +66,6 @@ class Listener(threading.Thread):
         self.prefix = PREFIXES[number % len(PREFIXES)]
         self._client = Client(endpoints, timeout=20.0)
         self._watch = self._client.watch(prefix=self.prefix, previous=True, progress_notify=number % 2 == 0)
-        self._watch.ready()
         # No writes are in progress yet.
         self.first = revision_of(self._client) + 1
         self.received: list[Event[bytes]] = []

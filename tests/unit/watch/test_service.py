@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import grpc
 import pytest
 
-from raftkv.client import Client
+from raftkv.client import Client, Put
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from tests.support.processes import Cluster, cluster
@@ -32,7 +32,7 @@ def endpoint(running: Cluster) -> str:
 
 
 def connect(endpoint: str) -> Client:
-    return Client(endpoint, timeout=SECONDS, dial_timeout=SECONDS)
+    return Client(endpoint, timeout=SECONDS)
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def stream(endpoint: str) -> Iterator[Stream]:
 
 
 def revision_of(client: Client) -> int:
-    return int(client.range("nothing").header.revision)
+    return client.range("nothing").revision
 
 
 def test_a_watcher_is_created_receives_events_and_is_canceled(stream: Stream, client: Client) -> None:
@@ -78,12 +78,11 @@ def test_the_end_of_a_lease_deletes_its_keys_in_one_response(stream: Stream, cli
     stream.create(key=b"leased/", range_end=b"leased0", prev_kv=True)
     assert stream.next().created
     for revoke in (True, False):
-        lease = client.lease_grant(1000 if revoke else 5).ID
-        puts = [pb.PutRequest(key=b"leased/%d" % number, value=b"%d" % number, lease=lease) for number in range(5)]
-        client.txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts]))
+        lease = client.lease(1000 if revoke else 5).id
+        client.txn(then=[Put(f"leased/{number}", str(number), lease=lease) for number in range(5)])
         assert [event.kv.lease for event in stream.next().events] == [lease] * 5
         if revoke:
-            client.lease_revoke(lease)
+            client.revoke_lease(lease)
         answer = stream.next()
         received = [(event.type, event.kv.key, event.prev_kv.value, event.prev_kv.lease) for event in answer.events]
         assert received == [(kv_pb2.Event.DELETE, b"leased/%d" % number, b"%d" % number, lease) for number in range(5)]
@@ -206,7 +205,7 @@ def test_no_event_follows_the_progress_that_covers_it_under_load(running: Cluste
                 stream.progress()
         for writer in writers:
             writer.join()
-        last = client.put("fence/last", "").header.revision
+        last = client.put("fence/last", "")
         slow.read()
         assert slow.next().created
         for stream in (quick, slow):
