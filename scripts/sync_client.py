@@ -35,7 +35,7 @@ def twin(source: Path) -> str:
     for pattern, replacement in REPLACEMENTS.items():
         text = re.sub(pattern, replacement, text)
     text = f"{MARK}aio/{source.name}. Do not edit.\n{text}"
-    for command in (["check", "--quiet", "--select", "I,UP028,UP034", "--fix-only", "--unsafe-fixes"], ["format"]):
+    for command in (["check", "--quiet", "--select", "I,C416,UP028,UP034", "--fix-only", "--unsafe-fixes"], ["format"]):
         ruff = [sys.executable, "-m", "ruff", *command, "--stdin-filename", str(CLIENT / "sync" / source.name)]
         text = subprocess.run(ruff, input=text, stdout=subprocess.PIPE, encoding="utf-8", check=True).stdout
     return text

@@ -5,7 +5,7 @@ ClientError
 │   ├── Conflict         a key has changed since it was read
 │   ├── WatchCompacted   the history that a watch needs is gone
 │   └── Lost             something that this client held is no longer its own
-│       └── LeaseLost, LockLost, LeadershipLost
+│       └── LeaseLost, LockLost, LeadershipLost, JobLost
 ├── Unavailable          a read got no response from any endpoint
 │   └── NotConnected     no endpoint could be reached: neither a read nor a write was sent
 ├── OutcomeUnknown       a write was sent, but there was no definite response: it was carried out once or not at all
@@ -87,6 +87,10 @@ class LockLost(Lost):
 
 class LeadershipLost(Lost):
     """The term of a leader, or its candidacy, has ended."""
+
+
+class JobLost(Lost):
+    """The claim of a job has ended. Another worker may have the job."""
 
 
 class Unavailable(ClientError):

@@ -1,22 +1,23 @@
 """Elections: the owner of the oldest key in a queue is the leader, and the key's value is what it proclaims."""
 
 import contextlib
+import functools
 import logging
 from collections.abc import AsyncGenerator
 from typing import Generic, TypeVar
 
 from raftkv.client import rpcs
+from raftkv.client.aio.follower import AsyncFollower
 from raftkv.client.aio.holder import AsyncHolder, oldest
 from raftkv.client.aio.keyspace import AsyncKeyspace
 from raftkv.client.aio.runtime import opens, sleep
 from raftkv.client.aio.session import AsyncSession
-from raftkv.client.aio.watch import AsyncWatch
 from raftkv.client.candidates import Candidates
 from raftkv.client.deadline import Deadline
-from raftkv.client.errors import ClientError, LeadershipLost, Lost, WatchCompacted, is_transient
+from raftkv.client.errors import ClientError, LeadershipLost, Lost, is_transient
 from raftkv.client.failover import PAUSE_SECONDS
 from raftkv.client.operations import Put
-from raftkv.client.results import Item
+from raftkv.client.results import Batch, Item, Range
 from raftkv.client.scope import AnyKey, Scope, key_bytes
 
 V = TypeVar("V")
@@ -96,28 +97,22 @@ class AsyncElection(Generic[V]):
             TimeoutError: there was no change in time.
             Unavailable: the cluster did not respond at the start, or until the timeout.
         """
-        keys, prefix = AsyncKeyspace(self._session, self._scope), key_bytes(self._name) + b"/"
+        follower = AsyncFollower(self._session, self._scope, key_bytes(self._name) + b"/")
         candidates = Candidates[V]()
         deadline = Deadline(timeout)
-        current = await keys.range(prefix=prefix, timeout=deadline.request_seconds(self._session.timeout))
-        while True:
-            for leader in candidates.reset(current.items):
-                yield leader
-                deadline = Deadline(timeout)
-            with contextlib.suppress(WatchCompacted):
-                watch = await self._watch_from(current.revision + 1, keys, prefix, deadline)
-                async with watch:
-                    while await watch.wait(deadline.remaining):
-                        for leader in candidates.apply((await watch.next_batch()).events):
-                            yield leader
-                            deadline = Deadline(timeout)
-                    raise deadline.error(f"the leader of {self._name!r} did not change")
-            current = await self._session.repeat(lambda limit: keys.range(prefix=prefix, timeout=limit), deadline)
-
-    async def _watch_from(self, start: int, keys: AsyncKeyspace[V], prefix: bytes, deadline: Deadline) -> AsyncWatch[V]:
-        return await self._session.repeat(
-            lambda limit: keys.watch(prefix=prefix, start_revision=start, timeout=limit), deadline
-        )
+        update: Range[V] | Batch[V] | None = await follower.read(deadline.request_seconds(self._session.timeout))
+        try:
+            while update is not None:
+                leaders = (
+                    candidates.reset(update.items) if isinstance(update, Range) else candidates.apply(update.events)
+                )
+                for leader in leaders:
+                    yield leader
+                    deadline = Deadline(timeout)
+                update = await self._session.repeat(functools.partial(follower.next, deadline), deadline)
+            raise deadline.error(f"the leader of {self._name!r} did not change")
+        finally:
+            await follower.close()
 
     async def _campaign(self, value: V | str, deadline: Deadline) -> AsyncTerm[V]:
         stored = self._scope.encode(value)

@@ -234,7 +234,7 @@ class AsyncKeyspace(Generic[V]):
             seconds = deadline.request_seconds(self._session.timeout)
             if await self.txn(when=[unchanged], then=[put], fence=fence, timeout=seconds):
                 break
-            await _back_off(attempt, deadline, f"{key!r} could not be updated without a conflict")
+            await back_off(attempt, deadline, f"{key!r} could not be updated without a conflict")
         return value
 
     async def txn(
@@ -278,7 +278,7 @@ class AsyncKeyspace(Generic[V]):
                 commit, seconds = transaction.finish(), deadline.request_seconds(self._session.timeout)
                 if commit is None or await self._txn(commit, encoded, fence, seconds):
                     break
-            await _back_off(attempt, deadline, "the transaction could not commit without a conflict")
+            await back_off(attempt, deadline, "the transaction could not commit without a conflict")
         return result
 
     @opens
@@ -400,7 +400,7 @@ class AsyncKeyspace(Generic[V]):
         return txn.result(scope, response.responses[0], response.header.revision)
 
 
-async def _back_off(attempt: int, deadline: Deadline, failure: str) -> None:
+async def back_off(attempt: int, deadline: Deadline, failure: str) -> None:
     """Pause for a random time that grows with each attempt, so that competing writers spread out."""
     if not deadline.remaining:
         raise deadline.error(failure)

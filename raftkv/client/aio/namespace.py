@@ -5,6 +5,10 @@ from typing import Any, TypeVar, overload
 from raftkv.client.aio.election import AsyncElection
 from raftkv.client.aio.keyspace import AsyncKeyspace
 from raftkv.client.aio.lock import AsyncLock
+from raftkv.client.aio.mirror import AsyncMirror
+from raftkv.client.aio.queue import AsyncQueue
+from raftkv.client.aio.registration import AsyncRegistration
+from raftkv.client.aio.runtime import opens
 from raftkv.client.codecs import Codec
 from raftkv.client.scope import AnyKey, Scope
 
@@ -35,3 +39,23 @@ class AsyncNamespace(AsyncKeyspace[V]):
     def election(self, name: AnyKey, *, ttl: int = 10) -> AsyncElection[V]:
         """Return an election to campaign in or to observe. If the leader fails, it is replaced after `ttl` seconds."""
         return AsyncElection(self._session, self._scope, name, ttl)
+
+    @opens
+    async def mirror(self, prefix: AnyKey = "", *, timeout: float | None = None) -> AsyncMirror[V]:
+        """Return a mapping that follows a prefix, once it has all its keys. `timeout` applies to each page."""
+        return await AsyncMirror.start(self._session, Scope(self._scope.key(prefix), self._scope.codec), timeout)
+
+    @opens
+    async def register(
+        self, key: AnyKey, value: V | str, *, ttl: int = 10, timeout: float | None = None
+    ) -> AsyncRegistration[V]:
+        """Write a key, and keep it in place during an `async with` block. After a crash, it lasts `ttl` seconds.
+
+        The key exists when this returns, and replaces any earlier one. `timeout` limits only the time until then, in
+        seconds; None: three times the timeout of the client.
+        """
+        return await AsyncRegistration.start(self._session, self._scope, key, value, ttl, timeout)
+
+    def queue(self, name: AnyKey) -> AsyncQueue[V]:
+        """Return a work queue. It keeps its jobs in the keys that begin with `name` and a slash."""
+        return AsyncQueue(self._session, self._scope, name)

@@ -7,7 +7,7 @@ from typing import Generic, Self, TypeVar
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.aio.watch_stream import Watcher
 from raftkv.client.deadline import Deadline
-from raftkv.client.errors import Closed, Unavailable
+from raftkv.client.errors import ClientError, Closed, Unavailable
 from raftkv.client.results import Batch, Event, Header
 from raftkv.client.scope import Scope
 from raftkv.pb import kv_pb2, rpc_pb2
@@ -72,6 +72,11 @@ class AsyncWatch(Generic[V]):
             if self._cancel.alive:
                 raise
             raise StopAsyncIteration from None
+
+    @property
+    def problem(self) -> ClientError | None:
+        """Why events are delayed, while the client searches for a member that works; otherwise None."""
+        return self._stream.problem
 
     async def next(self, timeout: float | None = None) -> Event[V]:
         """Return the next event. Wait up to `timeout` seconds for it; None: no limit.

@@ -2,6 +2,7 @@
 """Elections: the owner of the oldest key in a queue is the leader, and the key's value is what it proclaims."""
 
 import contextlib
+import functools
 import logging
 from collections.abc import Generator
 from typing import Generic, TypeVar
@@ -9,16 +10,16 @@ from typing import Generic, TypeVar
 from raftkv.client import rpcs
 from raftkv.client.candidates import Candidates
 from raftkv.client.deadline import Deadline
-from raftkv.client.errors import ClientError, LeadershipLost, Lost, WatchCompacted, is_transient
+from raftkv.client.errors import ClientError, LeadershipLost, Lost, is_transient
 from raftkv.client.failover import PAUSE_SECONDS
 from raftkv.client.operations import Put
-from raftkv.client.results import Item
+from raftkv.client.results import Batch, Item, Range
 from raftkv.client.scope import AnyKey, Scope, key_bytes
+from raftkv.client.sync.follower import Follower
 from raftkv.client.sync.holder import Holder, oldest
 from raftkv.client.sync.keyspace import Keyspace
 from raftkv.client.sync.runtime import sleep
 from raftkv.client.sync.session import Session
-from raftkv.client.sync.watch import Watch
 
 V = TypeVar("V")
 
@@ -96,28 +97,22 @@ class Election(Generic[V]):
             TimeoutError: there was no change in time.
             Unavailable: the cluster did not respond at the start, or until the timeout.
         """
-        keys, prefix = Keyspace(self._session, self._scope), key_bytes(self._name) + b"/"
+        follower = Follower(self._session, self._scope, key_bytes(self._name) + b"/")
         candidates = Candidates[V]()
         deadline = Deadline(timeout)
-        current = keys.range(prefix=prefix, timeout=deadline.request_seconds(self._session.timeout))
-        while True:
-            for leader in candidates.reset(current.items):
-                yield leader
-                deadline = Deadline(timeout)
-            with contextlib.suppress(WatchCompacted):
-                watch = self._watch_from(current.revision + 1, keys, prefix, deadline)
-                with watch:
-                    while watch.wait(deadline.remaining):
-                        for leader in candidates.apply((watch.next_batch()).events):
-                            yield leader
-                            deadline = Deadline(timeout)
-                    raise deadline.error(f"the leader of {self._name!r} did not change")
-            current = self._session.repeat(lambda limit: keys.range(prefix=prefix, timeout=limit), deadline)
-
-    def _watch_from(self, start: int, keys: Keyspace[V], prefix: bytes, deadline: Deadline) -> Watch[V]:
-        return self._session.repeat(
-            lambda limit: keys.watch(prefix=prefix, start_revision=start, timeout=limit), deadline
-        )
+        update: Range[V] | Batch[V] | None = follower.read(deadline.request_seconds(self._session.timeout))
+        try:
+            while update is not None:
+                leaders = (
+                    candidates.reset(update.items) if isinstance(update, Range) else candidates.apply(update.events)
+                )
+                for leader in leaders:
+                    yield leader
+                    deadline = Deadline(timeout)
+                update = self._session.repeat(functools.partial(follower.next, deadline), deadline)
+            raise deadline.error(f"the leader of {self._name!r} did not change")
+        finally:
+            follower.close()
 
     def _campaign(self, value: V | str, deadline: Deadline) -> Term[V]:
         stored = self._scope.encode(value)

@@ -235,7 +235,7 @@ class Keyspace(Generic[V]):
             seconds = deadline.request_seconds(self._session.timeout)
             if self.txn(when=[unchanged], then=[put], fence=fence, timeout=seconds):
                 break
-            _back_off(attempt, deadline, f"{key!r} could not be updated without a conflict")
+            back_off(attempt, deadline, f"{key!r} could not be updated without a conflict")
         return value
 
     def txn(
@@ -279,7 +279,7 @@ class Keyspace(Generic[V]):
                 commit, seconds = transaction.finish(), deadline.request_seconds(self._session.timeout)
                 if commit is None or self._txn(commit, encoded, fence, seconds):
                     break
-            _back_off(attempt, deadline, "the transaction could not commit without a conflict")
+            back_off(attempt, deadline, "the transaction could not commit without a conflict")
         return result
 
     def watch(
@@ -395,7 +395,7 @@ class Keyspace(Generic[V]):
         return txn.result(scope, response.responses[0], response.header.revision)
 
 
-def _back_off(attempt: int, deadline: Deadline, failure: str) -> None:
+def back_off(attempt: int, deadline: Deadline, failure: str) -> None:
     """Pause for a random time that grows with each attempt, so that competing writers spread out."""
     if not deadline.remaining:
         raise deadline.error(failure)

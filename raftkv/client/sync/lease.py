@@ -38,10 +38,8 @@ class Lease:
     @classmethod
     def grant(cls, session: Session, ttl: int, lease_id: int = 0, timeout: float | None = None) -> Self:
         """Grant a lease. Programs use `Client.lease`, which lists the errors."""
-        if not isinstance(ttl, int) or ttl <= 0:
-            raise ValueError(f"ttl must be a whole number of seconds above 0, not {ttl!r}")
         # With a random ID, a request without a response can be sent again: if the lease exists then, it is ours.
-        request = rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=lease_id or secrets.randbits(62) + 1)
+        request = rpc_pb2.LeaseGrantRequest(TTL=valid_ttl(ttl), ID=lease_id or secrets.randbits(62) + 1)
         sent = time.monotonic()
         try:
             rpc = rpcs.LEASE_GRANT if lease_id else _GRANT_RANDOM_ID
@@ -148,6 +146,17 @@ class Lease:
         self._stream.remove(self._validity)
         with contextlib.suppress(errors.LeaseNotFound):
             self._stream.connections.call(_REVOKE_AGAIN, rpc_pb2.LeaseRevokeRequest(ID=self.id), timeout)
+
+
+def valid_ttl(ttl: int) -> int:
+    """Return the TTL of a lease.
+
+    Raises:
+        ValueError: it is not a whole number above 0.
+    """
+    if not isinstance(ttl, int) or ttl <= 0:
+        raise ValueError(f"ttl must be a whole number of seconds above 0, not {ttl!r}")
+    return ttl
 
 
 def lease_not_found() -> ClientError:

@@ -8,6 +8,9 @@ from raftkv.client.scope import AnyKey, Scope
 from raftkv.client.sync.election import Election
 from raftkv.client.sync.keyspace import Keyspace
 from raftkv.client.sync.lock import Lock
+from raftkv.client.sync.mirror import Mirror
+from raftkv.client.sync.queue import Queue
+from raftkv.client.sync.registration import Registration
 
 V = TypeVar("V")
 W = TypeVar("W")
@@ -36,3 +39,19 @@ class Namespace(Keyspace[V]):
     def election(self, name: AnyKey, *, ttl: int = 10) -> Election[V]:
         """Return an election to campaign in or to observe. If the leader fails, it is replaced after `ttl` seconds."""
         return Election(self._session, self._scope, name, ttl)
+
+    def mirror(self, prefix: AnyKey = "", *, timeout: float | None = None) -> Mirror[V]:
+        """Return a mapping that follows a prefix, once it has all its keys. `timeout` applies to each page."""
+        return Mirror.start(self._session, Scope(self._scope.key(prefix), self._scope.codec), timeout)
+
+    def register(self, key: AnyKey, value: V | str, *, ttl: int = 10, timeout: float | None = None) -> Registration[V]:
+        """Write a key, and keep it in place during a `with` block. After a crash, it lasts `ttl` seconds.
+
+        The key exists when this returns, and replaces any earlier one. `timeout` limits only the time until then, in
+        seconds; None: three times the timeout of the client.
+        """
+        return Registration.start(self._session, self._scope, key, value, ttl, timeout)
+
+    def queue(self, name: AnyKey) -> Queue[V]:
+        """Return a work queue. It keeps its jobs in the keys that begin with `name` and a slash."""
+        return Queue(self._session, self._scope, name)

@@ -33,6 +33,10 @@ class Session:
         finalizer = weakref.finalize(self, _abandon, self.connections, self.watches, self.leases)
         finalizer.atexit = False
 
+    def deadline(self, timeout: float | None) -> Deadline:
+        """Return the deadline of an operation that repeats its requests. The default outlasts a frozen leader."""
+        return Deadline(3 * self.timeout if timeout is None else timeout)
+
     def repeat(self, operation: Callable[[float], T], deadline: Deadline) -> T:
         """Repeat an idempotent operation until there is a definite response. It receives its timeout in seconds.
 

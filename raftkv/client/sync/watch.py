@@ -6,7 +6,7 @@ from collections import deque
 from typing import Generic, Self, TypeVar
 
 from raftkv.client.deadline import Deadline
-from raftkv.client.errors import Closed, Unavailable
+from raftkv.client.errors import ClientError, Closed, Unavailable
 from raftkv.client.results import Batch, Event, Header
 from raftkv.client.scope import Scope
 from raftkv.client.sync.session import Session
@@ -73,6 +73,11 @@ class Watch(Generic[V]):
             if self._cancel.alive:
                 raise
             raise StopIteration from None
+
+    @property
+    def problem(self) -> ClientError | None:
+        """Why events are delayed, while the client searches for a member that works; otherwise None."""
+        return self._stream.problem
 
     def next(self, timeout: float | None = None) -> Event[V]:
         """Return the next event. Wait up to `timeout` seconds for it; None: no limit.
