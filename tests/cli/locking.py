@@ -65,5 +65,5 @@ def running(endpoint: str, *arguments: str, tool: Sequence[str] = RAFTCTL) -> It
 
 def wait_queued(client: Client, name: str, count: int) -> None:
     """Wait until the queue has `count` entries."""
-    while client.range(f"{name}/", prefix=True).count != count:
+    while client.count(f"{name}/") != count:
         time.sleep(0.02)

@@ -12,8 +12,6 @@ from typing import NamedTuple
 import pytest
 
 from raftkv.client import Client
-from raftkv.client.requests import AUTHENTICATE
-from raftkv.pb.rpc_pb2 import AuthenticateRequest
 from tests.cli.output import normal
 from tests.support import secrets
 from tests.support.etcd_programs import required
@@ -169,7 +167,7 @@ def test_a_token_replaces_the_login(tmp_path: Path) -> None:
         for line in ("user add root:s3cret-r", "auth enable"):
             assert raftctl("--endpoints", live, *line.split()).status == 0
         with Client(live) as client:
-            token = client.call(AUTHENTICATE, AuthenticateRequest(name="root", password="s3cret-r")).token
+            token = client.auth.authenticate("root", "s3cret-r")
         secrets.register(token)
         found = raftctl("--endpoints", live, "--debug", "--auth-jwt-token", token, "user", "list")
         assert (found.status, found.stdout) == (0, b"root\n")

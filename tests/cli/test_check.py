@@ -23,7 +23,7 @@ def live(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 
 def keys(endpoint: str) -> int:
     with Client(endpoint) as client:
-        return client.range("", prefix=True, count_only=True).count
+        return client.count()
 
 
 def test_throughput_slowest_request_and_deviation_are_checked() -> None:

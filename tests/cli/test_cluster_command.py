@@ -80,7 +80,7 @@ def test_five_members_serve_and_are_stopped_by_ctrl_c(tmp_path: Path, port: int)
     with started(tmp_path, "--members", 5, "--port", port) as five:
         assert five.endpoints == ",".join(f"{LOOPBACK}:{port + 2 * number}" for number in range(5))
         with five.client() as client:
-            assert sorted(member.name for member in client.member_list().members) == ["m0", "m1", "m2", "m3", "m4"]
+            assert sorted(member.name for member in client.admin.members()) == ["m0", "m1", "m2", "m3", "m4"]
         assert len(alive(five.pids)) == 5
         assert five.end(signal.SIGINT) == 0
         assert not alive(five.pids)

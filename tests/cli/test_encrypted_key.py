@@ -1,6 +1,5 @@
 """An encrypted private key is reported as an error. OpenSSL would prompt for its password on the terminal and wait."""
 
-import asyncio
 import fcntl
 import os
 import pty
@@ -12,7 +11,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from raftctl.failure import BAD_ARGUMENTS
-from raftkv.client.tls import ClientTls
+from raftkv.client import Client, ClientTls
 from raftkv.http.tls import DialTls
 from tests.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
 from tests.support.certificates import Authority
@@ -116,5 +115,5 @@ def test_raftctl_names_the_file_and_the_command_that_decrypts_it(encrypted: tupl
 
 
 def test_the_python_client_names_the_file(encrypted: tuple[Path, Path]) -> None:
-    with pytest.raises(OSError, match=f"the key {encrypted[1]} is encrypted"):
-        asyncio.run(ClientTls(certificate=encrypted[0], key=encrypted[1]).channel("127.0.0.1:1"))
+    with pytest.raises(ValueError, match=f"the key {encrypted[1]} is encrypted"):
+        Client("127.0.0.1:1", tls=ClientTls(certificate=encrypted[0], key=encrypted[1]))

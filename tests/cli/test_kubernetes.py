@@ -39,7 +39,7 @@ def expected(key: str, revision: int) -> object:
 def test_an_object_and_a_list_are_printed_as_yaml(live: str) -> None:
     one = raftctl("--endpoints", live, "get", DEPLOYMENT, "-w", "yaml")
     with Client(live) as client:
-        revisions = {kv.key.decode(): kv.mod_revision for kv in client.range("/registry/", prefix=True).kvs}
+        revisions = {item.key: item.revision for item in client.scan("/registry/")}
     assert (one.status, one.stderr) == (0, "")
     assert one.stdout.startswith(b"apiVersion: apps/v1\nkind: Deployment\nmetadata:\n  annotations:\n")
     assert yaml.safe_load(one.stdout) == expected(DEPLOYMENT, revisions[DEPLOYMENT])
@@ -91,8 +91,8 @@ def test_other_output_formats_do_not_load_the_kubernetes_module(live: str) -> No
 
 def test_changes_are_printed_as_diffs(live: str) -> None:
     with Client(live) as client:
-        value = client.range(GADGET).kvs[0].value
-        first = client.put("c", "1").header.revision
+        value = client.get(GADGET).value
+        first = client.put("c", "1")
         client.put(GADGET, value.replace(b'"f":1.5', b'"f":2.5'))
         client.delete("c")
         client.put("end", "x")
@@ -122,19 +122,19 @@ def test_a_changed_object_is_written_once(live: str, tmp_path: Path, key: str) -
     text = raftctl("--endpoints", live, "get", key, "-w", "yaml").stdout
     file.write_bytes(text.replace(b"  replicas: 0\n", b"  replicas: 3\n").replace(b"  f: 1.5\n", b"  f: 3\n"))
     with Client(live) as client:
-        lease = client.lease_grant(600).ID
-        before = client.put(key, client.range(key).kvs[0].value, lease=lease).header.revision
+        lease = client.lease(600).id
+        before = client.put(key, client.get(key).value, lease=lease)
         stale = raftctl("--endpoints", live, "put", "-f", str(file))
         assert (stale.status, stale.stdout) == (1, b"")
         assert "was changed after revision" in stale.stderr
-        assert client.range(key).header.revision == before
+        assert client.range(key).revision == before
 
         fresh = raftctl("--endpoints", live, "get", key, "-w", "yaml").stdout
         file.write_bytes(fresh.replace(b"  replicas: 0\n", b"  replicas: 3\n").replace(b"  f: 1.5\n", b"  f: 3\n"))
         done = raftctl("--endpoints", live, "put", "--filename", str(file))
         assert (done.status, done.stdout, done.stderr) == (0, b"OK\n", WARNING.format(key))
-        stored = client.range(key).kvs[0]
-    assert (stored.mod_revision, stored.lease) == (before + 1, lease)
+        stored = client.get(key)
+    assert (stored.revision, stored.lease) == (before + 1, lease)
     changed = decode(stored.value)
     assert changed["spec"].get("replicas", changed["spec"].get("f")) == 3
     assert "resourceVersion" not in changed["metadata"]
@@ -149,7 +149,7 @@ def test_objects_that_cannot_be_written(live: str) -> None:
 
     text = raftctl("--endpoints", live, "get", DEPLOYMENT, "-w", "yaml").stdout.decode()
     with Client(live) as client:
-        revision = client.range(DEPLOYMENT).header.revision
+        revision = client.range(DEPLOYMENT).revision
         client.put("secret", b"k8s:enc:aescbc:v1:key1:x")
         assert "Error: <stdin>: spec.replixas: there is no such field" in put(
             text.replace("\n  replicas:", "\n  replixas:")
@@ -162,7 +162,7 @@ def test_objects_that_cannot_be_written(live: str) -> None:
         assert "is not YAML" in put("a: [")
         assert "cannot be used with VALUE" in put(text, "a", "b")
         assert "cannot be used with VALUE" in put(text, "--prev-kv")
-        assert client.range(DEPLOYMENT).header.revision == revision + 1
+        assert client.range(DEPLOYMENT).revision == revision + 1
 
 
 def test_the_keys_of_objects_match_those_of_the_api_server() -> None:

@@ -30,11 +30,11 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def lease(endpoint: str) -> Iterator[str]:
     """A lease with a key, and no other leases."""
     with Client(endpoint) as client:
-        client.lease_grant(1000, LEASE)
+        client.lease(1000, lease_id=LEASE)
         client.put(b'k "1"', "v", lease=LEASE)
         yield f"{LEASE:x}"
-        if client.lease_time_to_live(LEASE).TTL >= 0:
-            client.lease_revoke(LEASE)
+        if client.lease_info(LEASE) is not None:
+            client.revoke_lease(LEASE)
 
 
 def without_remaining_time(text: bytes) -> bytes:
@@ -58,26 +58,26 @@ def test_revoke_prints_the_same_as_etcdctl(form: str, endpoint: str) -> None:
     results = []
     with Client(endpoint) as client:
         for tool in (etcdctl, raftctl):
-            client.lease_grant(1000, LEASE)
+            client.lease(1000, lease_id=LEASE)
             results.append(tool("--endpoints", endpoint, "lease", "revoke", f"{LEASE:x}", "-w", form))
-            assert client.lease_time_to_live(LEASE).TTL == -1
+            assert client.lease_info(LEASE) is None
     assert results[0].stdout == results[1].stdout
     assert results[0].status == results[1].status == 0
 
 
 def test_keep_alive_renews_a_lease_until_it_is_revoked(endpoint: str) -> None:
     with Client(endpoint) as client:
-        client.lease_grant(6, LEASE)
+        client.lease(6, lease_id=LEASE)
         command = [sys.executable, "-m", "raftctl", "--endpoints", endpoint, "lease", "keep-alive", f"{LEASE:x}"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as running:
             try:
                 assert running.stdout is not None
                 # Before its first line the command has not renewed the lease yet, and its start may take long.
                 while not select.select([running.stdout], [], [], 0.2)[0]:
-                    client.lease_keep_alive_once(LEASE)
+                    client.renew_lease(LEASE)
                 for _ in range(4):
                     assert running.stdout.readline() == b"lease %016x keepalived with TTL(6)\n" % LEASE
-                client.lease_revoke(LEASE)
+                client.revoke_lease(LEASE)
                 assert running.stdout.readline() == b"lease %016x expired or revoked.\n" % LEASE
                 assert running.wait(BOUND_SECONDS) == 0
             finally:
@@ -86,7 +86,7 @@ def test_keep_alive_renews_a_lease_until_it_is_revoked(endpoint: str) -> None:
 
 def test_keep_alive_stops_immediately_when_interrupted(endpoint: str) -> None:
     with Client(endpoint) as client:
-        client.lease_grant(60, LEASE)
+        client.lease(60, lease_id=LEASE)
         command = [sys.executable, "-m", "raftctl", "--endpoints", endpoint, "lease", "keep-alive", f"{LEASE:x}"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as running:
             try:
@@ -96,8 +96,8 @@ def test_keep_alive_stops_immediately_when_interrupted(endpoint: str) -> None:
                 assert running.wait(BOUND_SECONDS) == 130
             finally:
                 running.kill()
-        assert client.lease_time_to_live(LEASE).TTL > 0
-        client.lease_revoke(LEASE)
+        assert client.lease_info(LEASE).remaining > 0
+        client.revoke_lease(LEASE)
 
 
 def test_put_attaches_a_key_to_a_lease(lease: str, endpoint: str) -> None:

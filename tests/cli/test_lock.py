@@ -28,7 +28,7 @@ def client(endpoint: str) -> Iterator[Client]:
 
 
 def leases(client: Client) -> set[int]:
-    return {lease.ID for lease in client.leases().leases}
+    return set(client.lease_ids())
 
 
 def normalized(text: bytes) -> bytes:
@@ -50,7 +50,7 @@ def test_output_matches_etcdctl(arguments: list[str], form: str, endpoint: str, 
             first = holder.line()
             ended = holder.end(signal.SIGINT)
         printed.append((ended.status, normalized(first + ended.stdout)))
-        assert client.range("n/", prefix=True).count == 0
+        assert client.count("n/") == 0
     assert printed[0] == printed[1]
     assert printed[1][0] == 0
 
@@ -62,12 +62,11 @@ def test_observing_an_election_prints_the_same_as_etcdctl(endpoint: str, client:
         for tool in (ETCDCTL, RAFTCTL):
             name = f"seen-{form}"
             with (
-                client.election(name) as election,
                 running(endpoint, "elect", "-l", name, "-w", form, tool=tool) as observer,
+                client.election(name).campaign("first") as term,
             ):
-                election.campaign("first")
                 output = observer.line()
-                election.proclaim("second")
+                term.proclaim("second")
                 while b"second" not in output and b"c2Vjb25k" not in output:
                     output += observer.line()
                 ended = observer.end(signal.SIGINT)
@@ -87,7 +86,7 @@ def test_the_exit_status_is_that_of_the_command(endpoint: str, client: Client) -
     missing = raftctl("--endpoints", endpoint, "lock", "status", "no-such-command")
     assert missing.status == 1
     assert missing.stderr == "Error: no-such-command: command not found\n"
-    assert client.range("status/", prefix=True).count == 0
+    assert client.count("status/") == 0
     assert leases(client) <= before
 
 
@@ -109,7 +108,7 @@ def test_the_command_ends_before_the_lock_is_released(number: signal.Signals, en
         assert holder.line() == b"runs\n"
         wait_queued(client, "runs", 1)
         assert holder.end(number) == Result(3, b"terminated\n", "Error: sh exited with status 3\n")
-    assert client.range("runs/", prefix=True).count == 0
+    assert client.count("runs/") == 0
 
 
 @pytest.mark.parametrize("arguments", [["lock", "table"], ["elect", "table", "me"], ["elect", "-l", "table"]])
@@ -123,20 +122,20 @@ def test_an_interrupt_is_handled_by_the_command(endpoint: str, client: Client) -
     with running(endpoint, "lock", "tty", "--", "sh", "-c", "echo runs; read line; exit 5") as holder:
         assert holder.line() == b"runs\n"
         assert holder.end(signal.SIGINT).status == 5
-    assert client.range("tty/", prefix=True).count == 0
+    assert client.count("tty/") == 0
 
 
 def test_the_command_is_terminated_when_the_lock_is_lost(endpoint: str, client: Client) -> None:
     with running(endpoint, "lock", "--ttl", "2", "lost", "--", "sh", "-c", "echo runs; exec sleep 60") as holder:
         assert holder.line() == b"runs\n"
-        client.lease_revoke(client.range("lost/", prefix=True).kvs[0].lease)
+        client.revoke_lease(client.range(prefix="lost/").items[0].lease)
         assert holder.end() == Result(1, b"", "Error: the lock was lost: its lease expired\n")
 
 
 def test_a_lost_lock_is_reported(endpoint: str, client: Client) -> None:
     with running(endpoint, "lock", "--ttl", "2", "revoked") as holder:
         assert holder.line().startswith(b"revoked/")
-        client.lease_revoke(client.range("revoked/", prefix=True).kvs[0].lease)
+        client.revoke_lease(client.range(prefix="revoked/").items[0].lease)
         assert holder.end() == Result(1, b"\n", "Error: the lock was lost: its lease expired\n")
 
 
@@ -162,4 +161,4 @@ def test_the_next_candidate_becomes_leader_after_a_resignation(endpoint: str, cl
             assert (two.line(), observer.line(), observer.line()) == (b"two\n", key, b"two\n")
             assert two.end(signal.SIGINT).status == 0
         assert observer.end(signal.SIGTERM) == Result(0, b"", "")
-    assert client.range("post/", prefix=True).count == 0
+    assert client.count("post/") == 0

@@ -210,7 +210,7 @@ def test_the_error_for_an_unknown_flag_refers_to_the_help() -> None:
 
 def test_unreachable_endpoints_are_listed_with_their_errors() -> None:
     with refusing() as one, blackhole() as two:
-        result = run("--endpoints", f"{one},{two}", "--dial-timeout", "300ms", "put", "a", "1")
+        result = run("--endpoints", f"{one},{two}", "--command-timeout", "1s", "put", "a", "1")
     assert (result.status, result.stderr) == (
         1,
         f"{one}: connection refused\n{two}: no response\nError: could not connect to {one}, {two}\n",
@@ -219,7 +219,7 @@ def test_unreachable_endpoints_are_listed_with_their_errors() -> None:
 
 def test_endpoints_can_be_unix_sockets(tmp_path: Path) -> None:
     path = tmp_path / "member.sock"
-    result = run("--endpoints", f"unix://{path}", "--dial-timeout", "300ms", "put", "a", "1")
+    result = run("--endpoints", f"unix://{path}", "--command-timeout", "1s", "put", "a", "1")
     address = f"unix:{path}"
     reason = f"{address}: no such file or directory"
     assert (result.status, result.stderr) == (1, f"{reason}\nError: could not connect to {address}\n")
@@ -269,7 +269,7 @@ def test_a_tls_error_is_reported_in_one_line_per_endpoint(tmp_path: Path) -> Non
             f"https://{closed}: connection refused": [f"https://{closed}", *files],
         }
         for reason, arguments in cases.items():
-            done = run_from_scratch("--dial-timeout", "300ms", "--endpoints", *arguments, "get", "a")
+            done = run_from_scratch("--command-timeout", "1s", "--endpoints", *arguments, "get", "a")
             detail, last = done.stderr.splitlines()
             assert detail.startswith(reason)
             assert (done.status, last) == (1, f"Error: could not connect to {arguments[0]}")
@@ -279,7 +279,7 @@ def test_a_snapshot_that_cannot_be_written_is_reported_in_one_line(tmp_path: Pat
     """Removing the incomplete file fails as well."""
     (tmp_path / "file").touch()
     done = run("snapshot", "save", str(tmp_path / "file" / "s.db"))
-    assert done.stderr == f"Error: could not write {tmp_path}/file/s.db.part: not a directory\n"
+    assert done.stderr == f"Error: could not write {tmp_path}/file/s.db: not a directory\n"
     assert done.status == 5
 
 
@@ -379,7 +379,7 @@ def test_a_large_range_is_streamed_at_one_revision(live: str) -> None:
         assert process.poll() is None, (
             "the range does not fit into the buffers, so the process must wait for its reader"
         )
-        assert client.delete("stream/", prefix=True).deleted == count
+        assert client.delete(prefix="stream/") == count
         lines = [first, *process.stdout.read().splitlines(keepends=True)]
         assert process.wait(BOUND_SECONDS) == 0
         process.communicate()
@@ -408,7 +408,7 @@ class stored_keys:
         return 200
 
     def __exit__(self, *_: object) -> None:
-        self._client.delete("stream/", prefix=True)
+        self._client.delete(prefix="stream/")
 
 
 def test_a_closed_pipe_ends_a_command_without_an_error(live: str) -> None:

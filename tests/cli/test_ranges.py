@@ -14,7 +14,7 @@ from raftctl import ranges
 from raftctl.make_mirror import Mirror
 from raftctl.printers.formats import make_printer
 from raftkv.client import Client
-from raftkv.client.requests import RANGE
+from raftkv.client.rpcs import RANGE
 from raftkv.errors import Compacted
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.testing import EmbeddedMember
@@ -42,7 +42,7 @@ def client(member: EmbeddedMember) -> Client:
 def compact(client: Client) -> None:
     client.put("other", "1")
     client.put("other", "2")
-    client.compact(client.call(RANGE, RangeRequest(key=b"other")).header.revision)
+    client.admin.compact(client.range("other").revision)
 
 
 def keys(found: ranges.Range) -> list[bytes]:
@@ -75,7 +75,7 @@ def test_a_slow_mirror_loses_nothing_to_a_compaction(client: Client) -> None:
         mirror = Mirror(client, sink, b"k/", b"k/", 128)
         with pytest.raises(Finished):
             mirror.run(0, show)
-        assert sink.call(RANGE, RangeRequest(**ALL, count_only=True)).count == len(KEYS)
+        assert sink.count("k/") == len(KEYS)
 
 
 @pytest.mark.parametrize(("compactions", "paged"), [(1, True), (100, False)])

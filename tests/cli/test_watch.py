@@ -26,7 +26,7 @@ def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         client.put("w/quoted", b'q"\\\x01\xff\n')
         client.put("other", "x")
         client.delete("w/a")
-        client.delete("w/", prefix=True)
+        client.delete(prefix="w/")
         client.put(SENTINEL, "x")
         yield endpoint
 
@@ -153,7 +153,7 @@ def test_compacted_history(tmp_path: Path) -> None:
     with serve("raftkv", tmp_path) as endpoint, Client(endpoint) as client:
         for number in range(4):
             client.put("k", str(number))
-        client.compact(4)
+        client.admin.compact(4)
         for form in ("simple", "json", "fields"):
             arguments = ("--endpoints", endpoint, "watch", "k", "--rev", "2", "-w", form)
             ours, theirs = raftctl(*arguments), etcdctl(*arguments)

@@ -13,8 +13,7 @@ from typing import Any
 
 from playwright.sync_api import Browser, Error, Locator, Page, Route, expect, sync_playwright
 
-from raftkv.client import Client
-from raftkv.pb import rpc_pb2
+from raftkv.client import Client, Put
 from tests.support.raftctl import LONG_TIMEOUTS, ROOT, environment
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
@@ -87,9 +86,9 @@ def console(endpoints: str, *flags: str, **variables: str) -> contextlib.Abstrac
 
 def put_all(client: Client, pairs: Iterable[tuple[str, bytes]]) -> None:
     """Write keys in transactions of etcd's maximum length."""
-    puts = (rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key.encode(), value=value)) for key, value in pairs)
+    puts = (Put(key, value) for key, value in pairs)
     while batch := list(islice(puts, 128)):
-        client.txn(rpc_pb2.TxnRequest(success=batch))
+        client.txn(then=batch)
 
 
 def named(parent: Page | Locator, role: Any, name: str) -> Locator:

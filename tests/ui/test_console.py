@@ -14,8 +14,6 @@ from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import compress
 from raftctl.kubernetes.objects import decode
 from raftkv.client import Client
-from raftkv.client.requests import ALARM
-from raftkv.pb import rpc_pb2
 from raftkv.testing import until
 from tests.support.certificates import Authority
 from tests.support.raftctl import LONG_TIMEOUTS, raftctl
@@ -44,7 +42,7 @@ def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
 @pytest.fixture
 def client(start: Any, kind: str) -> Client:
     client, _ = start(kind)
-    client.delete("", prefix=True)
+    client.delete(prefix="")
     return client
 
 
@@ -67,21 +65,22 @@ def save(page: Page, label: str = "Save") -> None:
 
 @both_servers
 def test_the_overview_shows_health_rates_and_alarms(page: Page, client: Client, url: str) -> None:
-    header = client.put("a", "1").header
+    client.put("a", "1")
+    status = client.admin.status()
     page.goto(url)
     expect(figure(page, "Health")).to_have_text("Healthy")
-    expect(figure(page, "Revision")).to_have_text(f"{header.revision:,}")
+    expect(figure(page, "Revision")).to_have_text(f"{status.revision:,}")
     expect(figure(page, "Size")).to_have_text(re.compile(r"\d [KM]iB"))
-    expect(page.get_by_role("row", name=f"m0 {header.member_id:x} leader healthy")).to_be_visible()
+    expect(page.get_by_role("row", name=f"m0 {status.member_id:x} leader healthy")).to_be_visible()
     expect(figure(page, "Put")).to_have_text("0")
     while figure(page, "Put").inner_text() == "0":
         client.put("a", "2")
     check_usable(page)
-    client.call(ALARM, rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=header.member_id, alarm="NOSPACE"))
+    client.admin.raise_alarm(status.member_id, "NOSPACE")
     try:
         expect(figure(page, "Alarms")).to_have_text("NOSPACE")
     finally:
-        client.call(ALARM, rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=header.member_id, alarm="NOSPACE"))
+        client.admin.disarm()
 
 
 @one_server
@@ -141,7 +140,7 @@ def test_a_compressed_cbor_object_keeps_its_encoding(page: Page, client: Client,
 
 @both_servers
 def test_a_kubernetes_object_is_edited_as_yaml_and_has_a_history(page: Page, client: Client, url: str) -> None:
-    first = client.put(DEPLOYMENT, OBJECTS[DEPLOYMENT]).header.revision
+    first = client.put(DEPLOYMENT, OBJECTS[DEPLOYMENT])
     expected = decode(OBJECTS[DEPLOYMENT])
     old = f"replicas: {expected['spec']['replicas']}"
     page.goto(f"{url}#keys?key={DEPLOYMENT}")
@@ -162,18 +161,18 @@ def test_a_kubernetes_object_is_edited_as_yaml_and_has_a_history(page: Page, cli
     expect(page.locator("del, ins")).to_have_text(["- replicas: 7", "+ replicas: 8"])
     page.get_by_role("combobox").select_option(f"revision {first:,}")
     expect(page.locator("del, ins")).to_have_text([f"- {old}", "+ replicas: 8"])
-    client.compact(client.put("other", "").header.revision)
+    client.admin.compact(client.put("other", ""))
     named(page, "button", "Current value").click()
     expect(page.get_by_text("Earlier versions were compacted.")).to_be_visible()
 
 
 @both_servers
 def test_a_concurrent_change_is_not_lost(page: Page, client: Client, url: str) -> None:
-    lease = client.lease_grant(3600).ID
+    lease = client.lease(3600).id
     client.put("k", "first")
     page.goto(url + "#keys?key=k")
     edit(page, "first", "mine")
-    revision = client.put("k", "theirs", lease=lease).header.revision
+    revision = client.put("k", "theirs", lease=lease)
     named(page, "button", "Save").click()
     expect(page.locator("del, ins")).to_have_text(["-first", "+theirs"])
     assert client.get("k").value == b"theirs"
@@ -224,8 +223,8 @@ def test_keys_and_values_are_never_html(page: Page, client: Client, url: str) ->
 @both_servers
 def test_leases_and_locks_are_listed(page: Page, client: Client, url: str) -> None:
     with client.lock("jobs/nightly", ttl=600):
-        (holder,) = client.range("jobs/", prefix=True).kvs
-        client.put("jobs/nightly/1", "", lease=client.lease_grant(900, 1).ID)
+        (holder,) = client.range(prefix="jobs/").items
+        client.put("jobs/nightly/1", "", lease=client.lease(900, lease_id=1).id)
         page.goto(url + "#leases")
         cells = named(page, "region", "Locks and elections").get_by_role("cell")
         expect(cells).to_have_text(["jobs/nightly", f"{holder.lease:x}", f"{holder.create_revision:,}", "1"])

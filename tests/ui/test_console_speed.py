@@ -53,7 +53,7 @@ def test_many_keys(page: Page, tmp_path: Path, kind: str, count: int) -> None:
         put_all(client, ((f"/registry/kind{n % 50:02}/ns{n // 50 % 100:02}/o{n}", value) for n in range(half)))
         print(f"\n{kind}, {count:,} values of {len(value)} bytes")
         # etcd visits all keys of a range whatever its limit, and the first page needs two such requests.
-        scan = timeit.timeit(lambda: client.range("", prefix=True, limit=1), number=1) if count > 100_000 else 0
+        scan = timeit.timeit(lambda: client.range(prefix="", limit=1), number=1) if count > 100_000 else 0
         with within_a_second(page, "load the page", f"events/{half:,}", plus=2 * scan):
             page.goto(url + "#keys")
         with within_a_second(page, "open the largest folder", "e000003"):

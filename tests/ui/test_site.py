@@ -89,7 +89,7 @@ def test_an_unusable_address_is_reported(endpoint: str) -> None:
 def test_one_of_concurrent_edits_succeeds(endpoint: str) -> None:
     async def run() -> None:
         async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
-            revision = (await client.put("contested", "")).header.revision
+            revision = await client.put("contested", "")
             edits = [KeyBrowser(client, None).save("contested", str(number), revision) for number in range(10)]
             results = await asyncio.gather(*edits, return_exceptions=True)
             assert sum(isinstance(result, SiteError) for result in results) == 9
@@ -106,7 +106,7 @@ def test_pages_contain_every_child_once(endpoint: str, page_keys: int, monkeypat
 
     async def run() -> None:
         async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
-            await client.delete("", prefix=True)
+            await client.delete(prefix="")
             await asyncio.gather(*(client.put(key, "") for key in keys))
             for prefix in (b"", b"/", b"./", b"\xff", b"none"):
                 rests = [key[len(prefix) :] for key in sorted(keys) if key.startswith(prefix)]
