@@ -77,6 +77,24 @@ def sync(fd: int) -> None:
         os.fsync(fd)
 
 
+def sync_name(path: "os.PathLike[str]") -> None:
+    """Make the name of a file that a user asked for durable, after it was created or renamed.
+
+    As in PostgreSQL, it is no error if the directory cannot be synced at all: Windows cannot open one, a user may lack
+    the permission to read it, and some network file systems refuse.
+    """
+    if sys.platform != "win32":
+        try:
+            fd = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
+            try:
+                sync(fd)
+            finally:
+                os.close(fd)
+        except OSError as error:
+            if error.errno not in (errno.EACCES, errno.EINVAL):
+                raise
+
+
 def sync_data(fd: int) -> None:
     """Make the contents and the size of an open file durable. Linux can omit other metadata, which is faster."""
     if sys.platform == "linux":

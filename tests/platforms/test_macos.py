@@ -90,7 +90,9 @@ def test_snapshots_and_defragmented_stores_are_fully_synced(tmp_path: Path) -> N
         assert raftctl("put", "key", "value", *flags).status == raftctl("defrag", *flags).status == 0
         assert any(re.search(r"/defragment-\w+/data.mdb$", path) for path in synced(tmp_path))
         on_files("snapshot", "save", str(tmp_path / "saved.db"), *flags)
-        assert synced(tmp_path).count("saved.db.part") == 1
+        file, directory = synced(tmp_path)[-2:]
+        assert re.fullmatch(r"saved\.db\.\w+\.part", file)
+        assert directory == "."
     # A member that joins a restored cluster receives a snapshot.
     with on_macos(tmp_path / "new", 1) as new:
         (first,) = new.members

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import IO
 
-from raftkv import errors
+from raftkv import errors, system
 from raftkv.client import rpcs
 from raftkv.client.aio.runtime import run_blocking
 from raftkv.client.aio.session import AsyncSession
@@ -153,8 +153,9 @@ class AsyncAdmin:
             with open(descriptor, "wb") as file:
                 snapshot = await self._receive(file, endpoint, progress, timeout)
                 file.flush()
-                await run_blocking(os.fsync, descriptor)
+                await run_blocking(system.sync, descriptor)
             os.replace(part, final)
+            await run_blocking(system.sync_name, final)
         finally:
             Path(part).unlink(missing_ok=True)
         return snapshot

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import IO
 
-from raftkv import errors
+from raftkv import errors, system
 from raftkv.client import rpcs
 from raftkv.client.cluster import Alarm, AlarmKind, KeyHash, Member, Snapshot, Status
 from raftkv.client.errors import Unavailable
@@ -150,8 +150,9 @@ class Admin:
             with open(descriptor, "wb") as file:
                 snapshot = self._receive(file, endpoint, progress, timeout)
                 file.flush()
-                run_blocking(os.fsync, descriptor)
+                run_blocking(system.sync, descriptor)
             os.replace(part, final)
+            run_blocking(system.sync_name, final)
         finally:
             Path(part).unlink(missing_ok=True)
         return snapshot
