@@ -5,6 +5,6 @@
 
 from raftkv.backup.conversion import examine, range_of_file
 from raftkv.backup.etcd_file import EtcdFile
-from raftkv.backup.snapshot_file import OfflineError, Summary, check_digest
+from raftkv.backup.snapshot_file import OfflineError, Summary
 
-__all__ = ["EtcdFile", "OfflineError", "Summary", "check_digest", "examine", "range_of_file"]
+__all__ = ["EtcdFile", "OfflineError", "Summary", "examine", "range_of_file"]

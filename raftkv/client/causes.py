@@ -14,6 +14,7 @@ NOT_SENT = "failed to connect"
 """The beginning of the text for a call that found no connection."""
 
 _NOT_RESOLVED = ("errors resolving", "DNS resolution failed")
+_UNTRUSTED = "the server's certificate is not trusted: give the CA that signed it"
 _CAUSES = {
     "|".join(_NOT_RESOLVED): "the host name cannot be resolved",
     "Connection refused": "connection refused",
@@ -22,7 +23,8 @@ _CAUSES = {
     "WRONG_VERSION_NUMBER": "the server does not use TLS: write http://",
     "is not in peer certificate|Hostname Verification": "the server's certificate is not valid for this host name",
     "certificate has expired": "the server's certificate has expired",
-    "CERTIFICATE_VERIFY_FAILED": "the server's certificate is not trusted: give the CA that signed it",
+    # Another CA with the same name, such as one that was created again, fails in the check of the signature.
+    "CERTIFICATE_VERIFY_FAILED|(ECDSA|RSA) routines": _UNTRUSTED,
     "ALERT_CERTIFICATE_REQUIRED": "the server requires a client certificate",
     "ALERT_UNKNOWN_CA|ALERT_BAD_CERTIFICATE": "the server does not accept the client certificate",
     "(?i)timed out|timeout": NO_RESPONSE,
@@ -40,8 +42,10 @@ def is_response(code: Code, message: str) -> bool:
     return code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED) or message.startswith("etcdserver:")
 
 
-def explain(target: str, code: Code, message: str) -> str:
+def explain(target: str, code: Code, message: str, *, certificate: bool = False) -> str:
     """Return why `target` could not be reached, with the remedy if there is a usual one.
+
+    `certificate` says whether the client has one of its own.
 
     Example:
         >>> explain("a:1", Code.UNAVAILABLE, "failed to connect to all addresses; last error: Connection refused")
@@ -55,9 +59,9 @@ def explain(target: str, code: Code, message: str) -> str:
     if not re.search(_CLOSED, message):
         return message.rpartition("last error: ")[2]
     if target.startswith(HTTPS):
-        return (
-            "the server closed the connection: it may not use TLS, or may require a client certificate that it trusts"
-        )
+        # With TLS 1.3, a server checks the client's certificate after the client has completed the handshake.
+        problem = "may not trust the" if certificate else "may require a"
+        return f"the server closed the connection: it {problem} client certificate, or may not use TLS"
     return f"the server closed the connection: if it uses TLS, write {HTTPS}"
 
 

@@ -64,7 +64,14 @@ def grpc_timeout(seconds: float) -> float | None:
 
 def status(code: grpc.StatusCode, details: str | None) -> StatusError:
     """Convert the status that a call ended with."""
+    if code is grpc.StatusCode.INTERNAL and details == "Exception deserializing response!":
+        return malformed_response()
     return StatusError(Code(code.value[0]), details or "")
+
+
+def malformed_response() -> StatusError:
+    """Return the status of a call whose response is missing or cannot be parsed. It counts as unanswered."""
+    return StatusError(Code.UNAVAILABLE, "the response is missing or malformed")
 
 
 def channel_closed() -> StatusError:

@@ -50,7 +50,10 @@ class ClientTls:
         key = _pem(self.key, "private key")
         if key and is_encrypted(key):
             raise ValueError(f"the key {self.key} is encrypted: remove its password")
-        return Credentials(_pem(self.ca, "certificate"), key, _pem(self.certificate, "certificate"), self.server_name)
+        found = Credentials(_pem(self.ca, "certificate"), key, _pem(self.certificate, "certificate"), self.server_name)
+        if self.certificate is not None and _mismatch(self.certificate, self.key):
+            raise ValueError(f"the key {self.key} does not match the certificate {self.certificate}")
+        return found
 
     def credentials(self, address: str, seconds: float) -> Credentials:
         """Return the credentials for a connection to host:port. Without `verify`, this connects for up to `seconds`.
@@ -88,6 +91,16 @@ class ClientTls:
             names += [*known.get_values_for_type(x509.DNSName), *map(str, known.get_values_for_type(x509.IPAddress))]
         names += [str(found.value) for found in certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
         return ssl.DER_cert_to_PEM_cert(shown).encode(), names[0].replace("*", "any") if names else host
+
+
+def _mismatch(certificate: File, key: File | None) -> bool:
+    """Return whether a key belongs to another certificate. gRPC would fail to connect without saying why."""
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(certificate, key)
+    except ssl.SSLError as error:
+        # gRPC has another TLS library, which may accept what this one refuses for other reasons.
+        return error.reason in ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED")
+    return False
 
 
 def _pem(path: File | None, kind: str) -> bytes | None:

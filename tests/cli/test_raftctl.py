@@ -23,7 +23,7 @@ from raftkv import ETCD_API_VERSION, __version__
 from raftkv.client import Client
 from tests.support.certificates import Authority
 from tests.support.faulty import answer, blackhole, close, faulty, refusing, silence
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, ROOT, environment
+from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, ROOT, Result, environment
 from tests.support.raftctl import raftctl as run_from_scratch
 from tests.support.servers import KINDS, serve, serve_tls
 from tests.support.zygote import raftctl as run
@@ -237,42 +237,37 @@ def test_endpoints_can_be_unix_sockets(tmp_path: Path) -> None:
         server.stop(None).wait()
 
 
-def test_a_tls_error_is_reported_in_one_line_per_endpoint(tmp_path: Path) -> None:
+@pytest.mark.parametrize("live", ["raftkv"], indirect=True)
+def test_a_tls_error_is_reported_in_one_line_per_endpoint(tmp_path: Path, live: str) -> None:
+    """The log lines of gRPC, such as "Handshake failed", are not printed."""
     authority, other = Authority(tmp_path / "ca"), Authority(tmp_path / "other")
     certificate, key = map(str, authority.issue("me"))
     other_certificate, other_key = map(str, other.issue("them"))
     files = ("--cacert", str(authority.file), "--cert", certificate, "--key", key)
+    other_pair, other_name = ("--cert", other_certificate, "--key", other_key), ("--tls-server-name", "other")
     with serve_tls(tmp_path / "member", authority) as plain, refusing() as closed:
         endpoint = f"https://{plain}"
+        closed_by = f"{endpoint}: the server closed the connection: "
         cases = {
-            f"{plain}: the server closed the connection; if it uses TLS, write https://": [plain],
+            f"{plain}: the server closed the connection: if it uses TLS, write https://": [plain],
             f"{endpoint}: the server's certificate is not trusted: ": [endpoint, "--cacert", str(other.file)],
-            f"{endpoint}: the server's certificate is not trusted: Hostname": [
-                endpoint,
-                *files,
-                "--tls-server-name",
-                "other",
-            ],
-            f"{endpoint}: the server closed the connection: it may require a client certificate": [
-                endpoint,
-                *files[:2],
-            ],
-            f"{endpoint}: the server closed the connection: it may not trust --cert": [
-                endpoint,
-                *files[:2],
-                "--cert",
-                other_certificate,
-                "--key",
-                other_key,
-            ],
-            f"{endpoint}: cannot use the TLS files": [endpoint, *files[:5], other_key],
+            f"{endpoint}: the server's certificate is not valid for this host": [endpoint, *files, *other_name],
+            f"{closed_by}it may require a client certificate": [endpoint, *files[:2]],
+            f"{closed_by}it may not trust the client certificate": [endpoint, *files[:2], *other_pair],
             f"https://{closed}: connection refused": [f"https://{closed}", *files],
+            f"https://{live}: the server does not use TLS: write http://": [f"https://{live}", *files],
         }
-        for reason, arguments in cases.items():
-            done = run_from_scratch("--command-timeout", "1s", "--endpoints", *arguments, "get", "a")
-            detail, last = done.stderr.splitlines()
-            assert detail.startswith(reason)
-            assert (done.status, last) == (1, f"Error: could not connect to {arguments[0]}")
+
+        def connect(arguments: list[str]) -> Result:
+            return run_from_scratch("--command-timeout", "3s", "--endpoints", *arguments, "get", "a")
+
+        with ThreadPoolExecutor(3) as pool:
+            for (reason, arguments), done in zip(cases.items(), pool.map(connect, cases.values()), strict=True):
+                detail, last = done.stderr.splitlines()
+                assert detail.startswith(reason)
+                assert (done.status, last) == (1, f"Error: could not connect to {arguments[0]}")
+        error = f"Error: the key {other_key} does not match the certificate {certificate}\n"
+        assert run("--endpoints", endpoint, *files[:5], other_key, "get", "a") == (128, b"", error)
 
 
 def test_a_snapshot_that_cannot_be_written_is_reported_in_one_line(tmp_path: Path) -> None:

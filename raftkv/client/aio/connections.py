@@ -10,7 +10,7 @@ from raftkv.client import causes, endpoints, rpcs
 from raftkv.client.aio.login import LOGIN_RETRIES, AsyncLogin
 from raftkv.client.aio.runtime import Background, Signal, run_blocking, sleep
 from raftkv.client.aio.transport import Stream, Transport
-from raftkv.client.channels import ChannelSettings
+from raftkv.client.channels import ChannelSettings, malformed_response
 from raftkv.client.errors import ClientError, Closed, OutcomeUnknown, classify
 from raftkv.client.failover import Attempts, Rotation
 from raftkv.client.rpcs import A, Metadata, Q, Rpc
@@ -126,7 +126,8 @@ class AsyncConnections:
         except StatusError as status:
             if not causes.is_response(status.code, status.message):
                 self._working.discard(target)
-                return causes.explain(target, status.code, status.message)
+                tls = self.settings.tls
+                return causes.explain(target, status.code, status.message, certificate=bool(tls and tls.certificate))
         self._working.add(target)
         self.rotation.responded(target)
         if self.settings.follow_members:
@@ -155,7 +156,11 @@ class AsyncConnections:
         while True:
             target, token = await self._prepare(attempts, log_in=rpc is not rpcs.AUTHENTICATE)
             try:
-                return await send(target, rpc, request, attempts.call_seconds(time.monotonic()), rpc.metadata(token))
+                sent = await send(target, rpc, request, attempts.call_seconds(time.monotonic()), rpc.metadata(token))
+                # grpcio returns None for the status OK without a complete message.
+                if sent is None:
+                    raise malformed_response()
+                return sent
             except StatusError as status:
                 code, message = status.code, status.message
             try:
