@@ -85,6 +85,8 @@ def make_mirror(
     }
     other = session().other("dest-", flags | {"endpoints": destination})
     with session().client() as source, other.client() as sink:
+        when_ready(lambda: sink.get(target or b"\0", serializable=True))
+        when_ready(lambda: source.get(raw(prefix) or b"\0"))
         _run(Mirror(source, sink, raw(prefix), target, max(1, max_txn_ops)), rev)
 
 
@@ -133,8 +135,6 @@ class Mirror:
         Raises:
             ClientError: a cluster refuses a request, or cannot be reached at the start.
         """
-        when_ready(lambda: self._sink.get(self._target or b"\0", serializable=True))
-        when_ready(lambda: self._source.get(self._first))
         self._next_revision = max(revision, 0)
         with contextlib.ExitStack() as stack:
             watch = self._watch(stack, revision) if revision > 0 else self._copy(stack, show)

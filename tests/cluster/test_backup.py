@@ -101,7 +101,7 @@ def test_etcdctl_saves_the_same_backup(one: Cluster, tmp_path: Path) -> None:
 
 
 def test_a_failed_backup_leaves_no_file(tmp_path: Path) -> None:
-    done = run("--endpoints", "127.0.0.1:1", "--dial-timeout", "300ms", "snapshot", "save", str(tmp_path / "s.db"))
+    done = run("--endpoints", "127.0.0.1:1", "--command-timeout", "300ms", "snapshot", "save", str(tmp_path / "s.db"))
     assert done.returncode == 5
     assert list(tmp_path.iterdir()) == []
 

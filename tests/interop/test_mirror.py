@@ -281,7 +281,7 @@ def test_the_destination_has_separate_tls_flags(tmp_path: Path) -> None:
             with mirror(here, destination, *flags):
                 wait_for(theirs, b"a", value)
         for flags in (own_certificate, trusted, ("--dest-insecure-transport=false",)):
-            arguments = ("make-mirror", "--dial-timeout", "500ms", *flags, there)
+            arguments = ("make-mirror", "--command-timeout", "2s", *flags, there)
             assert zygote.raftctl("--endpoints", here, *arguments).status == 1, "connected although a file is missing"
 
 
@@ -292,7 +292,7 @@ ERRORS = [
     (["a", "--dest-cacert", "nowhere"], "--dest-cacert: cannot read nowhere"),
     (["a", "--dest-key", os.devnull], "--dest-cert and --dest-key must be used together"),
     (["a", "--dest-insecure-transport=maybe"], '--dest-insecure-transport: "maybe" is neither true nor false'),
-    (["127.0.0.1:1", "--dial-timeout", "200ms"], "could not connect to 127.0.0.1:1"),
+    (["127.0.0.1:1", "--command-timeout", "200ms"], "could not connect to 127.0.0.1:1"),
 ]
 
 
