@@ -154,7 +154,8 @@ def test_invalid_arguments(arguments: list[str], message: str, capsys: pytest.Ca
     with pytest.raises(SystemExit) as ended:
         command.main(arguments)
     assert ended.value.code == 2
-    assert message in capsys.readouterr().err
+    # Whether argparse quotes a choice depends on the version of Python.
+    assert message.replace("'", "") in capsys.readouterr().err.replace("'", "")
 
 
 def test_a_plan_shrinks_to_the_faults_that_matter() -> None:
