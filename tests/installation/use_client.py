@@ -9,11 +9,10 @@ TIMEOUT_SECONDS = 60
 
 
 def use_blocking(endpoints: str) -> None:
-    with Client(endpoints, timeout=TIMEOUT_SECONDS, dial_timeout=TIMEOUT_SECONDS) as client:
+    with Client(endpoints, timeout=TIMEOUT_SECONDS) as client:
         with client.watch("blocking") as changes, client.lease(300) as lease:
-            changes.ready()
-            client.put("blocking", "1", lease=lease.id)
-            assert next(changes).events[0].kv.value == b"1"
+            client.put("blocking", "1", lease=lease)
+            assert changes.next(TIMEOUT_SECONDS).value == b"1"
             found = client.get("blocking")
             assert found is not None
             assert (found.value, found.lease) == (b"1", lease.id)
@@ -21,11 +20,10 @@ def use_blocking(endpoints: str) -> None:
 
 
 async def use_asyncio(endpoints: str) -> None:
-    async with AsyncClient(endpoints, timeout=TIMEOUT_SECONDS, dial_timeout=TIMEOUT_SECONDS) as client:
+    async with AsyncClient(endpoints, timeout=TIMEOUT_SECONDS) as client:
         async with client.watch("asyncio") as changes, client.lease(300) as lease:
-            await changes.ready()
-            await client.put("asyncio", "1", lease=lease.id)
-            assert (await anext(changes)).events[0].kv.value == b"1"
+            await client.put("asyncio", "1", lease=lease)
+            assert (await changes.next(TIMEOUT_SECONDS)).value == b"1"
             found = await client.get("asyncio")
             assert found is not None
             assert (found.value, found.lease) == (b"1", lease.id)
