@@ -132,7 +132,8 @@ async def _campaign(client: AsyncClient, name: bytes, value: bytes, printer: Pri
     stop = Stop()
     election = client.election(name, ttl=SESSION_TTL)
     async with client, _holding(lambda: election.campaign(value), stop) as (term, lost):
-        printer.keys(await client.call(rpcs.RANGE, rpc_pb2.RangeRequest(key=raw(term.key))))
+        response = await client.call(rpcs.RANGE, rpc_pb2.RangeRequest(key=raw(term.key)))
+        printer.keys(response)
         await first(stop.asked, lost)
         if not stop.asked.is_set():
             raise Failure("leadership was lost: the lease expired")
