@@ -23,16 +23,27 @@ class ResumePoint:
     def __init__(self, request: rpc_pb2.WatchCreateRequest) -> None:
         self._request = request
         self.next_revision = request.start_revision
+        self._starts_now = False
         self._fragments: list[kv_pb2.Event] = []
         """Events of a response of which more fragments will follow."""
 
-    def request(self, watch_id: int = 0) -> rpc_pb2.WatchRequest:
-        """Return the request that creates the watcher again, with this ID; 0: the server chooses one."""
+    def request(self, watch_id: int = 0, known_revision: int = 0) -> rpc_pb2.WatchRequest:
+        """Return the request that creates the watcher again, with this ID; 0: the server chooses one.
+
+        `known_revision` is a revision that the server has reached. A watcher that resumes after it starts "now"
+        instead, because servers report no progress on a stream while one of its watchers starts in the future.
+        """
         self._fragments.clear()
+        self._starts_now = not 0 < self.next_revision <= known_revision
         request = rpc_pb2.WatchCreateRequest()
         request.CopyFrom(self._request)
-        request.start_revision, request.fragment, request.watch_id = self.next_revision, True, watch_id
+        request.start_revision = 0 if self._starts_now else self.next_revision
+        request.fragment, request.watch_id = True, watch_id
         return rpc_pb2.WatchRequest(create_request=request)
+
+    def started_late(self, revision: int) -> bool:
+        """Return whether a watcher that was created at this revision would miss events, and must be created again."""
+        return self._starts_now and 0 < self.next_revision <= revision
 
     def take(self, response: rpc_pb2.WatchResponse) -> rpc_pb2.WatchResponse | None:
         """Return what to deliver after this response: new events of whole revisions, or progress; None: nothing yet.

@@ -1,9 +1,11 @@
 """A watch as its reader sees it."""
 
+import copy
 import weakref
 from collections import deque
 from typing import Generic, Self, TypeVar
 
+from raftkv.client.aio.runtime import current_owner
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.aio.watch_stream import Watcher
 from raftkv.client.deadline import Deadline
@@ -24,6 +26,7 @@ class AsyncWatch(Generic[V]):
     """
 
     def __init__(self, session: AsyncSession, scope: Scope[V], request: rpc_pb2.WatchCreateRequest) -> None:
+        """Begin to create the watch. Without a `start_revision`, use `start`, which waits until it is active."""
         # The session must outlive the watch. After a fork it has another stream, so the watch keeps its own.
         self._session = session
         self._stream = session.watches
@@ -32,7 +35,11 @@ class AsyncWatch(Generic[V]):
         self._events: deque[kv_pb2.Event] = deque()
         """The unread events of the response that `_header` belongs to."""
         self._header = rpc_pb2.ResponseHeader()
+        self._reader: object = None
+        """The task that waits in `next` or `next_batch`."""
         self._cancel = weakref.finalize(self, self._stream.remove, self._watcher)
+        self._cancel.atexit = False
+        self._stream.add(self._watcher)
 
     @classmethod
     async def start(
@@ -44,12 +51,11 @@ class AsyncWatch(Generic[V]):
         watch = cls(session, scope, request)
         stream, watcher = watch._stream, watch._watcher
         try:
-            stream.add(watcher)
             await watcher.changed.wait_for(lambda: watcher.created or watch._has_ended(), deadline.at)
             if not watcher.created:
                 stream.connections.check()
                 late = Unavailable(Code.DEADLINE_EXCEEDED, "no member created the watch in time")
-                raise watcher.error or stream.problem or late
+                raise watcher.error or copy.copy(stream.problem) or late
         except BaseException:
             watch._cancel()
             raise
@@ -87,6 +93,7 @@ class AsyncWatch(Generic[V]):
             WatchCompacted: the next revision to deliver was compacted.
             Refused: the watch is no longer permitted, or no member has room for it.
             Closed: the watch or its client was closed.
+            RuntimeError: another task is waiting for an event of this watch.
         """
         deadline = Deadline(timeout)
         await self._fill(deadline)
@@ -125,7 +132,8 @@ class AsyncWatch(Generic[V]):
     def request_progress(self) -> None:
         """Ask for a report of progress, which `next_batch` returns after all events up to the report's revision.
 
-        The report may answer an earlier request on the same stream. Ask again if its revision is too old.
+        The report may answer an earlier request on the same stream. Ask again if its revision is too old. With
+        etcd before 3.4.31 or 3.5.13, whose reports can overtake events, the revision advances only with events.
         """
         self._stream.request_progress(self._watcher)
 
@@ -139,11 +147,17 @@ class AsyncWatch(Generic[V]):
 
     async def _fill(self, deadline: Deadline) -> None:
         """Take the next response from the buffer, unless events of the previous one are unread."""
-        if not await self.wait(deadline.remaining):
-            raise deadline.error("the watch had no event")
-        if not self._events:
-            response, _ = self._watcher.buffer.popleft()
-            self._header, self._events = response.header, deque(response.events)
+        if self._reader not in (None, reader := current_owner()):
+            raise RuntimeError("another task is reading this watch: give each reader a watch of its own")
+        try:
+            self._reader = reader
+            if not await self.wait(deadline.remaining):
+                raise deadline.error("the watch had no event")
+            if not self._events:
+                response, _ = self._watcher.buffer.popleft()
+                self._header, self._events = response.header, deque(response.events)
+        finally:
+            self._reader = None
 
     def _check(self) -> None:
         if not self._cancel.alive:

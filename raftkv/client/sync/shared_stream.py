@@ -22,8 +22,10 @@ from raftkv.client.sync.runtime import Background, Signal
 from raftkv.client.sync.transport import Stream
 from raftkv.status import Code, StatusError
 
-_BROKEN = (Code.INTERNAL, Code.UNKNOWN)
-"""Codes with which proxies and gRPC itself end a stream, besides those of `is_transient`."""
+BROKEN = (Code.INTERNAL, Code.UNKNOWN)
+"""Codes with which proxies and gRPC itself end a stream. `grpc.aio` also reports INTERNAL instead of the server's
+status if that arrives during a write."""
+_RATE_LIMIT = "raftkv: rate limit exceeded"
 
 
 class SharedStream(ABC, Generic[Q, A]):
@@ -91,9 +93,11 @@ class SharedStream(ABC, Generic[Q, A]):
         try:
             while not self.connections.ended:
                 self._run_actions()
-                if not self._in_use():
+                if self._in_use():
+                    due = max(self._due(), self._reopen_at)
+                else:
+                    due, self.problem = math.inf, None
                     self._close()
-                due = max(self._due(), self._reopen_at) if self._in_use() else math.inf
                 if time.monotonic() < due:
                     self._posted.wait_for(lambda: self._inbox or self.connections.ended, due)
                 elif self._stream is None:
@@ -139,20 +143,25 @@ class SharedStream(ABC, Generic[Q, A]):
 
     def _new_token_may_help(self, error: ClientError) -> bool:
         """Return whether the next stream should be tried with a new token. A stream keeps its first one."""
-        if self._logins >= LOGIN_RETRIES or not self.connections.login.rejected(self._token, error):
+        if not self.connections.login.rejected(self._token, error):
             return False
-        self._logins += 1
-        return True
+        # After giving up, start to count again. Otherwise no later token would ever be tried.
+        self._logins = (self._logins + 1) % (LOGIN_RETRIES + 1)
+        return self._logins > 0
 
     def _failed(self, error: ClientError) -> None:
         """Give up the stream, and decide when and where to open the next one."""
         self.problem = error
-        if is_transient(error) or error.code in _BROKEN:
+        if is_transient(error) or error.code in BROKEN or error.message.startswith(_RATE_LIMIT):
             self.connections.rotation.leave(self._target)
         elif not self.connections.ended and not self._new_token_may_help(error):
             self._refused(error)
+        self._reopen_at = time.monotonic() + self._pause()
         self._close()
-        self._reopen_at = time.monotonic() + PAUSE_SECONDS
+
+    def _pause(self) -> float:
+        """Return the seconds between the failure of the current stream and the next one."""
+        return PAUSE_SECONDS
 
     def _close(self) -> None:
         if self._stream is not None:

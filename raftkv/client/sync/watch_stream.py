@@ -4,22 +4,24 @@
 The stream is always read, so a slow reader cannot stall the others. Each watcher has a buffer. When that is full, the
 watcher is cancelled on the server, and created again at its next revision once the buffer is empty.
 
-The client asks for progress every few seconds. That advances the revision at which idle watchers resume, so a reconnect
+The client asks for progress every second. That advances the revision at which idle watchers resume, so a reconnect
 after a compaction does not end them. It also shows whether the member is frozen, and keeps proxies from timing out.
 """
 
+import copy
 import itertools
+import math
 import re
 import time
 from collections import deque
 from dataclasses import dataclass, field
 
 from raftkv.client import rpcs
-from raftkv.client.errors import ClientError, Refused, Unavailable, is_transient
+from raftkv.client.errors import ClientError, Refused, Unavailable, is_transient, rejects_token
 from raftkv.client.resume import ResumePoint
 from raftkv.client.sync.connections import Connections
 from raftkv.client.sync.runtime import Signal
-from raftkv.client.sync.shared_stream import SharedStream
+from raftkv.client.sync.shared_stream import BROKEN, SharedStream
 from raftkv.client.sync.transport import Stream
 from raftkv.pb.rpc_pb2 import (
     StatusRequest,
@@ -35,8 +37,10 @@ MAX_BUFFER_BYTES = 4 << 20
 """Bytes of unread responses at which a watcher is paused."""
 RESPONSE_OVERHEAD_BYTES = 512
 """Memory of a response besides its content, roughly."""
-HEARTBEAT_SECONDS = 2.0
+HEARTBEAT_SECONDS = 1.0
 """Time between requests for progress."""
+PROBE_SECONDS = 2.0
+"""Time after which a member that has not answered a probe counts as frozen."""
 FIRST_ID = 1 << 32
 """First watch ID that the client chooses. Servers count from 0."""
 ALL_WATCHERS = -1
@@ -82,7 +86,8 @@ class Watcher:
 
     def fail(self, error: ClientError) -> None:
         """End the watcher."""
-        self.error = error
+        # Several readers may raise the same error, and each adds its traceback.
+        self.error = copy.copy(error)
         self.changed.notify()
 
 
@@ -104,15 +109,21 @@ class _StreamState:
 
     unconfirmed: deque[_Registration] = field(default_factory=deque)
     active: dict[int, _Registration] = field(default_factory=dict)
+    revision: int = 0
+    """A revision that the member is known to have reached."""
     keeps_ids: bool = False
     """Whether the server is known to use the watch IDs that the client chooses."""
     trusts_progress: bool | None = None
     """Whether its reports of progress are reliable; None: not known yet."""
+    wants_progress: bool = False
+    """Whether to ask for progress without waiting for the next heartbeat."""
     progress_requests: int = 0
     progress_responses: int = 0
     heartbeat_at: float = field(default_factory=lambda: time.monotonic() + HEARTBEAT_SECONDS)
     silent: bool = False
     """Whether nothing has arrived since the last heartbeat."""
+    replace_at: float = math.inf
+    """Time at which to replace a stream whose token was rejected, unless a report of progress arrives before."""
 
 
 class WatchStream(SharedStream[WatchRequest, WatchResponse]):
@@ -129,7 +140,7 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         self._ids = itertools.count(FIRST_ID)
         self._isolating = False
         """Whether a request has ended the stream, and it is not known yet which one."""
-        self._probe_seconds = HEARTBEAT_SECONDS
+        self._probe_seconds = PROBE_SECONDS
 
     def add(self, watcher: Watcher) -> None:
         """Create a watcher, and keep it alive across streams."""
@@ -156,6 +167,10 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         if watcher in self._watchers:
             self._cancel(self._watchers.pop(watcher))
             self._wanting_progress.discard(watcher)
+        if not self._watchers:
+            self._unsent.clear()
+            self._exhausted.clear()
+            self._isolating = False
 
     def _resume(self, watcher: Watcher) -> None:
         if watcher.paused and watcher in self._watchers:
@@ -165,7 +180,7 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
     def _want_progress(self, watcher: Watcher) -> None:
         if watcher in self._watchers:
             self._wanting_progress.add(watcher)
-            self._ask_for_progress()
+            self._current.wants_progress = True
 
     def _cancel(self, registration: _Registration | None) -> None:
         """Cancel a watcher on the server. One that is not confirmed yet is cancelled when its confirmation arrives."""
@@ -173,101 +188,121 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
             del self._current.active[registration.id]
             self._stream.send(WatchRequest(cancel_request=WatchCancelRequest(watch_id=registration.id)))
 
-    def _ask_for_progress(self) -> None:
-        if self._stream is not None:
-            self._current.progress_requests += 1
-            self._stream.send(WatchRequest(progress_request=WatchProgressRequest()))
-
     def _in_use(self) -> bool:
         return bool(self._watchers)
 
     def _may_send(self) -> bool:
         # A refusal has no watch ID, so confirmations are matched by their order. A proxy that chooses the IDs itself
         # may change that order, and therefore gets one request at a time.
-        return bool(self._unsent) and (
-            not self._current.unconfirmed or (self._current.keeps_ids and not self._isolating)
-        )
+        current = self._current
+        has_room = not current.unconfirmed or (current.keeps_ids and not self._isolating)
+        return bool(self._unsent) and has_room and current.replace_at == math.inf
 
     def _due(self) -> float:
-        return 0.0 if self._may_send() or self._stream is None else self._current.heartbeat_at
+        if self._stream is None or self._may_send() or self._current.wants_progress:
+            return 0.0
+        return min(self._current.heartbeat_at, self._current.replace_at)
 
     def _work(self, stream: Stream[WatchRequest, WatchResponse]) -> None:
+        current = self._current
+        if time.monotonic() >= current.replace_at:
+            self._close()
+            return
         while self._may_send():
             if (watcher := self._unsent.popleft()) in self._watchers:
-                registration = _Registration(watcher, next(self._ids), self._current.progress_requests)
+                registration = _Registration(watcher, next(self._ids), current.progress_requests)
                 self._watchers[watcher] = registration
-                self._current.unconfirmed.append(registration)
-                stream.send(watcher.place.request(registration.id))
-        if time.monotonic() >= self._current.heartbeat_at:
-            self._heartbeat()
-            self._current.heartbeat_at = time.monotonic() + HEARTBEAT_SECONDS
-
-    def _heartbeat(self) -> None:
-        """Leave a member that has stopped responding. Otherwise ask it for progress."""
-        silent, self._current.silent = self._current.silent, True
-        # etcd does not answer a request for progress while a watcher lags, so silence alone proves nothing.
-        if silent and len(self.connections.rotation.targets) > 1:
-            cause = self.connections.probe(self._target, self._probe_seconds)
-            if cause and not self._inbox:
-                # On a slow link, a large event may be in the way. It must get through eventually.
-                self._probe_seconds *= 2
+                current.unconfirmed.append(registration)
+                stream.send(watcher.place.request(registration.id, current.revision))
+        if time.monotonic() >= current.heartbeat_at:
+            if cause := self._why_frozen():
                 self._failed(Unavailable(Code.UNAVAILABLE, f"{self._target}: {cause}"))
                 return
-        if self._current.trusts_progress is None:
-            self._current.trusts_progress = self._has_reliable_progress()
-        if self._current.trusts_progress:
-            self._ask_for_progress()
+            current.heartbeat_at = time.monotonic() + HEARTBEAT_SECONDS
+            current.silent = current.wants_progress = True
+        if current.wants_progress:
+            if current.trusts_progress is None:
+                current.trusts_progress = self._has_reliable_progress()
+            current.wants_progress = False
+            current.progress_requests += 1
+            stream.send(WatchRequest(progress_request=WatchProgressRequest()))
+
+    def _why_frozen(self) -> str:
+        """Return why the stream should move to another member; empty if its member responds."""
+        if not self._current.silent or len(self.connections.rotation.targets) == 1:
+            return ""
+        # etcd does not answer a request for progress while a watcher lags, so silence alone proves nothing.
+        cause = self.connections.probe(self._target, self._probe_seconds)
+        # On a slow link, a large event may be in the way. It must get through eventually.
+        self._probe_seconds = self._probe_seconds * 2 if cause else PROBE_SECONDS
+        return cause
 
     def _has_reliable_progress(self) -> bool | None:
         """Return whether the member's reports never overtake its events, as they did in older versions of etcd."""
         try:
-            status = self.connections.call(rpcs.STATUS, StatusRequest(), HEARTBEAT_SECONDS, self._target)
+            status = self.connections.call(rpcs.STATUS, StatusRequest(), PROBE_SECONDS, self._target)
         except ClientError as error:
-            # Only newer versions require a permission for this call.
-            return None if is_transient(error) else error.code is Code.PERMISSION_DENIED
+            # Only newer versions check who makes this call.
+            if error.code is Code.PERMISSION_DENIED or rejects_token(error):
+                return True
+            return None if is_transient(error) or error.code in (*BROKEN, Code.RESOURCE_EXHAUSTED) else False
         version = tuple(map(int, re.findall(r"\d+", status.version)[:3]))
         return version >= (3, 5, 13) or (3, 4, 31) <= version < (3, 5)
 
     def _received(self, response: WatchResponse) -> None:
-        self._current.silent = False
-        if response.created and self._current.unconfirmed:
+        current = self._current
+        current.silent, current.revision = False, max(current.revision, response.header.revision)
+        self._probe_seconds = self._probe_seconds if response.created else PROBE_SECONDS
+        if response.created and current.unconfirmed:
             self._confirmed(response)
         elif response.watch_id == ALL_WATCHERS:
             self._progressed(response)
-        elif (registration := self._current.active.get(response.watch_id)) is not None:
-            self._probe_seconds = HEARTBEAT_SECONDS
+        elif (registration := current.active.get(response.watch_id)) is not None:
             self._take(registration, response)
+        # Refusals count as answers, unless the stream is replaced because of them.
+        if self._stream and current.replace_at == math.inf and not self._unsent and not current.unconfirmed:
+            self._succeeded()
+
+    def _succeeded(self) -> None:
+        super()._succeeded()
+        self._exhausted.clear()
+        self._isolating = False
 
     def _confirmed(self, response: WatchResponse) -> None:
         registration = self._current.unconfirmed.popleft()
+        watcher = registration.watcher
         if not response.canceled:
-            if not self._unsent and not self._current.unconfirmed:
-                self._succeeded()
-                self._exhausted.clear()
             self._current.keeps_ids = response.watch_id == registration.id
             registration.id, registration.revision = response.watch_id, response.header.revision
             self._current.active[registration.id] = registration
-        if registration.watcher not in self._watchers:
+        if watcher not in self._watchers:
             self._cancel(registration)
-            return
-        self._take(registration, response)
-        if not response.canceled:
-            registration.watcher.confirm()
+        elif response.canceled:
+            self._take(registration, response)
+        elif watcher.place.started_late(response.header.revision):
+            self._cancel(registration)
+            self._unsent.append(watcher)
+        else:
+            self._take(registration, response)
+            watcher.confirm()
 
     def _progressed(self, response: WatchResponse) -> None:
-        self._current.progress_responses += 1
-        self._probe_seconds = HEARTBEAT_SECONDS
-        for registration in list(self._current.active.values()):
+        current, revision = self._current, response.header.revision
+        current.progress_responses += 1
+        for registration in list(current.active.values()):
             watcher = registration.watcher
+            wanted = watcher in self._wanting_progress
             # etcd may confirm a watcher before it sends an older report, which says nothing about that watcher.
-            may_be_older = self._current.progress_responses <= registration.progress_requests
-            if may_be_older and watcher.place.next_revision <= response.header.revision <= registration.revision:
-                continue
-            if watcher in self._wanting_progress:
-                if self._take(registration, response):
+            may_be_older = current.progress_responses <= registration.progress_requests
+            if may_be_older and watcher.place.next_revision <= revision <= registration.revision:
+                current.wants_progress |= wanted
+            elif wanted and current.trusts_progress is not None:
+                if self._take(registration, response if current.trusts_progress else _cautious(response, watcher)):
                     self._wanting_progress.discard(watcher)
-            elif self._current.trusts_progress:
+            elif current.trusts_progress:
                 watcher.place.take(response)
+        if current.replace_at < math.inf:
+            self._close()
 
     def _take(self, registration: _Registration, response: WatchResponse) -> bool:
         """Pass a response to its watcher. Return whether anything was delivered."""
@@ -275,6 +310,7 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         try:
             delivery = watcher.place.take(response)
         except Refused as error:
+            self._cancel(registration)
             self._canceled(watcher, error)
             return False
         if delivery is not None:
@@ -285,27 +321,48 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
 
     def _canceled(self, watcher: Watcher, error: Refused) -> None:
         """End a watcher that the server has cancelled, unless a new token or another member may help."""
-        if self._new_token_may_help(error):
-            self._close()
+        current = self._current
+        if current.replace_at < math.inf and rejects_token(error):
             return
-        untried = len(self.connections.rotation.targets) > 1 and self._target not in self._exhausted
-        if error.code is Code.RESOURCE_EXHAUSTED and untried:
-            self._exhausted.add(self._target)
+        if self._new_token_may_help(error):
+            # The other watchers first get a last report, so that a recent compaction does not end them.
+            current.wants_progress = True
+            current.replace_at = time.monotonic() + (HEARTBEAT_SECONDS if current.active else 0.0)
+        elif self._another_member_may_help(watcher, error):
             self._failed(Unavailable(error.code, error.message))
         else:
             self._fail(watcher, error)
+
+    def _another_member_may_help(self, watcher: Watcher, error: ClientError) -> bool:
+        if error.code is not Code.RESOURCE_EXHAUSTED or self._target in self._exhausted:
+            return False
+        self._exhausted.add(self._target)
+        targets = self.connections.rotation.targets
+        # A watcher that was moved because of a new one goes back to the member that had room for it.
+        return not self._exhausted.issuperset(targets) or (watcher.created and len(targets) > 1)
 
     def _fail(self, watcher: Watcher, error: ClientError) -> None:
         self._remove(watcher)
         watcher.fail(error)
 
+    def _failed(self, error: ClientError) -> None:
+        # A proxy that refuses a request just resets the stream. If a new watcher causes that twice, it is to blame.
+        unconfirmed = self._current.unconfirmed
+        if error.code in BROKEN and any(not registration.watcher.created for registration in unconfirmed):
+            if self._isolating and len(unconfirmed) == 1:
+                self._fail(unconfirmed[0].watcher, error)
+            self._isolating = True
+        super()._failed(error)
+
     def _refused(self, error: ClientError) -> None:
         # One request, such as one with an oversized key, can end the stream. It must not end the other watchers.
-        self._isolating = len(self._current.unconfirmed) > 1
-        if not self._isolating:
-            for watcher in (
-                [self._current.unconfirmed[0].watcher] if self._current.unconfirmed else list(self._watchers)
-            ):
+        suspects = [registration.watcher for registration in self._current.unconfirmed]
+        if len(suspects) > 1:
+            self._isolating = True
+        elif suspects and not self._current.active and self._another_member_may_help(suspects[0], error):
+            self.connections.rotation.leave(self._target)
+        else:
+            for watcher in suspects or list(self._watchers):
                 self._fail(watcher, error)
 
     def _reset(self) -> None:
@@ -315,3 +372,10 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
     def _ended(self) -> None:
         for watcher in self._watchers:
             watcher.changed.notify()
+
+
+def _cautious(report: WatchResponse, watcher: Watcher) -> WatchResponse:
+    """Return a report that may have overtaken events, limited to the revision that the watcher has received."""
+    limited = WatchResponse(header=report.header, watch_id=report.watch_id)
+    limited.header.revision = watcher.place.next_revision - 1
+    return limited
