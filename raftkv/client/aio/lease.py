@@ -1,6 +1,7 @@
 """A lease as its holder sees it."""
 
 import contextlib
+import math
 import secrets
 import time
 import weakref
@@ -11,7 +12,7 @@ from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client.aio.lease_stream import EXPIRED, Validity
 from raftkv.client.aio.session import AsyncSession
-from raftkv.client.deadline import Deadline
+from raftkv.client.deadline import MIN_REQUEST_SECONDS, Deadline
 from raftkv.client.errors import ClientError, LeaseLost, Refused, typed
 from raftkv.pb import rpc_pb2
 
@@ -31,15 +32,13 @@ class AsyncLease:
         self._stream = session.leases
         self._validity = validity
         self._entered = False
-        # If an exception from a signal handler skips the end of the block, the lease must still expire.
-        weakref.finalize(self, self._stream.remove, validity)
 
     @classmethod
     async def grant(cls, session: AsyncSession, ttl: int, lease_id: int = 0, timeout: float | None = None) -> Self:
         """Grant a lease. Programs use `AsyncClient.lease`, which lists the errors."""
         # With a random ID, a request without a response can be sent again: if the lease exists then, it is ours.
         request = rpc_pb2.LeaseGrantRequest(TTL=valid_ttl(ttl), ID=lease_id or secrets.randbits(62) + 1)
-        sent = time.monotonic()
+        sent, deadline = time.monotonic(), Deadline(session.timeout if timeout is None else timeout)
         try:
             rpc = rpcs.LEASE_GRANT if lease_id else _GRANT_RANDOM_ID
             granted = (await session.connections.call(rpc, request, timeout)).TTL
@@ -51,7 +50,8 @@ class AsyncLease:
         if time.monotonic() - sent >= granted / 3:
             sent = time.monotonic()
             renewal = rpc_pb2.LeaseKeepAliveRequest(ID=request.ID)
-            granted = (await session.connections.call(rpcs.LEASE_KEEP_ALIVE, renewal, timeout)).TTL
+            seconds = deadline.request_seconds(timeout or session.timeout)
+            granted = (await session.connections.call(rpcs.LEASE_KEEP_ALIVE, renewal, seconds)).TTL
         return cls(session, Validity(request.ID, granted, sent))
 
     def __repr__(self) -> str:
@@ -67,6 +67,8 @@ class AsyncLease:
         self.check()
         if self._entered:
             raise RuntimeError(f"lease {self.id:016x} is already kept alive: grant another lease for this block")
+        # If an exception from a signal handler skips the end of the block, the lease must still expire.
+        weakref.finalize(self, self._stream.remove, self._validity)
         self._entered = True
         self._stream.add(self._validity)
         return self
@@ -118,7 +120,9 @@ class AsyncLease:
         """
         deadline = Deadline(timeout)
         while not self.lost and deadline.remaining:
-            await self._validity.changed.wait_for(lambda: self.lost, min(deadline.at, self._validity.until))
+            # Only leases that are kept alive are notified when the client is closed.
+            until = min(deadline.at, self._validity.until, math.inf if self._entered else time.monotonic() + 1.0)
+            await self._validity.changed.wait_for(lambda: self.lost, until)
         return self.lost
 
     async def renew(self, *, timeout: float | None = None) -> None:
@@ -140,9 +144,10 @@ class AsyncLease:
         """Revoke the lease and delete its keys, unless that has happened already."""
         if timeout is None:
             # Waiting longer than the lease lasts would not delete its keys sooner.
-            timeout = min(self._session.timeout, max(self._validity.until - time.monotonic(), 1.0))
+            timeout = min(self._session.timeout, max(self._validity.until - time.monotonic(), MIN_REQUEST_SECONDS))
         self.abandon()
-        self._stream.remove(self._validity)
+        if self._entered:
+            self._stream.remove(self._validity)
         with contextlib.suppress(errors.LeaseNotFound):
             await self._stream.connections.call(_REVOKE_AGAIN, rpc_pb2.LeaseRevokeRequest(ID=self.id), timeout)
 

@@ -24,6 +24,8 @@ from raftkv.status import Code
 MIN_PATIENCE_SECONDS = 1.0
 MAX_PATIENCE_SECONDS = 3.0
 """Limits of the time, a third of the TTL, after which unanswered renewals go to another endpoint."""
+MAX_ROUNDS = 3
+"""Maximum number of times that this time is extended, once for each round over all endpoints without a response."""
 EXPIRED = "it was not renewed in time"
 GONE = "it has expired or was revoked"
 
@@ -80,6 +82,12 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
         self._unanswered: deque[tuple[Validity, float]] = deque()
         """The renewals on the stream, in order, and the times at which they were sent."""
         self._answered_at = 0.0
+        self._patience = MAX_PATIENCE_SECONDS
+        """Seconds for which the shortest lease in `_unanswered` can wait."""
+        self._timeouts = 0
+        """Number of streams that were given up since the last response."""
+        self._works = False
+        """Whether the current stream has answered a renewal, or was ended by one."""
 
     def add(self, lease: Validity) -> None:
         """Renew a lease until it is lost or removed."""
@@ -96,8 +104,8 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
 
     def _remove(self, lease: Validity) -> None:
         self._leases.discard(lease)
-        if not self._leases:
-            self._schedule.clear()
+        if len(self._schedule) > 2 * len(self._leases):
+            self._schedule = sorted(entry for entry in self._schedule if entry[2] in self._leases)
 
     def _plan(self, lease: Validity, due: float) -> None:
         if lease.loss():
@@ -108,34 +116,40 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
     def _in_use(self) -> bool:
         return bool(self._leases)
 
+    def _may_send(self) -> bool:
+        # The first renewal goes alone. If the stream is refused, no write is in progress that could hide the reason.
+        return bool(self._schedule) and (self._works or not self._unanswered)
+
     def _due(self) -> float:
-        return min(self._schedule[0][0] if self._schedule else math.inf, self._give_up_at())
+        return min(self._schedule[0][0] if self._may_send() else math.inf, self._give_up_at())
 
     def _give_up_at(self) -> float:
         """Return the time at which the member counts as frozen, unless it answers before."""
         if not self._unanswered:
             return math.inf
-        # The newest renewal may belong to a much shorter lease than the oldest.
-        ttl = min(self._unanswered[0][0].ttl, self._unanswered[-1][0].ttl)
-        patience = min(max(ttl / 3, MIN_PATIENCE_SECONDS), MAX_PATIENCE_SECONDS)
-        return max(self._unanswered[0][1], self._answered_at) + patience
+        # If all members are slow, none is frozen. Long leases must still get through.
+        rounds = self._timeouts // len(self.connections.rotation.targets)
+        return max(self._unanswered[0][1], self._answered_at) + self._patience * (1 + min(rounds, MAX_ROUNDS))
 
     def _work(self, stream: Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
         now = time.monotonic()
         if now >= self._give_up_at():
+            self._timeouts += 1
             self._failed(Unavailable(Code.DEADLINE_EXCEEDED, f"no response from {self._target} in time"))
             return
-        while self._schedule and self._schedule[0][0] <= now:
+        while self._may_send() and self._schedule[0][0] <= now:
             _, _, lease = heapq.heappop(self._schedule)
             if lease.loss():
                 self._remove(lease)
             elif lease in self._leases:
+                longest = self._patience if self._unanswered else MAX_PATIENCE_SECONDS
+                self._patience = min(max(lease.ttl / 3, MIN_PATIENCE_SECONDS), longest)
                 self._unanswered.append((lease, now))
                 stream.send(LeaseKeepAliveRequest(ID=lease.id))
 
     def _received(self, response: LeaseKeepAliveResponse) -> None:
         self._succeeded()
-        self._answered_at = time.monotonic()
+        self._answered_at, self._works, self._timeouts = time.monotonic(), True, 0
         # Members answer in order, but a proxy need not.
         for index, (lease, sent) in enumerate(self._unanswered):
             if lease.id == response.ID:
@@ -149,6 +163,11 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
         if self._unanswered:
             lease, _ = self._unanswered.popleft()
             self._plan(lease, time.monotonic() + lease.ttl / 4)
+            self._works = True
+
+    def _pause(self) -> float:
+        # Each denied renewal ends a stream. With a pause after each, many of them would let the other leases expire.
+        return 0.0 if self._works else super()._pause()
 
     def _failed(self, error: ClientError) -> None:
         super()._failed(error)
@@ -156,9 +175,12 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
             self._remove(lease)
 
     def _reset(self) -> None:
-        while self._unanswered:
-            lease, _ = self._unanswered.popleft()
-            self._plan(lease, lease.due)
+        # The first renewal may have ended the stream, so it now goes last.
+        now = time.monotonic()
+        for index, (lease, _) in enumerate(self._unanswered):
+            self._plan(lease, lease.due if index else now)
+        self._unanswered.clear()
+        self._works = False
 
     def _ended(self) -> None:
         for lease in self._leases:
