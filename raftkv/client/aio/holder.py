@@ -9,24 +9,20 @@ to any endpoint, until the lease is lost.
 """
 
 import contextlib
-from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from raftkv import errors
 from raftkv.client import codecs, rpcs
 from raftkv.client.aio.lease import AsyncLease
-from raftkv.client.aio.runtime import sleep
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.aio.watch import AsyncWatch
 from raftkv.client.conditions import Condition, Key
-from raftkv.client.deadline import Deadline
+from raftkv.client.deadline import MIN_REQUEST_SECONDS, Deadline
 from raftkv.client.errors import ClientError, Closed, Lost, WatchCompacted, is_transient
-from raftkv.client.failover import PAUSE_SECONDS
 from raftkv.client.operations import GetRange, Put, Txn
 from raftkv.client.scope import AnyKey, Scope, key_bytes, key_text
 from raftkv.pb import rpc_pb2
 
-T = TypeVar("T")
 V = TypeVar("V")
 
 CHECK_SECONDS = 0.5
@@ -37,6 +33,11 @@ _STORE = Scope(b"", codecs.BYTES)
 def oldest(name: AnyKey) -> GetRange:
     """Return the operation that reads the first key of a queue."""
     return GetRange(prefix=key_bytes(name) + b"/", limit=1, sort_by="create_revision")
+
+
+def _within(lease: AsyncLease, seconds: float) -> float:
+    """Shorten the timeout of a request whose response is of no use once the lease has expired."""
+    return min(seconds, max(lease.remaining, MIN_REQUEST_SECONDS))
 
 
 class AsyncHolder(Generic[V]):
@@ -62,6 +63,8 @@ class AsyncHolder(Generic[V]):
         self._deleted = False
         self._seen = 0
         """Revision of the last read of the queue."""
+        self._own_deletion: AsyncWatch[bytes] | None = None
+        """The watch of `wait_lost`. It outlasts each wait, so that short waits cost no requests."""
         self.lease = lease
         """The lease of the key. Other keys may be attached to it, and are then deleted with the release."""
         self.token = 0
@@ -82,13 +85,23 @@ class AsyncHolder(Generic[V]):
             holder.check()
             return holder
         except BaseException:
-            await lease.__aexit__()
+            with contextlib.suppress(ClientError):
+                await lease.revoke(timeout=deadline.request_seconds(_within(lease, session.timeout)))
             raise
 
     def __repr__(self) -> str:
         return f"<{self.NOUN} {key_text(self._name)!r}, token {self.token}{', lost' if self.lost else ''}>"
 
     async def __aenter__(self) -> Self:
+        """Begin a block that releases the holder at its end.
+
+        Raises:
+            Lost: the acquisition has ended already.
+        """
+        if self.lost:
+            error = self._lost_error()
+            await self.__aexit__(self.LOST)
+            raise error
         # From now on, the block keeps the holder alive. If an interrupt skips its end, the lease expires.
         self._session.held.discard(self)
         return self
@@ -101,9 +114,10 @@ class AsyncHolder(Generic[V]):
         """
         lost = self._lost_error() if self.lost else None
         checked = kind is None and not self._released
+        seconds = _within(self.lease, self._session.timeout)
         self.lease.abandon()
         try:
-            if checked and lost is None and not await self._still_exists():
+            if checked and lost is None and not await self._still_exists(seconds):
                 lost = self.rejected()
         finally:
             with contextlib.suppress(ClientError):
@@ -146,14 +160,15 @@ class AsyncHolder(Generic[V]):
         """
         deadline = Deadline(timeout)
         with contextlib.suppress(Lost, Closed):
-            try:
-                while deadline.remaining:
-                    await self._predecessor(deadline)
-                    await self._deletion(self._scope.key(self._key), deadline)
-            except ClientError as error:
-                # A transient error means that the deadline has passed.
-                if not is_transient(error):
-                    raise
+            while not self.lost:
+                watch = self._own_deletion = self._own_deletion or self._watch_deletion(self._scope.key(self._key))
+                try:
+                    if not await self._wait(watch, deadline):
+                        break
+                    self._deleted = True
+                except WatchCompacted:
+                    if not await self._read_again(deadline):
+                        break
         return self.lost
 
     async def release(self, *, timeout: float | None = None) -> None:
@@ -161,6 +176,9 @@ class AsyncHolder(Generic[V]):
         if not self._released:
             self._released = True
             self._session.held.discard(self)
+            self.lease.abandon()
+            if self._own_deletion is not None:
+                await self._own_deletion.close()
             await self.lease.revoke(timeout=timeout)
 
     @property
@@ -177,28 +195,22 @@ class AsyncHolder(Generic[V]):
             reason = "its key was deleted"
         return self.LOST(f"{self.NOUN} {key_text(self._name)!r} is not held: {reason}")
 
-    async def _still_exists(self) -> bool:
+    async def _still_exists(self, timeout: float) -> bool:
         """Return False if the key is known to be gone. Without a response, the valid lease is the best evidence."""
         with contextlib.suppress(ClientError):
             request = rpc_pb2.TxnRequest(compare=[self.fence()])
-            return (await self._connections.call(rpcs.REPEATABLE_TXN, request)).succeeded
+            return (await self._connections.call(rpcs.REPEATABLE_TXN, request, timeout)).succeeded
         return True
 
-    async def _repeat(self, operation: Callable[[float], Awaitable[T]], deadline: Deadline) -> T:
-        """Repeat an idempotent operation while the lease lasts, and until the deadline. It receives its timeout."""
-        while True:
+    async def _txn(self, request: rpc_pb2.TxnRequest, deadline: Deadline) -> rpc_pb2.TxnResponse:
+        """Repeat an idempotent transaction until there is a response, while the lease lasts and until the deadline."""
+
+        async def attempt(seconds: float) -> rpc_pb2.TxnResponse:
             self._connections.check()
             self.check()
-            try:
-                seconds = deadline.request_seconds(self._session.timeout)
-                return await operation(min(seconds, self.lease.remaining + PAUSE_SECONDS))
-            except ClientError as error:
-                if not is_transient(error) or not deadline.remaining:
-                    raise
-            await sleep(PAUSE_SECONDS)
+            return await self._connections.call(rpcs.REPEATABLE_TXN, request, _within(self.lease, seconds))
 
-    async def _txn(self, request: rpc_pb2.TxnRequest, deadline: Deadline) -> rpc_pb2.TxnResponse:
-        return await self._repeat(lambda limit: self._connections.call(rpcs.REPEATABLE_TXN, request, limit), deadline)
+        return await self._session.repeat(attempt, deadline)
 
     async def _enter(self, value: bytes, deadline: Deadline) -> bool:
         """Create the key unless it exists. Return whether it is the oldest."""
@@ -219,7 +231,10 @@ class AsyncHolder(Generic[V]):
             if (predecessor := await self._predecessor(deadline)) is None:
                 self.revision = self._seen
                 return
-            await self._deletion(predecessor, deadline)
+            with contextlib.suppress(WatchCompacted):
+                watch = self._watch_deletion(predecessor)
+                async with watch:
+                    await self._wait(watch, deadline)
         raise deadline.error(f"{self.NOUN} {key_text(self._name)!r} was not acquired")
 
     async def _predecessor(self, deadline: Deadline) -> bytes | None:
@@ -238,14 +253,34 @@ class AsyncHolder(Generic[V]):
         older = response.responses[0].response_range.kvs
         return older[0].key if older else None
 
-    async def _deletion(self, key: bytes, deadline: Deadline) -> None:
-        """Wait until a stored key is deleted after the last read, the history is compacted, or the deadline passes."""
+    async def _read_again(self, deadline: Deadline) -> bool:
+        """Replace the watch of `wait_lost` after a compaction. Return False if the deadline has passed first.
+
+        Raises:
+            Lost: this key has been deleted.
+        """
+        try:
+            await self._predecessor(deadline)
+        except ClientError as error:
+            if not is_transient(error):
+                raise
+            return False
+        self._own_deletion = None
+        return True
+
+    def _watch_deletion(self, key: bytes) -> AsyncWatch[bytes]:
+        """Begin to watch for the deletion of a stored key after the last read."""
         kind = rpc_pb2.WatchCreateRequest
-        request = kind(key=key, start_revision=self._seen + 1, filters=[kind.NOPUT])
-        with contextlib.suppress(WatchCompacted):
-            watch = await self._repeat(lambda limit: AsyncWatch.start(self._session, _STORE, request, limit), deadline)
-            async with watch:
-                while deadline.remaining:
-                    self.check()
-                    if await watch.wait(min(deadline.remaining, self.lease.remaining, CHECK_SECONDS)):
-                        return
+        return AsyncWatch(self._session, _STORE, kind(key=key, start_revision=self._seen + 1, filters=[kind.NOPUT]))
+
+    async def _wait(self, watch: AsyncWatch[bytes], deadline: Deadline) -> bool:
+        """Wait for an event until the deadline, and return whether there is one.
+
+        Raises:
+            Lost: the acquisition has ended.
+        """
+        while not await watch.wait(min(deadline.remaining, self.lease.remaining, CHECK_SECONDS)):
+            self.check()
+            if not deadline.remaining:
+                return False
+        return True

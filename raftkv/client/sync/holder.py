@@ -10,24 +10,20 @@ to any endpoint, until the lease is lost.
 """
 
 import contextlib
-from collections.abc import Callable
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from raftkv import errors
 from raftkv.client import codecs, rpcs
 from raftkv.client.conditions import Condition, Key
-from raftkv.client.deadline import Deadline
+from raftkv.client.deadline import MIN_REQUEST_SECONDS, Deadline
 from raftkv.client.errors import ClientError, Closed, Lost, WatchCompacted, is_transient
-from raftkv.client.failover import PAUSE_SECONDS
 from raftkv.client.operations import GetRange, Put, Txn
 from raftkv.client.scope import AnyKey, Scope, key_bytes, key_text
 from raftkv.client.sync.lease import Lease
-from raftkv.client.sync.runtime import sleep
 from raftkv.client.sync.session import Session
 from raftkv.client.sync.watch import Watch
 from raftkv.pb import rpc_pb2
 
-T = TypeVar("T")
 V = TypeVar("V")
 
 CHECK_SECONDS = 0.5
@@ -38,6 +34,11 @@ _STORE = Scope(b"", codecs.BYTES)
 def oldest(name: AnyKey) -> GetRange:
     """Return the operation that reads the first key of a queue."""
     return GetRange(prefix=key_bytes(name) + b"/", limit=1, sort_by="create_revision")
+
+
+def _within(lease: Lease, seconds: float) -> float:
+    """Shorten the timeout of a request whose response is of no use once the lease has expired."""
+    return min(seconds, max(lease.remaining, MIN_REQUEST_SECONDS))
 
 
 class Holder(Generic[V]):
@@ -63,6 +64,8 @@ class Holder(Generic[V]):
         self._deleted = False
         self._seen = 0
         """Revision of the last read of the queue."""
+        self._own_deletion: Watch[bytes] | None = None
+        """The watch of `wait_lost`. It outlasts each wait, so that short waits cost no requests."""
         self.lease = lease
         """The lease of the key. Other keys may be attached to it, and are then deleted with the release."""
         self.token = 0
@@ -83,13 +86,23 @@ class Holder(Generic[V]):
             holder.check()
             return holder
         except BaseException:
-            lease.__exit__()
+            with contextlib.suppress(ClientError):
+                lease.revoke(timeout=deadline.request_seconds(_within(lease, session.timeout)))
             raise
 
     def __repr__(self) -> str:
         return f"<{self.NOUN} {key_text(self._name)!r}, token {self.token}{', lost' if self.lost else ''}>"
 
     def __enter__(self) -> Self:
+        """Begin a block that releases the holder at its end.
+
+        Raises:
+            Lost: the acquisition has ended already.
+        """
+        if self.lost:
+            error = self._lost_error()
+            self.__exit__(self.LOST)
+            raise error
         # From now on, the block keeps the holder alive. If an interrupt skips its end, the lease expires.
         self._session.held.discard(self)
         return self
@@ -102,9 +115,10 @@ class Holder(Generic[V]):
         """
         lost = self._lost_error() if self.lost else None
         checked = kind is None and not self._released
+        seconds = _within(self.lease, self._session.timeout)
         self.lease.abandon()
         try:
-            if checked and lost is None and not self._still_exists():
+            if checked and lost is None and not self._still_exists(seconds):
                 lost = self.rejected()
         finally:
             with contextlib.suppress(ClientError):
@@ -147,14 +161,15 @@ class Holder(Generic[V]):
         """
         deadline = Deadline(timeout)
         with contextlib.suppress(Lost, Closed):
-            try:
-                while deadline.remaining:
-                    self._predecessor(deadline)
-                    self._deletion(self._scope.key(self._key), deadline)
-            except ClientError as error:
-                # A transient error means that the deadline has passed.
-                if not is_transient(error):
-                    raise
+            while not self.lost:
+                watch = self._own_deletion = self._own_deletion or self._watch_deletion(self._scope.key(self._key))
+                try:
+                    if not self._wait(watch, deadline):
+                        break
+                    self._deleted = True
+                except WatchCompacted:
+                    if not self._read_again(deadline):
+                        break
         return self.lost
 
     def release(self, *, timeout: float | None = None) -> None:
@@ -162,6 +177,9 @@ class Holder(Generic[V]):
         if not self._released:
             self._released = True
             self._session.held.discard(self)
+            self.lease.abandon()
+            if self._own_deletion is not None:
+                self._own_deletion.close()
             self.lease.revoke(timeout=timeout)
 
     @property
@@ -178,28 +196,22 @@ class Holder(Generic[V]):
             reason = "its key was deleted"
         return self.LOST(f"{self.NOUN} {key_text(self._name)!r} is not held: {reason}")
 
-    def _still_exists(self) -> bool:
+    def _still_exists(self, timeout: float) -> bool:
         """Return False if the key is known to be gone. Without a response, the valid lease is the best evidence."""
         with contextlib.suppress(ClientError):
             request = rpc_pb2.TxnRequest(compare=[self.fence()])
-            return (self._connections.call(rpcs.REPEATABLE_TXN, request)).succeeded
+            return (self._connections.call(rpcs.REPEATABLE_TXN, request, timeout)).succeeded
         return True
 
-    def _repeat(self, operation: Callable[[float], T], deadline: Deadline) -> T:
-        """Repeat an idempotent operation while the lease lasts, and until the deadline. It receives its timeout."""
-        while True:
+    def _txn(self, request: rpc_pb2.TxnRequest, deadline: Deadline) -> rpc_pb2.TxnResponse:
+        """Repeat an idempotent transaction until there is a response, while the lease lasts and until the deadline."""
+
+        def attempt(seconds: float) -> rpc_pb2.TxnResponse:
             self._connections.check()
             self.check()
-            try:
-                seconds = deadline.request_seconds(self._session.timeout)
-                return operation(min(seconds, self.lease.remaining + PAUSE_SECONDS))
-            except ClientError as error:
-                if not is_transient(error) or not deadline.remaining:
-                    raise
-            sleep(PAUSE_SECONDS)
+            return self._connections.call(rpcs.REPEATABLE_TXN, request, _within(self.lease, seconds))
 
-    def _txn(self, request: rpc_pb2.TxnRequest, deadline: Deadline) -> rpc_pb2.TxnResponse:
-        return self._repeat(lambda limit: self._connections.call(rpcs.REPEATABLE_TXN, request, limit), deadline)
+        return self._session.repeat(attempt, deadline)
 
     def _enter(self, value: bytes, deadline: Deadline) -> bool:
         """Create the key unless it exists. Return whether it is the oldest."""
@@ -220,7 +232,10 @@ class Holder(Generic[V]):
             if (predecessor := self._predecessor(deadline)) is None:
                 self.revision = self._seen
                 return
-            self._deletion(predecessor, deadline)
+            with contextlib.suppress(WatchCompacted):
+                watch = self._watch_deletion(predecessor)
+                with watch:
+                    self._wait(watch, deadline)
         raise deadline.error(f"{self.NOUN} {key_text(self._name)!r} was not acquired")
 
     def _predecessor(self, deadline: Deadline) -> bytes | None:
@@ -239,14 +254,34 @@ class Holder(Generic[V]):
         older = response.responses[0].response_range.kvs
         return older[0].key if older else None
 
-    def _deletion(self, key: bytes, deadline: Deadline) -> None:
-        """Wait until a stored key is deleted after the last read, the history is compacted, or the deadline passes."""
+    def _read_again(self, deadline: Deadline) -> bool:
+        """Replace the watch of `wait_lost` after a compaction. Return False if the deadline has passed first.
+
+        Raises:
+            Lost: this key has been deleted.
+        """
+        try:
+            self._predecessor(deadline)
+        except ClientError as error:
+            if not is_transient(error):
+                raise
+            return False
+        self._own_deletion = None
+        return True
+
+    def _watch_deletion(self, key: bytes) -> Watch[bytes]:
+        """Begin to watch for the deletion of a stored key after the last read."""
         kind = rpc_pb2.WatchCreateRequest
-        request = kind(key=key, start_revision=self._seen + 1, filters=[kind.NOPUT])
-        with contextlib.suppress(WatchCompacted):
-            watch = self._repeat(lambda limit: Watch.start(self._session, _STORE, request, limit), deadline)
-            with watch:
-                while deadline.remaining:
-                    self.check()
-                    if watch.wait(min(deadline.remaining, self.lease.remaining, CHECK_SECONDS)):
-                        return
+        return Watch(self._session, _STORE, kind(key=key, start_revision=self._seen + 1, filters=[kind.NOPUT]))
+
+    def _wait(self, watch: Watch[bytes], deadline: Deadline) -> bool:
+        """Wait for an event until the deadline, and return whether there is one.
+
+        Raises:
+            Lost: the acquisition has ended.
+        """
+        while not watch.wait(min(deadline.remaining, self.lease.remaining, CHECK_SECONDS)):
+            self.check()
+            if not deadline.remaining:
+                return False
+        return True
