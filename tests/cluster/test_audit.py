@@ -12,7 +12,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from raftkv.client import Client, ClientError, Put
+from raftkv.client import Client, ClientError, Put, rpcs
 from raftkv.client.tls import ClientTls
 from raftkv.mvcc.ranges import LARGE_KEYS
 from raftkv.pb import rpc_pb2 as pb
@@ -85,7 +85,7 @@ def test_a_login_is_recorded_without_its_password_or_token(member: Process, log:
 
 def test_users_and_roles_are_recorded(member: Process, log: Path) -> None:
     with client_of(member, "root") as root:
-        root.auth.add_user("bob", "s3cret-bob")
+        root.call(rpcs.USER_ADD, pb.AuthUserAddRequest(name="bob", password="s3cret-bob"))
     line = await_line(log, of("UserAdd", user="root"))
     assert line["request"] == {"name": "bob"}
     assert "s3cret" not in log.read_text()
