@@ -250,7 +250,8 @@ def test_requests_are_counted_and_timed(member: Process, metrics_port: int) -> N
     assert grown["etcd_disk_wal_fsync_duration_seconds_count"] >= 3
     assert grown["etcd_disk_wal_write_bytes_total"] > 50
     assert grown["etcd_disk_wal_write_duration_seconds_count"] >= 3
-    assert grown["etcd_server_client_requests_total unknown unary"] == 6
+    # The client begins with a health check.
+    assert grown["etcd_server_client_requests_total unknown unary"] == 1 + 6
 
 
 def test_requests_are_counted_by_client_version(member: Process) -> None:
