@@ -334,7 +334,8 @@ def test_snapshot_save_snapshot_status_and_check_show_their_progress(saved: Save
             "--endpoints", running.endpoints, "snapshot", "save", str(tmp_path / "again.db")
         )
         assert status == 0
-        assert 0 <= shown.find(f"receiving {FULL_BAR}") < shown.find(checking)
+        # The checksum is computed during the transfer.
+        assert f"receiving {FULL_BAR}" in shown
         status, shown, _ = run_on_terminal("--endpoints", running.endpoints, "check", "perf", "--duration", "200ms")
         assert status in (0, 1)
         assert f"putting {FULL_BAR} 30 of 30" in shown
