@@ -119,11 +119,12 @@ def test_tls_works_across_a_slow_link(
     secured: tuple[str, tuple[str, ...]], round_trip: float, flags: tuple[str, ...]
 ) -> None:
     endpoint, files = secured
-    with slow_link(endpoint, round_trip) as far:
+    # The first handshake must succeed. Without verification, another one fetches the certificate before.
+    with slow_link(endpoint, round_trip, connections=1 + len(flags)) as far:
         assert raftctl("--endpoints", far, *files, *flags, *LONG_TIMEOUTS, "put", "k", "v") == (0, b"OK\n", "")
 
 
 def test_tls_works_across_a_slow_link_with_the_default_limits(secured: tuple[str, tuple[str, ...]]) -> None:
     endpoint, files = secured
-    with slow_link(endpoint, 0.15) as one, slow_link(endpoint, 0.15) as two:
+    with slow_link(endpoint, 0.3) as one, slow_link(endpoint, 0.3) as two:
         assert raftctl("--endpoints", f"{one},{two}", *files, "get", "none", "--consistency=s") == (0, b"", "")

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import itertools
+import math
 import random
 from collections.abc import Iterator
 
@@ -12,13 +14,19 @@ _LINK = ("here", "there")
 
 
 @contextlib.contextmanager
-def slow_link(endpoint: str, round_trip: float) -> Iterator[str]:
-    """Yield an endpoint that leads to host:port, with a round trip of that many seconds."""
+def slow_link(endpoint: str, round_trip: float, *, connections: float = math.inf) -> Iterator[str]:
+    """Yield an endpoint that leads to host:port, with a round trip of that many seconds.
+
+    After it has accepted a number of `connections`, it refuses all others.
+    """
     host, _, port = endpoint.rpartition(":")
+    numbers = itertools.count(1)
     faults = LinkFaults(random.Random(0))
     faults.delays.append(([_LINK], round_trip / 2, 0.0))
 
     async def accepted(from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
+        if next(numbers) >= connections:
+            server.close()
         with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(to_client):
             # The handshake of TCP would take one round trip.
             await asyncio.sleep(round_trip)
