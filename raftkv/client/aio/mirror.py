@@ -48,7 +48,7 @@ class _Copier(AsyncKeeper, Generic[V]):
         while self.view.revision < revision and deadline.remaining and not self.ended:
             if seen != self.view.revision:
                 patience, seen = Deadline(PROGRESS_SECONDS), self.view.revision
-            # etcd reports no progress while any watcher of the stream lags, or starts at a future revision.
+            # etcd reports no progress while any watcher of the stream lags, and old versions are not trusted.
             if not patience.remaining:
                 self._overdue = max(self._overdue, revision)
             elif (watch := self.follower.watch) is not None:

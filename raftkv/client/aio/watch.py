@@ -82,7 +82,7 @@ class AsyncWatch(Generic[V]):
     @property
     def problem(self) -> ClientError | None:
         """Why events are delayed, while the client searches for a member that works; otherwise None."""
-        return self._stream.problem
+        return copy.copy(self._stream.delay)
 
     async def next(self, timeout: float | None = None) -> Event[V]:
         """Return the next event. Wait up to `timeout` seconds for it; None: no limit.

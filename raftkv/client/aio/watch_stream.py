@@ -121,6 +121,8 @@ class _StreamState:
     heartbeat_at: float = field(default_factory=lambda: time.monotonic() + HEARTBEAT_SECONDS)
     silent: bool = False
     """Whether nothing has arrived since the last heartbeat."""
+    frozen: ClientError | None = None
+    """Set while the only endpoint does not respond."""
     replace_at: float = math.inf
     """Time at which to replace a stream whose token was rejected, unless a report of progress arrives before."""
 
@@ -140,6 +142,11 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
         self._isolating = False
         """Whether a request has ended the stream, and it is not known yet which one."""
         self._probe_seconds = PROBE_SECONDS
+
+    @property
+    def delay(self) -> ClientError | None:
+        """Why events do not arrive; None: the stream works, as far as is known."""
+        return self.problem or self._current.frozen
 
     def add(self, watcher: Watcher) -> None:
         """Create a watcher, and keep it alive across streams."""
@@ -214,8 +221,10 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
                 current.unconfirmed.append(registration)
                 stream.send(watcher.place.request(registration.id, current.revision))
         if time.monotonic() >= current.heartbeat_at:
-            if cause := await self._why_frozen():
-                self._failed(Unavailable(Code.UNAVAILABLE, f"{self._target}: {cause}"))
+            cause = await self._why_frozen()
+            current.frozen = Unavailable(Code.UNAVAILABLE, f"{self._target}: {cause}") if cause else None
+            if current.frozen and len(self.connections.rotation.targets) > 1:
+                self._failed(current.frozen)
                 return
             current.heartbeat_at = time.monotonic() + HEARTBEAT_SECONDS
             current.silent = current.wants_progress = True
@@ -227,8 +236,8 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
             stream.send(WatchRequest(progress_request=WatchProgressRequest()))
 
     async def _why_frozen(self) -> str:
-        """Return why the stream should move to another member; empty if its member responds."""
-        if not self._current.silent or len(self.connections.rotation.targets) == 1:
+        """Return why the member of the stream counts as frozen; empty if it responds."""
+        if not self._current.silent:
             return ""
         # etcd does not answer a request for progress while a watcher lags, so silence alone proves nothing.
         cause = await self.connections.probe(self._target, self._probe_seconds)
@@ -250,6 +259,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
 
     def _received(self, response: WatchResponse) -> None:
         current = self._current
+        current.frozen = None
         current.silent, current.revision = False, max(current.revision, response.header.revision)
         self._probe_seconds = self._probe_seconds if response.created else PROBE_SECONDS
         if response.created and current.unconfirmed:
