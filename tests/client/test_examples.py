@@ -1,0 +1,126 @@
+"""The programs in examples/: their size, their types, and their results while the leader of the cluster fails."""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client, Put, codecs
+from raftkv.testing import until
+from tests.support.etcd_programs import etcd_cluster
+from tests.support.installation import ROOT, install
+from tests.support.processes import CALL_SECONDS, cluster
+
+EXAMPLES = sorted((ROOT / "examples").glob("*.py"))
+NUMBERS = range(40)
+
+
+class Example:
+    """A running example, whose output goes to files."""
+
+    def __init__(self, directory: Path, endpoints: str, name: str, *arguments: str) -> None:
+        self._output, self._errors = directory / "output", directory / "errors"
+        directory.mkdir()
+        environment = {name: value for name, value in os.environ.items() if not name.startswith(("ETCD", "RAFTCTL"))}
+        with self._output.open("w") as output, self._errors.open("w") as errors:
+            self.process = subprocess.Popen(
+                [sys.executable, ROOT / "examples" / f"{name}.py", *arguments],
+                env=environment | {"ETCD_ENDPOINTS": endpoints},
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=errors,
+                bufsize=0,
+            )
+
+    def lines(self, first_word: str = "") -> list[str]:
+        """Return the whole lines so far that begin with a word, without that word."""
+        assert self.process.poll() in (None, 0), self._errors.read_text()
+        lines = self._output.read_text().split("\n")[:-1]
+        return [line.removeprefix(first_word).strip() for line in lines if line.startswith(first_word)]
+
+    def says(self, line: str) -> bool:
+        return self.lines()[-1:] == [line]
+
+    def interrupt(self) -> None:
+        self.process.send_signal(signal.SIGINT)
+        assert self.process.wait(CALL_SECONDS) == 0, self._errors.read_text()
+        assert "Traceback" not in self._errors.read_text()
+
+
+@pytest.mark.parametrize("example", EXAMPLES, ids=lambda path: path.stem)
+def test_an_example_is_short_and_listed(example):
+    assert len(example.read_text().splitlines()) <= 40
+    assert f"({example.name})" in (ROOT / "examples" / "README.md").read_text()
+
+
+def test_the_examples_pass_mypy_in_a_plain_installation(pure_wheel, tmp_path):
+    plain = install(tmp_path / "venv", pure_wheel, "mypy")
+    assert not re.search("stubs|types.protobuf|types.grpcio", plain.run("pip", "list"))
+    assert "4 source files" in plain.run("mypy", "--strict", *EXAMPLES)
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
+    with (cluster if kind == "raftkv" else etcd_cluster)(tmp_path, 3) as running, contextlib.ExitStack() as stack:
+        leader = running.leader()
+        others = [member.endpoint for member in running.others(leader)]
+        client = stack.enter_context(Client(others, timeout=CALL_SECONDS))
+
+        def start(label: str, *command: str) -> Example:
+            # The leader comes first, so every program is connected to the member that fails.
+            example = Example(tmp_path / label, ",".join([leader.endpoint, *others]), *command)
+            stack.enter_context(example.process)
+            stack.callback(example.process.kill)
+            return example
+
+        def greets(expected: str) -> bool:
+            answers = len(cache.lines())
+            cache.process.stdin.write(b"Ada\n")
+            until(lambda: len(cache.lines()) > answers)
+            return cache.says(expected)
+
+        def invoices() -> list[int]:
+            return [int(number) for biller in billers for number in biller.lines("invoice")]
+
+        services = [start(name, "service_registry", name, f"{name}:80") for name in "ab"]
+        billers = [start(name, "elected_job", name) for name in "xy"]
+        workers = [start(name, "work_queue") for name in "vw"]
+        cache = start("cache", "config_cache")
+        until(lambda: all(service.says("instances: {'a': 'a:80', 'b': 'b:80'}") for service in services))
+        until(lambda: greets("Hello, Ada!") and invoices() and client.count("billing/") == 2)
+        producer = start("producer", "work_queue", *map(str, NUMBERS))
+        until(lambda: producer.lines(), pause=0.002)
+
+        getattr(leader, fault)()
+        running.leader(other_than=leader)
+
+        until(lambda: client.txn(then=[Put("config/greeting", "Hi"), Put("config/punctuation", "?")], timeout=5))
+        until(lambda: greets("Hi, Ada?"))
+        assert set(cache.lines()) == {"Hello, Ada!", "Hi, Ada?"}
+
+        client.revoke_lease(client.get("services/a").lease)
+        client.put("services/c", "c:80")
+        until(lambda: all(one.says("instances: {'a': 'a:80', 'b': 'b:80', 'c': 'c:80'}") for one in services))
+        services[0].interrupt()
+        until(lambda: services[1].says("instances: {'b': 'b:80', 'c': 'c:80'}"))
+
+        until(lambda: len(producer.lines()) == len(NUMBERS) and client.count("numbers/jobs/") == 0)
+        squares = client.namespace("squares/", codec=codecs.INTEGER)
+        assert {int(one.key): (one.value, one.version) for one in squares.scan()} == {n: (n * n, 1) for n in NUMBERS}
+
+        issued = len(invoices())
+        until(lambda: len(invoices()) > issued)
+        elected = until(lambda: client.election("billing").leader())
+        billers.sort(key=lambda biller: biller.process.args[-1] != elected.value.decode())
+        billers[0].interrupt()
+        issued = len(invoices())
+        until(lambda: len(invoices()) > issued)
+        assert len(set(invoices())) == len(invoices())
+
+        for example in (services[1], billers[1], *workers, cache):
+            example.interrupt()
