@@ -15,7 +15,7 @@ Send = Callable[[], object]
 """Sends an intercepted request to the server."""
 
 
-class Interceptor(grpc.GenericRpcHandler):
+class Interceptor:
     """Forwards all calls to one server. On the wire, every call is a stream in both directions."""
 
     def __init__(self, target: str) -> None:
@@ -28,7 +28,8 @@ class Interceptor(grpc.GenericRpcHandler):
         self._lock = threading.Lock()
         self._channel = grpc.insecure_channel(target)
         self._threads = ThreadPoolExecutor(32)
-        self._server = grpc.server(self._threads, [self])
+        handlers: list[Any] = [self]
+        self._server = grpc.server(self._threads, handlers)
         self.endpoint = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
         self._server.start()
 
@@ -67,13 +68,15 @@ class Interceptor(grpc.GenericRpcHandler):
             request = next(requests)
             requests = iter([request])
             if self._traps[0][0] in request:
-                self._traps.pop(0)[1](lambda: self._channel.unary_unary(method)(request))
+                self._traps.pop(0)[1](lambda: self._channel.unary_unary(method, None, None)(request))
                 context.abort(grpc.StatusCode.UNAVAILABLE, "the connection broke")
         metadata = [pair for pair in context.invocation_metadata() if pair[0] in ("token", "hasleader")]
         with self._lock:
             if self._down:
                 context.abort(grpc.StatusCode.UNAVAILABLE, "an outage")
-            call: Any = self._channel.stream_stream(method)(_until_cancelled(requests), metadata=tuple(metadata))
+            call: Any = self._channel.stream_stream(method, None, None)(
+                _until_cancelled(requests), metadata=tuple(metadata)
+            )
             self._open.add(call)
         if not context.add_callback(call.cancel):
             call.cancel()
