@@ -29,6 +29,8 @@ def _wrong_type(value: object, expected: str) -> TypeError:
 
 
 def _encode_bytes(value: object) -> bytes:
+    if type(value) is bytes:
+        return value
     if isinstance(value, str):
         return value.encode()
     if isinstance(value, bytes | bytearray | memoryview):

@@ -83,11 +83,13 @@ class Attempts:
         self._only = only
         self._repeatable = repeatable
         self.deadline = now + timeout
-        self._last_start = self.deadline - min(timeout / 4, MAX_RESERVE_SECONDS)
+        # Every call runs this, and a comparison is much cheaper than `min`.
+        quarter = timeout / 4
+        self._last_start = self.deadline - (quarter if quarter < MAX_RESERVE_SECONDS else MAX_RESERVE_SECONDS)
         self._dial_timeout = dial_timeout
-        self._dial_until = min(self._last_start, now + dial_timeout)
+        self._dial_until = self._last_start if dial_timeout >= timeout else min(self._last_start, now + dial_timeout)
         self._endpoints = 1 if only else len(rotation.targets)
-        self._patience = min(timeout / 4, MAX_PATIENCE_SECONDS) if repeatable and self._endpoints > 1 else math.inf
+        self._patience = min(quarter, MAX_PATIENCE_SECONDS) if repeatable and self._endpoints > 1 else math.inf
         self._failed_connects = 0
         self._failed_calls = 0
         self._causes: dict[str, str] = {}

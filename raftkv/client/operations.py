@@ -46,6 +46,14 @@ def lease_id(lease: AnyLease) -> int:
     return lease.id
 
 
+def put_request(scope: Scope[Any], key: AnyKey, value: object, lease: AnyLease) -> pb.PutRequest:
+    """Return the request that writes a key."""
+    request = pb.PutRequest(key=scope.key(key), value=scope.encode(value))
+    if lease is not None:
+        request.lease = lease_id(lease)
+    return request
+
+
 def not_negative(name: str, number: int) -> int:
     """Return a revision or a limit. etcd would treat a negative one as 0, which hides the mistake.
 
@@ -108,8 +116,9 @@ class Put:
     keep_lease: bool = False
 
     def request(self, scope: Scope[Any]) -> pb.PutRequest:
-        key, value = scope.key(self.key), scope.encode(self.value)
-        return pb.PutRequest(key=key, value=value, lease=lease_id(self.lease), ignore_lease=self.keep_lease)
+        request = put_request(scope, self.key, self.value, self.lease)
+        request.ignore_lease = self.keep_lease
+        return request
 
     def result(self, scope: Scope[Any], response: pb.ResponseOp, revision: int) -> None:
         return None

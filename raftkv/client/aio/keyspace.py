@@ -28,6 +28,7 @@ from raftkv.client.operations import (
     SortBy,
     Txn,
     not_negative,
+    put_request,
     request_op,
 )
 from raftkv.client.paging import Pages
@@ -145,10 +146,10 @@ class AsyncKeyspace(Generic[V]):
         Raises:
             Conflict: `if_revision` is given, and is not the key's `Item.revision`, or 0 for a missing key.
         """
-        put = Put(key, value, lease=lease)
         if if_revision is None and fence is None:
-            return (await self._session.connections.call(rpcs.PUT, put.request(self._scope), timeout)).header.revision
-        return (await self._write(put, if_revision, fence, timeout)).revision
+            request = put_request(self._scope, key, value, lease)
+            return (await self._session.connections.call(rpcs.PUT, request, timeout)).header.revision
+        return (await self._write(Put(key, value, lease=lease), if_revision, fence, timeout)).revision
 
     async def delete(
         self,
@@ -356,7 +357,8 @@ class AsyncKeyspace(Generic[V]):
     async def _read(
         self, request: rpc_pb2.RangeRequest, revision: int, serializable: bool, timeout: float | None
     ) -> rpc_pb2.RangeResponse:
-        request.revision, request.serializable = not_negative("revision", revision), serializable
+        if revision or serializable:
+            request.revision, request.serializable = not_negative("revision", revision), serializable
         return await self._session.connections.call(rpcs.range_rpc(request), request, timeout)
 
     async def _pages(
