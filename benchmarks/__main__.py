@@ -14,12 +14,12 @@ from benchmarks.generators.load import CheckFailed
 from benchmarks.machine.description import describe
 from benchmarks.reports import json_file, plots, table
 from benchmarks.runner.cell import Cell
-from benchmarks.runner.phases import CLI, FAN_OUT, NAMES, RESTART, measure
+from benchmarks.runner.phases import CLI, FAN_OUT, NAMES, PYTHON, RESTART, measure
 from benchmarks.runner.plan import CURVE, Plan
 from benchmarks.servers.contenders import ETCD, FORMS, missing, versions
 from benchmarks.servers.engines import EngineError
 
-USUAL = ("put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART)
+USUAL = ("put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART, PYTHON)
 TLS = ("off", "on")
 
 

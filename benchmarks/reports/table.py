@@ -14,9 +14,11 @@ BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
 def markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
     """Return the command, the properties of the machine, and a table of the results."""
     properties = [f"- {name}: {value}" for name, value in machine.items()]
-    return "\n".join(
-        [f"`{command}`", "", *properties, f"- CPU time of other processes: {_others(cells)}", "", *_table(cells)]
-    )
+    lines = [f"`{command}`", "", *properties, f"- CPU time of other processes: {_others(cells)}"]
+    # Cells that compare other things, such as clients, get a table of their own.
+    for kinds in dict.fromkeys(cell.kinds for cell in cells):
+        lines += ["", *_table([cell for cell in cells if cell.kinds == kinds])]
+    return "\n".join(lines)
 
 
 def write_readme(text: str, readme: Path = README) -> None:
@@ -42,8 +44,6 @@ def _others(cells: list[Cell]) -> str:
 
 
 def _table(cells: list[Cell]) -> Iterable[str]:
-    if not cells:
-        return
     first, *others = cells[0].kinds
     ratios = (f"{kind} ÷ {first}" for kind in others)
     head = ["members", "TLS", "work", "load", first, *ratios, "CPU µs", "p50 ms", "p99 ms"]

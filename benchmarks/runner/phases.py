@@ -12,6 +12,7 @@ from benchmarks.machine import keep_awake
 from benchmarks.runner.cell import Cell, Place
 from benchmarks.runner.plan import Plan
 from benchmarks.runner.rounds import Runner, say
+from benchmarks.scenarios import python_client
 from benchmarks.scenarios.background import BACKGROUND_WORK, STEADY_RATE, BackgroundJob
 from benchmarks.scenarios.cli_get import CommandJob
 from benchmarks.scenarios.job import Job
@@ -36,7 +37,23 @@ from benchmarks.servers.engines import Engine, EngineError, running, settle
 MIXED, OVERLOADED, BACKGROUND, RENEW = "mixed", "overload", "background", "renew"
 FAN_OUT, WATCH, CLI, MEMORY, RESTART = "fanout", "watch", "cli", "memory", "restart"
 VALUES, KEYSPACE, WATCHERS = "values", "keyspace", "watchers"
-NAMES = (*WORKS, MIXED, OVERLOADED, BACKGROUND, RENEW, FAN_OUT, WATCH, CLI, MEMORY, RESTART, VALUES, KEYSPACE, WATCHERS)
+PYTHON = "python"
+NAMES = (
+    *WORKS,
+    PYTHON,
+    MIXED,
+    OVERLOADED,
+    BACKGROUND,
+    RENEW,
+    FAN_OUT,
+    WATCH,
+    CLI,
+    MEMORY,
+    RESTART,
+    VALUES,
+    KEYSPACE,
+    WATCHERS,
+)
 """The names that `--work` accepts. README.md describes them."""
 
 VALUE_BYTES = (100, 1000, 10_000, 100_000, 1_000_000)
@@ -49,6 +66,8 @@ FEW_IN_FLIGHT = Load(10, 1)
 """The load for values of all sizes."""
 SMALL_PER_LARGE = 10
 """Number of keys of 256 B that `restart` stores for each key of 1 KiB that other benchmarks store."""
+PYTHON_CALLS_PER_SECOND = 1000
+"""Number of calls that `python` makes for each second of a run."""
 
 Phase = Callable[[Runner, list[str]], Iterator[Cell]]
 """Measures the scenarios with these names on new clusters."""
@@ -65,6 +84,8 @@ def measure(plan: Plan, directory: Path) -> Iterator[Cell]:
         for size, tls, (wanted, phase) in itertools.product(plan.members, plan.tls, _PHASES):
             works = [work for work in plan.works if work in wanted]
             if not works or (phase is _restart and (size, tls) != (1, plan.tls[0])):
+                continue
+            if phase is _python and (size, tls) != (plan.members[0], False):
                 continue
             say(f"starting clusters of {size} {'with' if tls else 'without'} TLS")
             with tempfile.TemporaryDirectory(dir=directory) as data, contextlib.ExitStack() as stack:
@@ -185,6 +206,20 @@ def _restart(runner: Runner, _: list[str]) -> Iterator[Cell]:
     yield memory_cell
 
 
+def _python(runner: Runner, _: list[str]) -> Iterator[Cell]:
+    """Measure the CPU time of the Python clients. The server is the last contender."""
+    plan, engine = runner.plan, runner.engines[-1]
+    say(f"CPU time of the Python clients with {engine.kind}")
+    cells: dict[str, Cell] = {}
+    calls = plan.requests or int(plan.seconds * PYTHON_CALLS_PER_SECOND)
+    for method, figures in python_client.measure(engine.leader().endpoint, plan.rounds, calls):
+        title = f"CPU time of `{method}`, {python_client.VALUE_BYTES} B"
+        new = Cell(members=len(engine.members), work=PYTHON, title=title, load="", unit="µs", kinds=tuple(figures))
+        for side, microseconds in figures.items():
+            cells.setdefault(method, new).add_figure(side, microseconds)
+    yield from cells.values()
+
+
 def _store_mixed(runner: Runner, first: int, last: int) -> None:
     for engine in runner.engines:
         say(f"{engine.kind}: storing {last:,} keys of 256 B")
@@ -222,5 +257,6 @@ _PHASES: tuple[tuple[set[str], Phase], ...] = (
     ({VALUES}, _values),
     ({KEYSPACE}, _keyspace),
     ({WATCHERS}, _watchers),
+    ({PYTHON}, _python),
 )
 """Which benchmarks share their clusters, and the function that runs them."""

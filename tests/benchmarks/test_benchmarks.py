@@ -174,3 +174,12 @@ def test_a_disturbed_run_is_repeated_until_the_time_limit(monkeypatch: pytest.Mo
     patience.wait()
     now = 5.0
     assert patience.judge() == (0.3, True), "a disturbed run is accepted after the time limit"
+
+
+@needs_h2load
+@pytest.mark.etcd
+def test_the_python_clients_are_compared_with_grpcio(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    code, cells = bench(tmp_path, "python", "--requests=20", "--rounds=2")
+    assert code == 0
+    assert [[len(cell["figures"][side]) for side in ("grpcio", "client")] for cell in cells] == [[2, 2]] * 4
+    assert "| client ÷ grpcio |" in capsys.readouterr().out
