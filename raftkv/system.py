@@ -458,6 +458,25 @@ def register_at_fork(
         os.register_at_fork(before=before, after_in_parent=after_in_parent, after_in_child=after_in_child)
 
 
+def keep_for_ever(inherited: object) -> None:
+    """Never free an object, not even at exit. Its finalizer could close a connection that the parent process uses."""
+    import ctypes
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
+
+
+def thread_names() -> list[str] | None:
+    """Return the names that the system has for the threads of this process. None: unknown, except on Linux."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            names = []
+            for thread in os.listdir("/proc/self/task"):
+                with contextlib.suppress(OSError), open(f"/proc/self/task/{thread}/comm", "rb") as file:
+                    names.append(os.fsdecode(file.read().strip()))
+            return names
+    return None
+
+
 def mortal_prefix() -> list[str]:
     """Return a prefix for a command, which keeps its process ID and is killed when this process ends.
 

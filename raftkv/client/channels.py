@@ -3,13 +3,16 @@
 from dataclasses import dataclass
 
 import grpc
+from google.protobuf.message import DecodeError
 
 from raftkv.client import causes
+from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.client.tls import Credentials
 from raftkv.status import Code, StatusError
 
 MAX_TIMEOUT_SECONDS = 1e7
 """Longest timeout that is passed to grpcio. A call with a longer one has no deadline."""
+FORKING = "the process is forking"
 
 _OPTIONS = (
     ("grpc.max_receive_message_length", -1),
@@ -64,14 +67,26 @@ def grpc_timeout(seconds: float) -> float | None:
 
 def status(code: grpc.StatusCode, details: str | None) -> StatusError:
     """Convert the status that a call ended with."""
-    if code is grpc.StatusCode.INTERNAL and details == "Exception deserializing response!":
-        return malformed_response()
     return StatusError(Code(code.value[0]), details or "")
 
 
-def malformed_response() -> StatusError:
-    """Return the status of a call whose response is missing or cannot be parsed. It counts as unanswered."""
-    return StatusError(Code.UNAVAILABLE, "the response is missing or malformed")
+def parse(rpc: Rpc[Q, A], response: bytes | None) -> A:
+    """Return the message in a response.
+
+    Raises:
+        StatusError: there is none. The call counts as unanswered.
+    """
+    try:
+        if response is not None:
+            return rpc.response.FromString(response)
+    except DecodeError:
+        pass
+    raise StatusError(Code.UNAVAILABLE, "the response is missing or malformed")
+
+
+def closed_for_fork() -> StatusError:
+    """Return the status of a stream whose channel was closed before a fork."""
+    return StatusError(Code.UNAVAILABLE, FORKING)
 
 
 def channel_closed() -> StatusError:

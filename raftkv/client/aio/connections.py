@@ -6,11 +6,11 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import TypeVar
 
-from raftkv.client import causes, endpoints, rpcs
+from raftkv.client import causes, endpoints, forks, rpcs
 from raftkv.client.aio.login import LOGIN_RETRIES, AsyncLogin
 from raftkv.client.aio.runtime import Background, Signal, run_blocking, sleep
 from raftkv.client.aio.transport import Stream, Transport
-from raftkv.client.channels import ChannelSettings, malformed_response
+from raftkv.client.channels import ChannelSettings
 from raftkv.client.errors import ClientError, Closed, OutcomeUnknown, classify
 from raftkv.client.failover import Attempts, Rotation
 from raftkv.client.rpcs import A, Metadata, Q, Rpc
@@ -32,11 +32,11 @@ class AsyncConnections:
         self.settings = settings
         self.rotation = Rotation(settings.targets)
         self.login = AsyncLogin(settings.user, settings.token)
-        self.ended = ""
+        self._transport = Transport()
+        self.ended = self._transport.obstacle()
         """Why no more calls are possible; empty while they are."""
         self.changed = Signal()
         """Notified when the connections end."""
-        self._transport = Transport()
         self._working: set[str] = set()
         """Targets whose channel has the right settings, as far as is known."""
         self._follower = Background("raftkv-members")
@@ -60,6 +60,15 @@ class AsyncConnections:
         """End and release the connections without waiting. A finalizer may call this."""
         self.end(reason)
         self._transport.abandon()
+
+    def detach_channels(self) -> list[Callable[[], None]]:
+        """Stop using the current channels before a fork, and return the functions that close them."""
+        return self._transport.detach_channels()
+
+    def disown(self) -> None:
+        """End the connections in a child process, without disturbing the parent."""
+        self._transport.disown()
+        self.end(forks.INHERITED)
 
     async def close(self) -> None:
         """End the connections, and cancel the calls in progress."""
@@ -154,13 +163,12 @@ class AsyncConnections:
     ) -> T:
         logins = 0
         while True:
-            target, token = await self._prepare(attempts, log_in=rpc is not rpcs.AUTHENTICATE)
+            self.check()
+            target, token = attempts.target, self.login.token
+            if token is None or rpc is rpcs.AUTHENTICATE or not self.rotation.is_ready(target):
+                target, token = await self._prepare(attempts, log_in=rpc is not rpcs.AUTHENTICATE)
             try:
-                sent = await send(target, rpc, request, attempts.call_seconds(time.monotonic()), rpc.metadata(token))
-                # grpcio returns None for the status OK without a complete message.
-                if sent is None:
-                    raise malformed_response()
-                return sent
+                return await send(target, rpc, request, attempts.call_seconds(time.monotonic()), rpc.metadata(token))
             except StatusError as status:
                 code, message = status.code, status.message
             try:

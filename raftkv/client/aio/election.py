@@ -62,9 +62,7 @@ class AsyncElection(Generic[V]):
             LeadershipLost: the place in the queue was lost.
             Unavailable, Refused: the cluster did not respond, or refused.
         """
-        term = await self._campaign(value, Deadline(timeout))
-        self._session.held.add(term)
-        return term
+        return (await self._campaign(value, Deadline(timeout))).kept()
 
     async def terms(self, value: V | str, *, timeout: float | None = None) -> AsyncGenerator[AsyncTerm[V], None]:
         """Campaign again and again, and yield each term. It is released when the body of the loop ends.

@@ -10,7 +10,7 @@ from typing import Self
 
 from raftkv import errors
 from raftkv.client import rpcs
-from raftkv.client.aio.lease_stream import EXPIRED, Validity
+from raftkv.client.aio.lease_stream import EXPIRED, AsyncLeaseStream, Validity
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.deadline import MIN_REQUEST_SECONDS, Deadline
 from raftkv.client.errors import ClientError, LeaseLost, Refused, typed
@@ -26,10 +26,10 @@ class AsyncLease:
     Outside a block, it expires after its TTL unless `renew` is called. A lease that is lost stays lost.
     """
 
-    def __init__(self, session: AsyncSession, validity: Validity) -> None:
+    def __init__(self, session: AsyncSession, stream: AsyncLeaseStream, validity: Validity) -> None:
         # The session must outlive the lease. After a fork it has another stream, so the lease keeps its own.
         self._session = session
-        self._stream = session.leases
+        self._stream = stream
         self._validity = validity
         self._entered = False
 
@@ -38,10 +38,11 @@ class AsyncLease:
         """Grant a lease. Programs use `AsyncClient.lease`, which lists the errors."""
         # With a random ID, a request without a response can be sent again: if the lease exists then, it is ours.
         request = rpc_pb2.LeaseGrantRequest(TTL=valid_ttl(ttl), ID=lease_id or secrets.randbits(62) + 1)
+        stream = session.leases
         sent, deadline = time.monotonic(), Deadline(session.timeout if timeout is None else timeout)
         try:
             rpc = rpcs.LEASE_GRANT if lease_id else _GRANT_RANDOM_ID
-            granted = (await session.connections.call(rpc, request, timeout)).TTL
+            granted = (await stream.connections.call(rpc, request, timeout)).TTL
         except errors.LeaseExist:
             if lease_id:
                 raise
@@ -51,8 +52,8 @@ class AsyncLease:
             sent = time.monotonic()
             renewal = rpc_pb2.LeaseKeepAliveRequest(ID=request.ID)
             seconds = deadline.request_seconds(timeout or session.timeout)
-            granted = (await session.connections.call(rpcs.LEASE_KEEP_ALIVE, renewal, seconds)).TTL
-        return cls(session, Validity(request.ID, granted, sent))
+            granted = (await stream.connections.call(rpcs.LEASE_KEEP_ALIVE, renewal, seconds)).TTL
+        return cls(session, stream, Validity(request.ID, granted, sent))
 
     def __repr__(self) -> str:
         return f"<lease {self.id:016x}, ttl {self.ttl} s{', lost' if self.lost else ''}>"
@@ -70,13 +71,23 @@ class AsyncLease:
         # If an exception from a signal handler skips the end of the block, the lease must still expire.
         weakref.finalize(self, self._stream.remove, self._validity)
         self._entered = True
-        self._stream.add(self._validity)
+        try:
+            self._stream.add(self._validity)
+        except BaseException:
+            # A signal handler has raised an exception, so no block will end the renewals.
+            self.abandon()
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
         """Revoke the lease. If no member responds, it expires after its TTL."""
-        with contextlib.suppress(ClientError):
+        try:
             await self.revoke()
+        except ClientError:
+            pass
+        finally:
+            # A signal handler may have raised an exception before `revoke` did this.
+            self.abandon()
 
     @property
     def id(self) -> int:

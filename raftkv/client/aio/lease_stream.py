@@ -97,6 +97,11 @@ class AsyncLeaseStream(AsyncSharedStream[LeaseKeepAliveRequest, LeaseKeepAliveRe
         """Stop renewing a lease. A finalizer may call this."""
         self.post(lambda: self._remove(lease))
 
+    def is_behind(self) -> bool:
+        """Return whether a renewal is due or unanswered."""
+        now = time.monotonic()
+        return any(lease.due <= now and not lease.loss() for lease in tuple(self._leases))
+
     def _add(self, lease: Validity) -> None:
         self._leases.add(lease)
         self._plan(lease, lease.due)

@@ -7,6 +7,7 @@ from raftkv.client.aio.runtime import current_owner, opens
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.deadline import Deadline
 from raftkv.client.errors import LockLost
+from raftkv.client.forks import INHERITED
 from raftkv.client.scope import AnyKey, Scope
 
 
@@ -41,9 +42,7 @@ class AsyncLock:
             LockLost: the place in the queue was lost.
             Unavailable, Refused: the cluster did not respond, or refused.
         """
-        held = await self._acquire(self._timeout if timeout is None else timeout)
-        self._session.held.add(held)
-        return held
+        return (await self._acquire(self._timeout if timeout is None else timeout)).kept()
 
     async def __aenter__(self) -> AsyncHeldLock:
         """Wait for the lock, with the errors of `acquire`.
@@ -52,7 +51,8 @@ class AsyncLock:
             RuntimeError: this task is already inside a block of this lock, and would wait for itself.
         """
         owner = current_owner()
-        if owner in self._blocks:
+        # A child process may have inherited the entry, which then counts as lost.
+        if owner in self._blocks and self._blocks[owner].lease.loss != INHERITED:
             raise RuntimeError(f"lock {self._name!r} is not reentrant, and this task holds it already")
         held = self._blocks[owner] = await self._acquire(self._timeout)
         return held
@@ -63,11 +63,25 @@ class AsyncLock:
         Raises:
             LockLost: it was lost inside the block, which has not raised an exception of its own.
         """
+        held = None
+        try:
+            held = self._leave()
+            await held.__aexit__(kind)
+        except BaseException:
+            # A signal handler may have raised an exception before the release began.
+            if (held := held or self._blocks.pop(current_owner(), None)) is not None:
+                held.lease.abandon()
+            raise
+
+    def _leave(self) -> AsyncHeldLock:
         owner = current_owner()
         # An exit stack may leave the block in another task than the one that entered it.
         if owner not in self._blocks and len(self._blocks) == 1:
             (owner,) = self._blocks
-        await self._blocks.pop(owner).__aexit__(kind)
+        # Python runs signal handlers after calls, so the result of `pop` could be lost.
+        held = self._blocks[owner]
+        del self._blocks[owner]
+        return held
 
     async def _acquire(self, timeout: float | None) -> AsyncHeldLock:
         return await AsyncHeldLock.acquire(self._session, self._scope, self._name, b"", self._ttl, Deadline(timeout))

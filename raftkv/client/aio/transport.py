@@ -2,22 +2,32 @@
 
 import asyncio
 import contextlib
+import functools
+import sys
 from collections.abc import AsyncGenerator, Callable
 from typing import Any, Generic
 
 import grpc.aio
 
-from raftkv.client.channels import ChannelSettings, channel_closed, grpc_timeout, status, stream_ended
+from raftkv import system
+from raftkv.client import forks
+from raftkv.client.channels import (
+    ChannelSettings,
+    channel_closed,
+    closed_for_fork,
+    grpc_timeout,
+    parse,
+    status,
+    stream_ended,
+)
 from raftkv.client.rpcs import A, Metadata, Q, Rpc
+from raftkv.client.threads import spawn
 from raftkv.status import Code, StatusError
+
+_LINGER_SECONDS = 0.01
 
 _tasks: set[asyncio.Task[None]] = set()
 """Tasks that nobody awaits. The event loop keeps only weak references to them."""
-
-
-def _damaged() -> StatusError:
-    # grpc.aio returns None in place of a message that it cannot parse.
-    return StatusError(Code.UNAVAILABLE, "the response is missing or damaged")
 
 
 def _keep(task: asyncio.Task[None]) -> asyncio.Task[None]:
@@ -30,21 +40,28 @@ class Stream(Generic[Q, A]):
     """A bidirectional stream. It passes each response to `deliver`, and then the status that it ended with."""
 
     def __init__(
-        self, call: "grpc.aio.StreamStreamCall[Q, A]", deliver: Callable[["Stream[Q, A]", A | StatusError], None]
+        self,
+        channel: "_Channel",
+        rpc: Rpc[Q, A],
+        metadata: Metadata,
+        deliver: Callable[["Stream[Q, A]", A | StatusError], None],
     ) -> None:
-        self._call = call
-        self._requests: asyncio.Queue[Q] = asyncio.Queue()
+        self._channel = channel
+        self._call = channel.grpc.stream_stream(rpc.path)(None, metadata=metadata)
+        self._requests: asyncio.Queue[bytes] = asyncio.Queue()
         self._writer = _keep(asyncio.create_task(self._write()))
-        _keep(asyncio.create_task(self._read(deliver)))
+        self.reader = _keep(asyncio.create_task(self._read(rpc, deliver)))
+        """Ends when the stream does."""
 
     def send(self, request: Q) -> None:
         """Queue a request."""
-        self._requests.put_nowait(request)
+        self._requests.put_nowait(request.SerializeToString())
 
     def close(self) -> None:
         """Cancel the stream."""
-        self._call.cancel()
-        self._writer.cancel()
+        if self._call is not None and not self._channel.inherited:
+            self._call.cancel()
+            self._writer.cancel()
 
     async def _write(self) -> None:
         # The reader reports the end of the stream.
@@ -52,47 +69,72 @@ class Stream(Generic[Q, A]):
             while True:
                 await self._call.write(await self._requests.get())
 
-    async def _read(self, deliver: Callable[["Stream[Q, A]", A | StatusError], None]) -> None:
+    async def _read(self, rpc: Rpc[Q, A], deliver: Callable[["Stream[Q, A]", A | StatusError], None]) -> None:
         end = stream_ended()
         try:
             async for response in self._call:
-                if response is None:
-                    break  # type: ignore[unreachable]
-                deliver(self, response)
+                deliver(self, parse(rpc, response))
         except grpc.aio.AioRpcError as error:
             end = status(error.code(), error.details())
+        except StatusError as error:
+            end = StatusError(error.code, error.message)
         finally:
             self.close()
+            # `grpc.aio` runs while any of its objects exists.
+            self._call = None
             deliver(self, end)
+            if self.reader.cancelling():
+                # The event loop is ending. The next one would log an error if it received the end of this call.
+                await asyncio.sleep(_LINGER_SECONDS)
 
 
 class _Channel:
+    """A channel that passes bytes."""
+
     def __init__(self, settings: ChannelSettings) -> None:
-        self.settings = settings
+        self.inherited = False
+        """Whether it belongs to the parent process, so that nothing may touch it."""
+        forks.PROCESS.channel_opened()
         credentials = settings.credentials()
-        self.grpc = (
+        self.grpc: Any = (
             grpc.aio.insecure_channel(settings.address, settings.options)
             if credentials is None
             else grpc.aio.secure_channel(settings.address, credentials, settings.options)
         )
-        self._unary: dict[str, Any] = {}
+        self.methods: dict[str, Any] = {}
 
-    def unary(self, rpc: Rpc[Q, A]) -> "grpc.aio.UnaryUnaryMultiCallable[Q, A]":
-        if rpc.path not in self._unary:
-            self._unary[rpc.path] = self.grpc.unary_unary(rpc.path, _serialize, rpc.response.FromString)
-        return self._unary[rpc.path]  # type: ignore[no-any-return]
+    def unary(self, path: str) -> Any:
+        method = self.methods[path] = self.grpc.unary_unary(path)
+        return method
 
+    def disown(self) -> None:
+        self.inherited = True
+        system.keep_for_ever(self)
 
-def _serialize(request: Q) -> bytes:
-    return request.SerializeToString()
+    async def close(self) -> None:
+        # Exceptions and streams may refer to this object for long, which must not keep `grpc.aio` running.
+        channel, self.grpc, self.methods = self.grpc, None, {}
+        await channel.close(None)
+
+    def close_idle(self) -> None:
+        """Close a channel that has no calls, without its event loop."""
+        asyncio.run(self.close())
 
 
 class Transport:
-    """One channel for each target. Calls that fail raise `StatusError`."""
+    """One channel for each target, which is opened when it is needed. Calls that fail raise `StatusError`."""
 
     def __init__(self) -> None:
+        self._settings: dict[str, ChannelSettings] = {}
         self._channels: dict[str, _Channel] = {}
+        self._readers: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._closed = False
+
+    def obstacle(self) -> str:
+        """Return why this process cannot make calls; empty if it can."""
+        # `grpc.aio` does not restart its thread after a fork, and would take the notifications of the parent.
+        return forks.PROCESS.inheritance.value
 
     def check_usable(self) -> None:
         """Bind the transport to the running event loop.
@@ -106,69 +148,118 @@ class Transport:
             raise RuntimeError("an AsyncClient belongs to the event loop of its first call: create one for each loop")
 
     async def configure(self, target: str, settings: ChannelSettings) -> None:
-        """Create the channel for a target, or replace it if its settings have changed."""
-        old = self._channels.get(target)
-        if old is None or old.settings != settings:
-            self._channels[target] = _Channel(settings)
-            if old is not None:
-                await old.grpc.close(None)
+        """Set the settings of a target. If they have changed, its channel is replaced."""
+        old, self._settings[target] = self._settings.get(target, settings), settings
+        if old != settings and (channel := self._channels.pop(target, None)) is not None:
+            await channel.close()
 
     async def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
         """Make a unary call."""
-        method = self._channel(target).unary(rpc)
+        call = object()
         try:
-            response: A | None = await method(request, timeout=grpc_timeout(seconds), metadata=metadata)
+            while not forks.ASYNC.admits(call):
+                await asyncio.sleep(forks.POLL_SECONDS)
+            channel = self._channels.get(target) or self._open_channel(target)
+            response = await (channel.methods.get(rpc.path) or channel.unary(rpc.path))(
+                request.SerializeToString(), timeout=grpc_timeout(seconds), metadata=_converted(metadata)
+            )
         except grpc.aio.AioRpcError as error:
+            # The traceback refers to the call, which would keep `grpc.aio` running.
+            error.__traceback__ = None
             raise status(error.code(), error.details()) from None
         except asyncio.CancelledError:
             _raise_if_closed()
             raise
-        if response is None:
-            raise _damaged()
-        return response
+        finally:
+            forks.ASYNC.calls.pop(call, None)
+        return parse(rpc, response)
 
     async def read(
         self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
     ) -> AsyncGenerator[A, None]:
         """Make a call whose response is a stream."""
-        method = self._channel(target).grpc.unary_stream(rpc.path, _serialize, rpc.response.FromString)
-        call = method(request, timeout=grpc_timeout(seconds), metadata=metadata)
+        entry, call = object(), None
         try:
+            while not forks.ASYNC.admits(entry):
+                await asyncio.sleep(forks.POLL_SECONDS)
+            channel = self._channels.get(target) or self._open_channel(target)
+            data = request.SerializeToString()
+            call = channel.grpc.unary_stream(rpc.path)(data, timeout=grpc_timeout(seconds), metadata=metadata)
             async for response in call:
-                if response is None:
-                    raise _damaged()
-                yield response
+                yield parse(rpc, response)
+                if channel.inherited:
+                    raise channel_closed()
         except grpc.aio.AioRpcError as error:
             raise status(error.code(), error.details()) from None
         except asyncio.CancelledError:
             _raise_if_closed()
             raise
         finally:
-            call.cancel()
+            if call is not None and not channel.inherited:
+                call.cancel()
+            forks.ASYNC.calls.pop(entry, None)
 
     def open(
         self, target: str, rpc: Rpc[Q, A], metadata: Metadata, deliver: Callable[[Stream[Q, A], A | StatusError], None]
     ) -> Stream[Q, A]:
         """Open a bidirectional stream."""
-        method = self._channel(target).grpc.stream_stream(rpc.path, _serialize, rpc.response.FromString)
-        return Stream(method(None, metadata=metadata), deliver)
+        call = object()
+        try:
+            if not forks.ASYNC.admits(call):
+                raise closed_for_fork()
+            stream = Stream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
+        except BaseException:
+            forks.ASYNC.calls.pop(call, None)
+            raise
+        self._readers.add(stream.reader)
+        stream.reader.add_done_callback(self._readers.discard)
+        stream.reader.add_done_callback(lambda _: forks.ASYNC.calls.pop(call, None))
+        return stream
 
     async def close(self) -> None:
         """Close all channels. This cancels their calls."""
-        while self._channels:
-            await self._channels.popitem()[1].grpc.close(None)
+        self._closed = True
+        for channel in self._take_channels():
+            await channel.close()
+        if self._readers and self._loop is asyncio.get_running_loop():
+            await asyncio.wait(self._readers)
 
     def abandon(self) -> None:
-        """Release the channels without waiting. A finalizer may call this."""
-        if self._loop is not None and self._channels:
-            # RuntimeError: the event loop is closed.
+        """Close all channels without waiting. A finalizer may call this."""
+        self._closed = True
+        if self._loop is not None and self._channels and not sys.is_finalizing():
+            # RuntimeError: the event loop has just been closed, or the interpreter is exiting.
             with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(lambda: _keep(asyncio.create_task(self.close())))
+                if self._loop.is_closed():
+                    closing = [channel.close_idle for channel in self._take_channels()]
+                    spawn("raftkv-channel", lambda: forks.run_all(closing))
+                else:
+                    self._loop.call_soon_threadsafe(lambda: _keep(asyncio.create_task(self.close())))
 
-    def _channel(self, target: str) -> _Channel:
-        if (channel := self._channels.get(target)) is None:
+    def detach_channels(self) -> list[Callable[[], None]]:
+        """Stop using the current channels before a fork, if all are idle. Return the functions that close them."""
+        return [] if forks.ASYNC.threads() else [channel.close_idle for channel in self._take_channels()]
+
+    def disown(self) -> None:
+        """Leave all channels to the parent process."""
+        self._closed = True
+        for channel in self._take_channels():
+            channel.disown()
+
+    def _take_channels(self) -> list[_Channel]:
+        return [channel for target in tuple(self._channels) if (channel := self._channels.pop(target, None))]
+
+    def _open_channel(self, target: str) -> _Channel:
+        if self._closed:
             raise channel_closed()
+        channel = self._channels[target] = _Channel(self._settings[target])
         return channel
+
+
+@functools.lru_cache(maxsize=64)
+def _converted(metadata: Metadata) -> grpc.aio.Metadata:
+    """Return metadata in the form that `grpc.aio` would otherwise create for each call."""
+    return grpc.aio.Metadata(*metadata)
 
 
 def _raise_if_closed() -> None:

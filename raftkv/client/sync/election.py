@@ -62,9 +62,7 @@ class Election(Generic[V]):
             LeadershipLost: the place in the queue was lost.
             Unavailable, Refused: the cluster did not respond, or refused.
         """
-        term = self._campaign(value, Deadline(timeout))
-        self._session.held.add(term)
-        return term
+        return (self._campaign(value, Deadline(timeout))).kept()
 
     def terms(self, value: V | str, *, timeout: float | None = None) -> Generator[Term[V], None, None]:
         """Campaign again and again, and yield each term. It is released when the body of the loop ends.

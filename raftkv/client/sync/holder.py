@@ -90,6 +90,17 @@ class Holder(Generic[V]):
                 lease.revoke(timeout=deadline.request_seconds(_within(lease, session.timeout)))
             raise
 
+    def kept(self) -> Self:
+        """Return this holder, which stays held until its `release` even if the program drops it."""
+        try:
+            self._session.held.add(self)
+        except BaseException:
+            # A signal handler has raised an exception, so the program will never receive the holder.
+            self._session.held.discard(self)
+            self.lease.abandon()
+            raise
+        return self
+
     def __repr__(self) -> str:
         return f"<{self.NOUN} {key_text(self._name)!r}, token {self.token}{', lost' if self.lost else ''}>"
 
@@ -99,12 +110,13 @@ class Holder(Generic[V]):
         Raises:
             Lost: the acquisition has ended already.
         """
-        if self.lost:
-            error = self._lost_error()
+        try:
+            self.check()
+            # From now on, the block keeps the holder alive. If an interrupt skips its end, the lease expires.
+            self._session.held.discard(self)
+        except BaseException:
             self.__exit__(self.LOST)
-            raise error
-        # From now on, the block keeps the holder alive. If an interrupt skips its end, the lease expires.
-        self._session.held.discard(self)
+            raise
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -113,11 +125,11 @@ class Holder(Generic[V]):
         Raises:
             Lost: it was lost inside the block, which has not raised an exception of its own.
         """
-        lost = self._lost_error() if self.lost else None
-        checked = kind is None and not self._released
-        seconds = _within(self.lease, self._session.timeout)
-        self.lease.abandon()
         try:
+            lost = self._lost_error() if self.lost else None
+            checked = kind is None and not self._released
+            seconds = _within(self.lease, self._session.timeout)
+            self.lease.abandon()
             if checked and lost is None and not self._still_exists(seconds):
                 lost = self.rejected()
         finally:
@@ -175,9 +187,14 @@ class Holder(Generic[V]):
     def release(self, *, timeout: float | None = None) -> None:
         """End the acquisition, unless it has ended. If this raises an error, it ends when the lease expires."""
         if not self._released:
-            self._released = True
-            self._session.held.discard(self)
-            self.lease.abandon()
+            try:
+                self._released = True
+                self._session.held.discard(self)
+                self.lease.abandon()
+            except BaseException:
+                # A signal handler has raised an exception, and no later call would give up the lease.
+                self.lease.abandon()
+                raise
             if self._own_deletion is not None:
                 self._own_deletion.close()
             self.lease.revoke(timeout=timeout)

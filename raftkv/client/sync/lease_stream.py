@@ -98,6 +98,11 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
         """Stop renewing a lease. A finalizer may call this."""
         self.post(lambda: self._remove(lease))
 
+    def is_behind(self) -> bool:
+        """Return whether a renewal is due or unanswered."""
+        now = time.monotonic()
+        return any(lease.due <= now and not lease.loss() for lease in tuple(self._leases))
+
     def _add(self, lease: Validity) -> None:
         self._leases.add(lease)
         self._plan(lease, lease.due)

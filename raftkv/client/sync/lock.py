@@ -5,6 +5,7 @@ from typing import Any
 
 from raftkv.client.deadline import Deadline
 from raftkv.client.errors import LockLost
+from raftkv.client.forks import INHERITED
 from raftkv.client.scope import AnyKey, Scope
 from raftkv.client.sync.holder import Holder
 from raftkv.client.sync.runtime import current_owner
@@ -41,9 +42,7 @@ class Lock:
             LockLost: the place in the queue was lost.
             Unavailable, Refused: the cluster did not respond, or refused.
         """
-        held = self._acquire(self._timeout if timeout is None else timeout)
-        self._session.held.add(held)
-        return held
+        return (self._acquire(self._timeout if timeout is None else timeout)).kept()
 
     def __enter__(self) -> HeldLock:
         """Wait for the lock, with the errors of `acquire`.
@@ -52,7 +51,8 @@ class Lock:
             RuntimeError: this thread is already inside a block of this lock, and would wait for itself.
         """
         owner = current_owner()
-        if owner in self._blocks:
+        # A child process may have inherited the entry, which then counts as lost.
+        if owner in self._blocks and self._blocks[owner].lease.loss != INHERITED:
             raise RuntimeError(f"lock {self._name!r} is not reentrant, and this thread holds it already")
         held = self._blocks[owner] = self._acquire(self._timeout)
         return held
@@ -63,11 +63,25 @@ class Lock:
         Raises:
             LockLost: it was lost inside the block, which has not raised an exception of its own.
         """
+        held = None
+        try:
+            held = self._leave()
+            held.__exit__(kind)
+        except BaseException:
+            # A signal handler may have raised an exception before the release began.
+            if (held := held or self._blocks.pop(current_owner(), None)) is not None:
+                held.lease.abandon()
+            raise
+
+    def _leave(self) -> HeldLock:
         owner = current_owner()
         # An exit stack may leave the block in another thread than the one that entered it.
         if owner not in self._blocks and len(self._blocks) == 1:
             (owner,) = self._blocks
-        self._blocks.pop(owner).__exit__(kind)
+        # Python runs signal handlers after calls, so the result of `pop` could be lost.
+        held = self._blocks[owner]
+        del self._blocks[owner]
+        return held
 
     def _acquire(self, timeout: float | None) -> HeldLock:
         return HeldLock.acquire(self._session, self._scope, self._name, b"", self._ttl, Deadline(timeout))

@@ -5,11 +5,15 @@ A signal handler can raise an exception in the main thread after almost any inst
 """
 
 import contextlib
+import math
 import queue
+import sys
 import threading
 import time
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
+
+from raftkv.client.threads import spawn
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -69,7 +73,8 @@ class Background:
     def __init__(self, name: str) -> None:
         self._name = name
         self._claimed = threading.Lock()
-        self._thread: threading.Thread | None = None
+        self._finished = False
+        self._changed = Signal()
 
     def start(self, function: Callable[[], None]) -> None:
         """Start the function, unless it has been started before."""
@@ -77,14 +82,18 @@ class Background:
         def run_once() -> None:
             # Callers that race, or that were interrupted here, may start several threads.
             if self._claimed.acquire(blocking=False):
-                self._thread = threading.current_thread()
-                function()
+                try:
+                    function()
+                finally:
+                    self._finished = True
+                    self._changed.notify()
 
         if not self._claimed.locked():
             # A daemon thread: a client that was never closed must not keep the process alive.
-            threading.Thread(target=run_once, name=self._name, daemon=True).start()
+            spawn(self._name, run_once)
 
     def join(self) -> None:
         """Wait until the function has returned, if it is running."""
-        if self._thread is not None:
-            self._thread.join()
+        # While the interpreter exits, daemon threads no longer run.
+        if self._claimed.locked() and not sys.is_finalizing():
+            self._changed.wait_for(lambda: self._finished, math.inf)

@@ -5,6 +5,7 @@ import weakref
 from collections.abc import Callable
 from typing import TypeVar
 
+from raftkv.client import forks
 from raftkv.client.deadline import Deadline
 from raftkv.client.errors import ClientError, is_transient
 from raftkv.client.failover import PAUSE_SECONDS
@@ -25,13 +26,35 @@ class Session:
 
     def __init__(self, settings: Settings) -> None:
         self.timeout = settings.timeout
+        self.held: set[object] = set()
+        """Locks that were acquired outside a `with` block. They stay held even if the program drops them."""
+        self._closed = False
+        self._connect(settings)
+        forks.PROCESS.add(self)
+
+    def _connect(self, settings: Settings) -> None:
         self.connections = Connections(settings)
         self.watches = WatchStream(self.connections)
         self.leases = LeaseStream(self.connections)
-        self.held: set[object] = set()
-        """Locks that were acquired outside a `with` block. They stay held even if the program drops them."""
-        finalizer = weakref.finalize(self, _abandon, self.connections, self.watches, self.leases)
-        finalizer.atexit = False
+        self._finalizer = weakref.finalize(self, _abandon, self.connections, self.watches, self.leases)
+        self._finalizer.atexit = False
+
+    def is_behind(self) -> bool:
+        """Return whether the shared streams have work that should be finished before a fork."""
+        return not self.connections.ended and (self.leases.is_behind() or self.watches.is_behind())
+
+    def detach_channels(self) -> list[Callable[[], None]]:
+        """Stop using the current channels before a fork, and return the functions that close them."""
+        return self.connections.detach_channels()
+
+    def forked(self) -> None:
+        """Begin again in a child process. Inherited leases and watches keep the old connections, which have ended."""
+        self.connections.disown()
+        # Greenlets survive a fork, so the streams must be woken to end.
+        self._finalizer()
+        self.held.clear()
+        if not self._closed:
+            self._connect(self.connections.settings)
 
     def deadline(self, timeout: float | None) -> Deadline:
         """Return the deadline of an operation that repeats its requests. The default outlasts a frozen leader."""
@@ -53,6 +76,7 @@ class Session:
 
     def close(self) -> None:
         """Close the connections, and wait for the end of the background threads."""
+        self._closed = True
         self.connections.close()
         for stream in (self.watches, self.leases):
             stream.wake()

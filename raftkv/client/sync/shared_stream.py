@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Generic
 
 from raftkv.client import causes
+from raftkv.client.channels import FORKING
 from raftkv.client.errors import ClientError, classify, is_transient
 from raftkv.client.failover import PAUSE_SECONDS
 from raftkv.client.rpcs import A, Q, Rpc
@@ -57,6 +58,10 @@ class SharedStream(ABC, Generic[Q, A]):
     def join(self) -> None:
         """Wait for the end of the background thread."""
         self._task.join()
+
+    @abstractmethod
+    def is_behind(self) -> bool:
+        """Return whether there is work that should be finished before a fork breaks the stream."""
 
     @abstractmethod
     def _in_use(self) -> bool:
@@ -126,12 +131,18 @@ class SharedStream(ABC, Generic[Q, A]):
             self._failed(classify(status.code, status.message, repeatable=True))
 
     def _deliver(self, stream: Stream[Q, A], message: A | StatusError) -> None:
-        self.post(lambda: self._handle(stream, message))
+        # After the end, nothing would take the stream out of the inbox. It would keep grpcio running.
+        if not self.connections.ended:
+            self.post(lambda: self._handle(stream, message))
 
     def _handle(self, stream: Stream[Q, A], message: A | StatusError) -> None:
         if stream is not self._stream:
             return
-        if isinstance(message, StatusError):
+        if isinstance(message, StatusError) and message.message == FORKING:
+            # The member has not failed. The pause lets a series of forks pass without a connection for each.
+            self._close()
+            self._reopen_at = time.monotonic() + PAUSE_SECONDS
+        elif isinstance(message, StatusError):
             text = causes.describe(self._target, message.code, message.message)
             self._failed(classify(message.code, text, repeatable=True))
         else:

@@ -166,6 +166,10 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         """Ask for progress, and deliver the next report to this watcher."""
         self.post(lambda: self._want_progress(watcher))
 
+    def is_behind(self) -> bool:
+        """Return whether a caller is waiting for the creation of a watcher."""
+        return not all(watcher.created for watcher in tuple(self._watchers))
+
     def _add(self, watcher: Watcher) -> None:
         self._watchers[watcher] = None
         self._unsent.append(watcher)

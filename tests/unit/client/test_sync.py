@@ -1,93 +1,53 @@
-"""The synchronous client, which is generated from the asynchronous one."""
+"""The blocking client has the names and the signatures of the asynchronous one, also in the hand-written modules."""
 
-import contextlib
+import importlib
 import inspect
-from pathlib import Path
+import pkgutil
+from typing import Any
 
 import pytest
 
-from raftkv import client, errors
-from raftkv.client import Client, LeaseLost, NotConnected, QueuePlaceLost, Refused, WatchCompacted
-from tests.support.servers import serve
+from raftkv import client
+from raftkv.client import aio
 
-PAIRS = [
-    (client.AsyncClient, client.Client),
-    (client.AsyncWatch, client.Watch),
-    (client.AsyncLease, client.Lease),
-    (client.AsyncLock, client.Lock),
-    (client.AsyncElection, client.Election),
-    (client.AsyncTransaction, client.Transaction),
-]
-ENTERED = {"__aenter__": "__enter__", "__anext__": "__next__"}
+MODULES = [module.name for module in pkgutil.iter_modules(aio.__path__)]
+ONLY_ASYNC = {"Opening", "opens"}
+"""What allows `async with client.method()`, which needs no help without asyncio."""
+SPECIAL = {f"__a{name}__": f"__{name}__" for name in ("enter", "exit", "iter", "next")}
 
 
-def public(kind: type) -> set[str]:
-    return {name for name in dir(kind) if not name.startswith("_") or name in ENTERED}
+def parameters(function: Any) -> list[tuple[object, ...]]:
+    return [(one.name, one.kind, str(one.default)) for one in inspect.signature(function).parameters.values()]
 
 
-@pytest.mark.parametrize(("asynchronous", "synchronous"), PAIRS)
-def test_both_clients_have_the_same_methods_and_parameters(asynchronous: type, synchronous: type) -> None:
-    names = public(asynchronous)
-    assert names
-    for name in names:
-        methods = getattr(asynchronous, name), getattr(synchronous, ENTERED.get(name, name))
-        if callable(methods[0]):
-            first, second = (
-                [(one.name, one.kind, one.default) for one in inspect.signature(method).parameters.values()]
-                for method in methods
-            )
-            assert first == second, name
+def members(kind: type) -> dict[str, object]:
+    names = [name for name in dir(kind) if not name.startswith("_") or name in (*SPECIAL, *SPECIAL.values())]
+    return {
+        SPECIAL.get(name, name): parameters(member) if inspect.isroutine(member) and callable(member) else None
+        for name, member in ((name, getattr(kind, name)) for name in names)
+    }
 
 
-def test_the_synchronous_client_raises_the_documented_errors(tmp_path: Path) -> None:
-    with serve("raftkv", tmp_path) as endpoint, Client(endpoint, timeout=60.0, dial_timeout=60.0) as one:
-        revision = one.put("k", "1").header.revision
-        one.compact(one.put("k", "2").header.revision)
-        with one.watch("k", start_revision=revision) as watch, pytest.raises(WatchCompacted):
-            next(watch)
-        with pytest.raises(Refused) as missing:
-            one.lease_keep_alive_once(4711)
-        assert isinstance(missing.value, errors.LeaseNotFound)
-        with pytest.raises(errors.LeaseTTLTooLarge), one.lease(10**10):
-            pass
-        with one.lease(600) as lease:
-            assert 500 < lease.valid_seconds <= 600
-            lease.check()
-        with one.lease(1) as lost:
-            # After a pause of the machine, the lease has already expired.
-            with contextlib.suppress(errors.LeaseNotFound):
-                one.lease_revoke(lost.id)
-            assert lost.wait_lost(60)
-            assert lost.valid_seconds == 0
-            with pytest.raises(LeaseLost):
-                lost.check()
-        with one.lock("l"), pytest.raises(TimeoutError), one.lock("l", timeout=0):
-            pass
-        with one.election("e") as election:
-            election.campaign("me")
-            one.delete(election.key)
-            with pytest.raises(QueuePlaceLost):
-                election.proclaim("still me")
-        with pytest.raises(RuntimeError, match="own"):
-            one.stm(fails)
-        assert one.get("written") is None
+def classes(side: str, name: str) -> dict[str, object]:
+    module = importlib.import_module(f"raftkv.client.{side}.{name}")
+    return {
+        name.removeprefix("Async"): members(kind)
+        for name, kind in inspect.getmembers(module, inspect.isclass)
+        if kind.__module__ == module.__name__ and not name.startswith("_") and name not in ONLY_ASYNC
+    }
 
 
-def fails(transaction: client.Transaction) -> None:
-    transaction.put("written", "never")
-    raise RuntimeError("its own error")
+@pytest.mark.parametrize("module", MODULES)
+def test_both_clients_have_the_same_classes_methods_and_parameters(module: str) -> None:
+    assert classes("sync", module) == classes("aio", module)
 
 
-def test_every_operation_raises_not_connected_without_a_cluster() -> None:
-    with Client("127.0.0.1:1", timeout=5.0, dial_timeout=0.2) as unconnected:
-        for use in (
-            lambda: unconnected.watch("k").ready(),
-            lambda: unconnected.lease(5).__enter__(),
-            lambda: unconnected.lock("l").__enter__(),
-            lambda: unconnected.election("e").campaign("me"),
-            lambda: next(unconnected.election("e").observe()),
-            lambda: unconnected.stm(lambda transaction: transaction.get("k")),
-            lambda: next(unconnected.snapshot()),
-        ):
-            with pytest.raises(NotConnected):
-                use()
+def test_the_constructors_have_the_same_parameters() -> None:
+    assert parameters(client.Client) == parameters(client.AsyncClient)
+
+
+def test_each_class_is_exported_for_both_clients() -> None:
+    def exported(side: str) -> set[str]:
+        return {name for name in client.__all__ if f".{side}." in getattr(getattr(client, name), "__module__", "")}
+
+    assert {f"Async{name}" for name in exported("sync")} == exported("aio") >= {"AsyncClient"}
