@@ -24,6 +24,8 @@ _CAUSES = {
     "is not in peer certificate|Hostname Verification": "the server's certificate is not valid for this host name",
     "certificate has expired": "the server's certificate has expired",
     # Another CA with the same name, such as one that was created again, fails in the check of the signature.
+    "certificate signature failure": f"{_UNTRUSTED}. If two CAs have the same subject, rename one CA",
+    "self.signed certificate(?! in)": f"{_UNTRUSTED}. If its subject is that of its CA, issue it with another subject",
     "CERTIFICATE_VERIFY_FAILED|(ECDSA|RSA) routines": _UNTRUSTED,
     "ALERT_CERTIFICATE_REQUIRED": "the server requires a client certificate",
     "ALERT_UNKNOWN_CA|ALERT_BAD_CERTIFICATE": "the server does not accept the client certificate",
