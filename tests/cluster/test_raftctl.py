@@ -134,7 +134,7 @@ def test_an_unreachable_member_is_reported_and_the_others_are_processed(three: C
     others = [member for member in three.members if member is not lost]
     lost.kill()
     try:
-        first = ["--endpoints", others[0].endpoint, "--dial-timeout", "5s"]
+        first = ["--endpoints", others[0].endpoint, "--command-timeout", "5s"]
         done = run(RAFTCTL, *first, "defrag", "--cluster")
         assert done.returncode == 1
         assert defragmented(done.stdout) == sorted(member.endpoint for member in others)
