@@ -43,10 +43,11 @@ def check_response_fits(load: ServerLoad, size: int) -> None:
     eighth of the limit is in flight."""
     if load.bytes + size > load.max_bytes and load.bytes > load.max_bytes >> 3:
         load.refused_calls += 1
-        raise inflight_bytes_exceeded()
+        raise StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: the response would exceed the limit of bytes in flight")
 
 
 def inflight_bytes_exceeded() -> StatusError:
+    """Return the status for a request that no handler has seen. Clients rely on its text to repeat a write."""
     return StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: too many bytes of requests and responses are in flight")
 
 

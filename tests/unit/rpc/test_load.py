@@ -32,6 +32,7 @@ TRUSTED = "/test.Service/Trusted"
 SOMETHING = bytes(range(256)) * 4
 TOO_MANY = (Code.RESOURCE_EXHAUSTED, "raftkv: too many streams are open")
 TOO_MUCH = (Code.RESOURCE_EXHAUSTED, "raftkv: too many bytes of requests and responses are in flight")
+NO_ROOM = (Code.RESOURCE_EXHAUSTED, "raftkv: the response would exceed the limit of bytes in flight")
 
 
 class World:
@@ -288,7 +289,7 @@ def test_unread_large_responses_are_limited_and_time_out(monkeypatch: pytest.Mon
                 await wire.data(stream, message(b"1000000"), end=True)
             await world.until(lambda: world.load.bytes > 2_000_000)
             await wire.data(taken[2], message(b"1000000"), end=True)
-            assert (await wire.end_of(taken[2])).status == TOO_MUCH
+            assert (await wire.end_of(taken[2])).status == NO_ROOM
             wire.h2.increment_flow_control_window(2_000_000, taken[0])
             wire.h2.increment_flow_control_window(2_000_000)
             await wire.flush()
