@@ -15,6 +15,9 @@ NOT_SENT = "failed to connect"
 
 _NOT_RESOLVED = ("errors resolving", "DNS resolution failed")
 _UNTRUSTED = "the server's certificate is not trusted: give the CA that signed it"
+_NO_CONNECTION = (f"{NOT_SENT} to all addresses; last error", f"{NOT_SENT}:", *_NOT_RESOLVED)
+_REFUSED_STREAM = r"RST_STREAM with error code 7\b"
+"""REFUSED_STREAM (RFC 9113, section 8.7). grpcio itself repeats such a call only once."""
 _CAUSES = {
     "|".join(_NOT_RESOLVED): "the host name cannot be resolved",
     "Connection refused": "connection refused",
@@ -31,12 +34,18 @@ _CAUSES = {
     "ALERT_UNKNOWN_CA|ALERT_BAD_CERTIFICATE": "the server does not accept the client certificate",
     "(?i)timed out|timeout": NO_RESPONSE,
 }
-_CLOSED = "Socket closed|Connection reset|Broken pipe|End of TCP stream|Handshake read failed"
+# grpcio reports a TLS alert after the handshake as "Unwrap failed".
+_CLOSED = "Socket closed|Connection reset|Broken pipe|End of TCP stream|Handshake read failed|Unwrap failed"
 
 
 def was_not_sent(code: Code, message: str) -> bool:
-    """Return whether a call failed because it found no connection, so that no server has seen it."""
-    return code is Code.UNAVAILABLE and message.startswith((NOT_SENT, *_NOT_RESOLVED))
+    """Return whether no server has processed a call, because it found no connection or its stream was refused."""
+    return code is Code.UNAVAILABLE and bool(message.startswith(_NO_CONNECTION) or re.search(_REFUSED_STREAM, message))
+
+
+def is_broken(code: Code, message: str) -> bool:
+    """Return whether a stream was reset or lost. grpcio reports that with several codes, which servers also use."""
+    return code is not Code.DEADLINE_EXCEEDED and message.startswith(("Stream removed", "Received RST_STREAM"))
 
 
 def is_response(code: Code, message: str) -> bool:

@@ -67,7 +67,8 @@ def grpc_timeout(seconds: float) -> float | None:
 
 def status(code: grpc.StatusCode, details: str | None) -> StatusError:
     """Convert the status that a call ended with."""
-    return StatusError(Code(code.value[0]), details or "")
+    reported, message = Code(code.value[0]), details or ""
+    return StatusError(Code.UNAVAILABLE if causes.is_broken(reported, message) else reported, message)
 
 
 def parse(rpc: Rpc[Q, A], response: bytes | None) -> A:

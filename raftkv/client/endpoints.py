@@ -2,7 +2,7 @@
 
 import contextlib
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from raftkv.pb import rpc_pb2
 
@@ -33,6 +33,8 @@ def target(endpoint: str, *, tls: bool = False) -> str:
     host, colon, port = address.rpartition(":")
     if not colon or not port.isdecimal():
         raise ValueError(f"endpoint {endpoint} has no port: write host:port or http://host:port")
+    if not 0 < int(port) < 1 << 16:
+        raise ValueError(f"endpoint {endpoint} is not valid: a port must be between 1 and 65535")
     if host in ("", "[]", "[::]"):
         host = "localhost"
     return f"{HTTPS if scheme.lower() == 'https' else ''}{host}:{port}"
@@ -42,20 +44,30 @@ def targets(endpoints: str | Iterable[str], *, tls: bool = False) -> list[str]:
     """Return the targets of one endpoint, a comma-separated list, or several, without duplicates.
 
     Raises:
+        TypeError: an endpoint is not text.
         ValueError: there is none, or one is not valid.
     """
-    if isinstance(endpoints, str):
-        endpoints = endpoints.split(",")
+    endpoints = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+    if wrong := [endpoint for endpoint in endpoints if not isinstance(endpoint, str)]:
+        raise TypeError(f'an endpoint must be a str, such as "localhost:2379", not {wrong[0]!r}')
     found = [target(endpoint.strip(), tls=tls) for endpoint in endpoints if endpoint.strip()]
     if not found:
         raise ValueError("no endpoints given")
     return list(dict.fromkeys(found))
 
 
-def member_targets(members: Iterable[rpc_pb2.Member], *, tls: bool) -> list[str]:
-    """Return the targets that the voting members advertise. With `tls`, those without TLS are left out."""
+def member_targets(members: Iterable[rpc_pb2.Member], given: Sequence[str]) -> list[str]:
+    """Return the targets that the voting members advertise, as far as they fit the `given` ones.
+
+    If a given target uses TLS, all must. The loopback address of a remote member could belong to another cluster here.
+    """
+    tls, local = any(one.startswith(HTTPS) for one in given), any(map(_is_local, given))
     found = []
     for url in (url for member in members if not member.isLearner for url in member.clientURLs):
         with contextlib.suppress(ValueError):
             found.append(target(url))
-    return [one for one in found if one.startswith(HTTPS) or not tls]
+    return [one for one in found if (one.startswith(HTTPS) or not tls) and (local or not _is_local(one))]
+
+
+def _is_local(target: str) -> bool:
+    return bool(re.match(r"(unix|localhost|\[::1\]|0\.0\.0\.0|127\.[\d.]+):", target.removeprefix(HTTPS)))

@@ -6,7 +6,7 @@ ClientError
 │   ├── WatchCompacted   the history that a watch needs is gone
 │   └── Lost             something that this client held is no longer its own
 │       └── LeaseLost, LockLost, LeadershipLost, JobLost
-├── Unavailable          a read got no response from any endpoint
+├── Unavailable          a read or a login got no response from any endpoint: no write was sent
 │   └── NotConnected     no endpoint could be reached: neither a read nor a write was sent
 ├── OutcomeUnknown       a write was sent, but there was no definite response: it was carried out once or not at all
 ├── DecodeError          the codec does not accept a stored value
@@ -94,7 +94,7 @@ class JobLost(Lost):
 
 
 class Unavailable(ClientError):
-    """A read got no response from any endpoint; or nothing was sent at all, if it is a `NotConnected`."""
+    """A read or a login got no response from any endpoint; or nothing was sent at all, if it is a `NotConnected`."""
 
 
 class NotConnected(Unavailable):
@@ -142,28 +142,39 @@ _DEFINITE_CODES = frozenset(
 )
 # Other codes are also returned after a write was carried out: RESOURCE_EXHAUSTED if its response is too large to send,
 # for example. The beginning of the message tells the cases apart.
-_REFUSED_BY_MEMBER = (
+_NO_LEADER = (
     errors.NoLeader.TEXT,
+    # etcd's Raft has neither appended nor forwarded the proposal, usually because leadership is being transferred.
+    "raft proposal dropped",
+)
+_REFUSED_BY_MEMBER = (
+    *_NO_LEADER,
     errors.NotLeader.TEXT,
     errors.NotSupportedForLearner.TEXT,
     errors.RequestTooManyRequests.TEXT,
     "raftkv: too many streams are open",
+    "raftkv: too many bytes of requests and responses are in flight",
+    "raftkv: the audit log cannot be written",
 )
 _DEFINITE_MESSAGES = (
     *_REFUSED_BY_MEMBER,
     errors.NoSpace.TEXT,
-    errors.NoPasswordUser.TEXT,
     errors.Unhealthy.TEXT,
+    "auth: ",
+    "bcrypt: ",
     "grpc: received message",
+    "grpc: error unmarshalling request",
     "raftkv: rate limit exceeded",
+    "raftkv: the request was not complete",
     # A proxy that limits the size of requests.
     "Received http2 header with status: 413",
 )
 
 
 @cache
-def _by_status() -> dict[tuple[Code, str], type[errors.EtcdError]]:
-    return {(kind.CODE, kind.TEXT): kind for kind in errors.EtcdError.__subclasses__()}
+def _by_text() -> dict[str, type[errors.EtcdError]]:
+    # The code does not count, because etcd sends some of its errors with UNKNOWN, such as "too many requests".
+    return {kind.TEXT: kind for kind in errors.EtcdError.__subclasses__()}
 
 
 @cache
@@ -187,7 +198,7 @@ def _combined(bases: tuple[type[ClientError], type[errors.EtcdError]]) -> type[C
 
 def typed(kind: type[ClientError], code: Code, message: str) -> ClientError:
     """Create an error of class `kind`. An error of etcd is also an instance of its own class."""
-    etcd = _by_status().get((code, message))
+    etcd = _by_text().get(message)
     return (kind if etcd is None else _combined((kind, etcd)))(code, message)
 
 
@@ -203,6 +214,11 @@ def classify(code: Code, message: str, *, repeatable: bool) -> ClientError:
 def concerns_member(error: ClientError) -> bool:
     """Return whether a member refused a request that another member may accept."""
     return error.message.startswith(_REFUSED_BY_MEMBER)
+
+
+def awaits_leader(error: ClientError) -> bool:
+    """Return whether a member refused a request that it may accept after an election."""
+    return error.message.startswith(_NO_LEADER)
 
 
 def is_transient(error: ClientError) -> bool:

@@ -17,7 +17,7 @@ from collections.abc import Iterable
 
 from raftkv import errors
 from raftkv.client import causes
-from raftkv.client.errors import ClientError, NotConnected, classify, concerns_member
+from raftkv.client.errors import ClientError, NotConnected, awaits_leader, classify, concerns_member
 from raftkv.status import Code
 
 PAUSE_SECONDS = 0.1
@@ -48,6 +48,10 @@ class Rotation:
     def responded(self, target: str) -> None:
         """Record that `target` has answered a probe."""
         self._ready.add(target)
+
+    def doubt(self, target: str) -> None:
+        """Require a new probe of `target`."""
+        self._ready.discard(target)
 
     def leave(self, target: str) -> None:
         """Record a failure of `target`. If it is the current endpoint, advance to the next one and probe that first."""
@@ -93,7 +97,7 @@ class Attempts:
         self._failed_connects = 0
         self._failed_calls = 0
         self._causes: dict[str, str] = {}
-        self._refusing: set[str] = set()
+        self._refusals: dict[str, ClientError] = {}
 
     @property
     def target(self) -> str:
@@ -121,15 +125,18 @@ class Attempts:
         """Record why `target` could not be reached. Return the seconds to wait before the next attempt.
 
         Raises:
-            NotConnected: the time to connect is up.
+            ClientError: the time to connect is up. This is the refusal of another member, or else `NotConnected`.
         """
         self._rotation.leave(target)
         self._failed_connects += 1
         # The last probes have almost no time, so their timeouts say less than an earlier error.
         if cause != causes.NO_RESPONSE or target not in self._causes:
             self._causes[target] = cause
+        if cause != causes.NO_RESPONSE:
+            self._refusals.pop(target, None)
         if now >= self._dial_until:
-            raise NotConnected(self._causes)
+            # Without a quorum, the error must not depend on which endpoint happens to be tried last.
+            raise next(iter(self._refusals.values()), None) or NotConnected(self._causes)
         return 0.0 if self._failed_connects % self._endpoints else min(PAUSE_SECONDS, self._dial_until - now)
 
     def call_failed(self, target: str, code: Code, message: str, now: float) -> float:
@@ -151,12 +158,14 @@ class Attempts:
 
     def _pause(self, target: str, error: ClientError) -> float | None:
         """Return the seconds after which a request that failed may be sent again; None: never."""
-        if isinstance(error, errors.NoLeader) or (self._repeatable and isinstance(error, errors.LeaderChanged)):
-            return PAUSE_SECONDS
         if concerns_member(error):
-            pause = PAUSE_SECONDS if target in self._refusing else 0.0
-            self._refusing.add(target)
-            return pause if len(self._refusing) < self._endpoints else None
+            again = target in self._refusals
+            self._refusals[target] = error
+            if any(map(awaits_leader, self._refusals.values())):
+                return PAUSE_SECONDS
+            return None if len(self._refusals) >= self._endpoints else PAUSE_SECONDS if again else 0.0
+        if self._repeatable and isinstance(error, errors.LeaderChanged):
+            return PAUSE_SECONDS
         if error.code is Code.DEADLINE_EXCEEDED:
             self._patience = math.inf
         self._failed_calls += 1

@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from raftkv.client.endpoints import HTTPS, targets
+from raftkv.client.endpoints import targets
 from raftkv.client.tls import ClientTls
 
 DEFAULT_ENDPOINT = "localhost:2379"
@@ -25,11 +25,6 @@ class Settings:
     follow_members: bool
 
     @property
-    def uses_tls(self) -> bool:
-        """Whether any endpoint uses TLS."""
-        return any(target.startswith(HTTPS) for target in self.targets)
-
-    @property
     def handshake_seconds(self) -> float:
         """Time limit of one attempt to connect.
 
@@ -43,8 +38,11 @@ def positive_seconds(name: str, seconds: float) -> float:
     """Return the value of a timeout.
 
     Raises:
+        TypeError: it is not a number.
         ValueError: it is not above 0.
     """
+    if not isinstance(seconds, int | float):
+        raise TypeError(f"{name} must be a number of seconds, not {seconds!r}; math.inf means no limit")
     if not seconds > 0:
         raise ValueError(f"{name} must be more than 0 seconds, not {seconds}; math.inf means no limit")
     return seconds
@@ -66,10 +64,12 @@ def configure(
     if endpoints is None:
         endpoints = _variable("ENDPOINTS") or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT
         tls = tls or _tls_from_environment()
-        if not user and not token:
-            user, password, token = _login_from_environment(password)
+        if not token:
+            user, password, token = _login_from_environment(user, password)
     if bool(user) != bool(password) or (user and token):
         raise ValueError("to log in, give either `user` and `password`, or `token`")
+    if not (token.isascii() and token.isprintable()):
+        raise ValueError("the token must be printable ASCII: remove any line break at its end")
     if not isinstance(tls, ClientTls | None):
         raise TypeError(f'tls must be a ClientTls, such as ClientTls(ca="ca.pem"), not {tls!r}')
     if tls is not None:
@@ -97,11 +97,15 @@ def _tls_from_environment() -> ClientTls | None:
     return None if tls == ClientTls() else tls
 
 
-def _login_from_environment(password: str) -> tuple[str, str, str]:
-    """Return the user, the password and the token."""
-    if token := _variable("AUTH_JWT_TOKEN"):
+def _login_from_environment(user: str, password: str) -> tuple[str, str, str]:
+    """Complete the user and the password, and return them with the token."""
+    if not user and not password and (token := _variable("AUTH_JWT_TOKEN")):
         return "", "", token
-    user, password = _variable("USER"), password or _variable("PASSWORD")
-    if not password:
-        user, _, password = user.partition(":")
-    return user, password, ""
+    name, secret = _variable("USER"), _variable("PASSWORD")
+    if not secret:
+        name, _, secret = name.partition(":")
+    if user:
+        return user, password or (secret if name in ("", user) else ""), ""
+    if name and not (password or secret):
+        raise ValueError(f"the environment names the user {name}, but no password: set ETCDCTL_PASSWORD")
+    return name, password or (secret if name else ""), ""

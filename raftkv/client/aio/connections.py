@@ -17,7 +17,7 @@ from raftkv.client.rpcs import A, Metadata, Q, Rpc
 from raftkv.client.settings import Settings, positive_seconds
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
-from raftkv.status import StatusError
+from raftkv.status import Code, StatusError
 
 T = TypeVar("T")
 
@@ -89,6 +89,8 @@ class AsyncConnections:
         """
         attempts = self._attempts(rpc.repeatable, timeout, endpoint)
         deadline = math.inf if timeout is None else attempts.deadline
+        # The first response may take long, so only a probe can tell whether the member is frozen.
+        self.rotation.doubt(attempts.target)
 
         async def begin(
             target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata
@@ -134,10 +136,11 @@ class AsyncConnections:
             await self._transport.call(target, rpcs.PROBE, rpcs.PROBE.request(), deadline - time.monotonic(), ())
         except StatusError as status:
             if not causes.is_response(status.code, status.message):
-                self._working.discard(target)
+                # A slow handshake goes on, and says nothing about the settings.
+                if status.code is not Code.DEADLINE_EXCEEDED:
+                    self._working.discard(target)
                 tls = self.settings.tls
                 return causes.explain(target, status.code, status.message, certificate=bool(tls and tls.certificate))
-        self._working.add(target)
         self.rotation.responded(target)
         if self.settings.follow_members:
             self._follower.start(self._follow_members)
@@ -218,11 +221,12 @@ class AsyncConnections:
                 return causes.explain_exception(target, error)
         self.check()
         await self._transport.configure(target, ChannelSettings(address, tls, handshake_seconds))
+        self._working.add(target)
         return ""
 
     async def _follow_members(self) -> None:
         while not self.ended:
             with contextlib.suppress(ClientError):
                 members = (await self.call(rpcs.MEMBER_LIST, rpc_pb2.MemberListRequest())).members
-                self.rotation.learn(endpoints.member_targets(members, tls=self.settings.uses_tls))
+                self.rotation.learn(endpoints.member_targets(members, self.settings.targets))
             await self.changed.wait_for(lambda: self.ended, time.monotonic() + MEMBER_LIST_SECONDS)

@@ -18,7 +18,7 @@ from raftkv.client.sync.runtime import Background, Signal, run_blocking, sleep
 from raftkv.client.sync.transport import Stream, Transport
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
-from raftkv.status import StatusError
+from raftkv.status import Code, StatusError
 
 T = TypeVar("T")
 
@@ -90,6 +90,8 @@ class Connections:
         """
         attempts = self._attempts(rpc.repeatable, timeout, endpoint)
         deadline = math.inf if timeout is None else attempts.deadline
+        # The first response may take long, so only a probe can tell whether the member is frozen.
+        self.rotation.doubt(attempts.target)
 
         def begin(
             target: str, rpc: Rpc[Q, A], request: Q, _: float, metadata: Metadata
@@ -135,10 +137,11 @@ class Connections:
             self._transport.call(target, rpcs.PROBE, rpcs.PROBE.request(), deadline - time.monotonic(), ())
         except StatusError as status:
             if not causes.is_response(status.code, status.message):
-                self._working.discard(target)
+                # A slow handshake goes on, and says nothing about the settings.
+                if status.code is not Code.DEADLINE_EXCEEDED:
+                    self._working.discard(target)
                 tls = self.settings.tls
                 return causes.explain(target, status.code, status.message, certificate=bool(tls and tls.certificate))
-        self._working.add(target)
         self.rotation.responded(target)
         if self.settings.follow_members:
             self._follower.start(self._follow_members)
@@ -219,11 +222,12 @@ class Connections:
                 return causes.explain_exception(target, error)
         self.check()
         self._transport.configure(target, ChannelSettings(address, tls, handshake_seconds))
+        self._working.add(target)
         return ""
 
     def _follow_members(self) -> None:
         while not self.ended:
             with contextlib.suppress(ClientError):
                 members = (self.call(rpcs.MEMBER_LIST, rpc_pb2.MemberListRequest())).members
-                self.rotation.learn(endpoints.member_targets(members, tls=self.settings.uses_tls))
+                self.rotation.learn(endpoints.member_targets(members, self.settings.targets))
             self.changed.wait_for(lambda: self.ended, time.monotonic() + MEMBER_LIST_SECONDS)

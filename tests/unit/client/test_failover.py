@@ -5,20 +5,21 @@ import pickle
 import pytest
 
 from raftkv import errors
-from raftkv.client import OutcomeUnknown, Refused, Unavailable
-from raftkv.client import requests as req
+from raftkv.client import OutcomeUnknown, Refused, Unavailable, endpoints
 from raftkv.client.errors import classify
-from raftkv.client.failover import Attempts, Rotation
+from raftkv.client.failover import FIRST_PROBE_SECONDS, Attempts, Rotation
+from raftkv.client.paging import Pages
+from raftkv.client.scope import key_range
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.status import Code
 
 
 def test_key_range() -> None:
-    assert req.key_range("ä") == ("ä".encode(), b"")
-    assert req.key_range("a", "b") == (b"a", b"b")
-    assert req.key_range("", prefix=True) == (b"\0", b"\0")
-    with pytest.raises(ValueError, match="range_end and prefix cannot be used together"):
-        req.key_range("a", "b", prefix=True)
+    assert key_range("ä") == ("ä".encode(), b"")
+    assert key_range("a", "b") == (b"a", b"b")
+    assert key_range(None, prefix="") == (b"\0", b"\0")
+    with pytest.raises(TypeError, match="give either a key, a key and an end, or only a prefix"):
+        key_range("a", "b", prefix="a")
 
 
 @pytest.mark.parametrize(
@@ -35,14 +36,14 @@ def test_key_range() -> None:
     ],
 )
 def test_endpoints_have_the_forms_of_etcds_client(endpoint: str, target: str) -> None:
-    assert req.target(endpoint) == target
+    assert endpoints.target(endpoint) == target
 
 
 def test_targets() -> None:
-    assert req.targets("a:1, http://b:2/,a:1") == ["a:1", "b:2"]
-    assert req.targets(["[::1]:2379", "unix:/run/raftkv"]) == ["[::1]:2379", "unix:/run/raftkv"]
-    assert req.targets("https://a:1/,b:1") == ["https://a:1", "b:1"]
-    assert req.targets("https://a:1,b:1,http://c:1", tls=True) == ["https://a:1", "https://b:1", "c:1"]
+    assert endpoints.targets("a:1, http://b:2/,a:1") == ["a:1", "b:2"]
+    assert endpoints.targets(["[::1]:2379", "unix:/run/raftkv"]) == ["[::1]:2379", "unix:/run/raftkv"]
+    assert endpoints.targets("https://a:1/,b:1") == ["https://a:1", "b:1"]
+    assert endpoints.targets("https://a:1,b:1,http://c:1", tls=True) == ["https://a:1", "https://b:1", "c:1"]
     for bad, why in (
         ("unixs://a", "TLS on Unix sockets is not supported"),
         ("https://localhost", "has no port"),
@@ -52,43 +53,44 @@ def test_targets() -> None:
             "ftp://localhost:1 is not valid: write host:port, http://host:port or https://host:port",
         ),
         ("localhost:1/x", "is not valid"),
+        ("localhost:65536", "between 1 and 65535"),
         ("2379", "has no port"),
         ("http://localhost", "has no port"),
         (" ,", "no endpoints"),
     ):
         with pytest.raises(ValueError, match=why):
-            req.targets(bad)
+            endpoints.targets(bad)
 
 
 def test_every_error_of_etcd_keeps_its_class() -> None:
     for kind in errors.EtcdError.__subclasses__():
         for read in (True, False):
-            assert isinstance(classify(kind.CODE, kind.TEXT, read=read), kind)
+            assert isinstance(classify(kind.CODE, kind.TEXT, repeatable=read), kind)
 
 
 def test_only_ambiguous_errors_mean_an_unknown_outcome() -> None:
     """After these errors, etcd may have carried out the write."""
     ambiguous = {
         *(errors.LeaderChanged, errors.Stopped, errors.Timeout, errors.TimeoutDueToLeaderFail),
-        *(errors.TimeoutDueToConnectionLost, errors.TimeoutWaitAppliedIndex, errors.Unhealthy),
+        *(errors.TimeoutDueToConnectionLost, errors.TimeoutWaitAppliedIndex),
         *(errors.Canceled, errors.DeadlineExceeded, errors.WatchCanceled, errors.TimeoutLeaderTransfer),
     }
     unknown = {
         kind
         for kind in errors.EtcdError.__subclasses__()
-        if isinstance(classify(kind.CODE, kind.TEXT, read=False), OutcomeUnknown)
+        if isinstance(classify(kind.CODE, kind.TEXT, repeatable=False), OutcomeUnknown)
     }
     assert unknown == ambiguous
 
 
 def test_errors_survive_pickling() -> None:
-    error = classify(Code.OUT_OF_RANGE, errors.Compacted.TEXT, read=True)
+    error = classify(Code.OUT_OF_RANGE, errors.Compacted.TEXT, repeatable=True)
     copy = pickle.loads(pickle.dumps(error))
     assert isinstance(copy, errors.Compacted)
     assert isinstance(copy, Refused)
     assert type(copy).__qualname__ == "Compacted"
     assert str(copy) == errors.Compacted.TEXT
-    plain = pickle.loads(pickle.dumps(classify(Code.INTERNAL, "x", read=False)))
+    plain = pickle.loads(pickle.dumps(classify(Code.INTERNAL, "x", repeatable=False)))
     assert type(plain) is OutcomeUnknown
 
 
@@ -100,15 +102,15 @@ def answer(keys: list[bytes], *, more: bool, size: int = 0) -> rpc_pb2.RangeResp
 
 
 def test_the_next_page_begins_after_the_last_key_at_the_same_revision() -> None:
-    pages = req.Pages(rpc_pb2.RangeRequest(key=b"a", range_end=b"c"))
-    assert (pages.request.key, pages.request.revision, pages.request.limit) == (b"a", 0, req.Pages.FIRST_KEYS)
+    pages = Pages(rpc_pb2.RangeRequest(key=b"a", range_end=b"c"))
+    assert (pages.request.key, pages.request.revision, pages.request.limit) == (b"a", 0, Pages.FIRST_KEYS)
     assert pages.take(answer([b"a", b"b"], more=True))
     assert (pages.request.key, pages.request.range_end, pages.request.revision) == (b"b\0", b"c", 7)
     assert not pages.take(answer([b"bb"], more=False))
 
 
 def test_the_size_of_values_determines_the_keys_per_page() -> None:
-    pages = req.Pages(rpc_pb2.RangeRequest(key=b"a", range_end=b"c"), page_bytes=10_000)
+    pages = Pages(rpc_pb2.RangeRequest(key=b"a", range_end=b"c"), page_bytes=10_000)
     pages.take(answer([b"a"] * 10, more=True, size=5_000))
     assert pages.request.limit == 1
     pages.take(answer([b"a"], more=True, size=10))
@@ -118,7 +120,7 @@ def test_the_size_of_values_determines_the_keys_per_page() -> None:
 
 
 def test_the_limit_applies_to_all_pages_together() -> None:
-    pages = req.Pages(rpc_pb2.RangeRequest(key=b"a", range_end=b"c", limit=3))
+    pages = Pages(rpc_pb2.RangeRequest(key=b"a", range_end=b"c", limit=3))
     assert pages.request.limit == 3
     assert pages.take(answer([b"a", b"b"], more=True))
     assert pages.request.limit == 1
@@ -128,31 +130,31 @@ def test_the_limit_applies_to_all_pages_together() -> None:
 def test_pages_require_ascending_order_of_keys() -> None:
     for order in ({"sort_order": "DESCEND"}, {"sort_target": "MOD"}):
         with pytest.raises(ValueError, match="ascending order of keys"):
-            req.Pages(rpc_pb2.RangeRequest(key=b"a", **order))  # type: ignore[arg-type]
+            Pages(rpc_pb2.RangeRequest(key=b"a", **order))  # type: ignore[arg-type]
 
 
 def attempts(*targets: str, read: bool = False, only: str | None = None) -> Attempts:
-    return Attempts(Rotation(targets or ("a", "b")), read=read, now=100.0, timeout=5.0, dial_timeout=2.0, only=only)
+    return Attempts(Rotation(targets or ("a", "b")), only, repeatable=read, now=100.0, timeout=5.0, dial_timeout=2.0)
 
 
 def test_endpoints_share_the_dial_timeout() -> None:
     trying = attempts("a", "b")
-    assert trying.connect_seconds(100.0) == 1.0
-    assert trying.connect_failed("a", 101.0) == 0.0
-    assert (trying.target, trying.connect_seconds(101.5)) == ("b", 0.5)
-    assert 0 < trying.connect_failed("b", 101.9) <= 0.1
+    assert trying.connect_seconds(100.0) == FIRST_PROBE_SECONDS
+    assert trying.connect_failed("a", "refused", 101.0) == 0.0
+    assert (trying.target, trying.connect_seconds(101.75)) == ("b", 0.25)
+    assert 0 < trying.connect_failed("b", "refused", 101.9) <= 0.1
     assert trying.target == "a"
     with pytest.raises(Unavailable):
-        trying.connect_failed("a", 102.0)
+        trying.connect_failed("a", "refused", 102.0)
 
 
 def test_a_call_to_one_endpoint_has_the_whole_dial_timeout() -> None:
     trying = attempts("a", "b", only="c")
     assert (trying.target, trying.connect_seconds(100.0)) == ("c", 2.0)
-    assert 0 < trying.connect_failed("c", 100.1) <= 0.1
+    assert 0 < trying.connect_failed("c", "refused", 100.1) <= 0.1
     assert trying.target == "c"
-    with pytest.raises(Unavailable, match=r"could not connect to c$"):
-        trying.connect_failed("c", 102.0)
+    with pytest.raises(Unavailable, match=r"could not connect to c \(refused\)$"):
+        trying.connect_failed("c", "refused", 102.0)
 
 
 def test_a_read_is_not_repeated_shortly_before_its_deadline() -> None:
@@ -175,3 +177,26 @@ def test_a_definite_error_does_not_change_the_endpoint() -> None:
     with pytest.raises(errors.Compacted):
         trying.call_failed("a", Code.OUT_OF_RANGE, errors.Compacted.TEXT, 100.1)
     assert trying.target == "a"
+
+
+def test_a_read_moves_on_once_and_then_has_the_remaining_time() -> None:
+    trying = attempts("a", "b", read=True)
+    assert trying.call_seconds(100.0) == 1.25
+    assert trying.call_failed("a", Code.DEADLINE_EXCEEDED, "Deadline Exceeded", 101.25) == 0.0
+    assert (trying.target, trying.call_seconds(101.25)) == ("b", 3.75)
+    assert attempts("a", read=True).call_seconds(100.0) == attempts("a", "b").call_seconds(100.0) == 5.0
+
+
+def test_a_missing_leader_is_reported_rather_than_an_unreachable_member() -> None:
+    trying = attempts("a", "b")
+    trying.call_failed("a", Code.UNAVAILABLE, errors.NoLeader.TEXT, 100.0)
+    with pytest.raises(errors.NoLeader):
+        trying.connect_failed("b", "refused", 104.0)
+
+
+def test_only_fitting_urls_of_voters_are_followed() -> None:
+    urls = ["http://a:1", "https://b:1", "http://localhost:2379", "invalid"]
+    members = [rpc_pb2.Member(clientURLs=urls), rpc_pb2.Member(clientURLs=["https://c:1"], isLearner=True)]
+    assert endpoints.member_targets(members, ["x:1"]) == ["a:1", "https://b:1"]
+    assert endpoints.member_targets(members, ["https://x:1"]) == ["https://b:1"]
+    assert endpoints.member_targets(members, ["127.0.0.1:1"]) == ["a:1", "https://b:1", "localhost:2379"]

@@ -1,17 +1,19 @@
 """When the client logs in."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 
 import pytest
 
 from raftkv import errors
+from raftkv.client import rpcs
+from raftkv.client.aio.login import AsyncLogin
 from raftkv.client.errors import ClientError, classify
-from raftkv.client.login import Login, metadata
 
 
 def refused(kind: type[errors.EtcdError]) -> ClientError:
-    return classify(kind.CODE, kind.TEXT, read=False)
+    return classify(kind.CODE, kind.TEXT, repeatable=False)
 
 
 def scripted(*answers: str | ClientError) -> tuple[list[int], Callable[[], Awaitable[str]]]:
@@ -30,20 +32,18 @@ def scripted(*answers: str | ClientError) -> tuple[list[int], Callable[[], Await
 
 
 def test_a_client_without_a_user_has_no_token() -> None:
-    logins, log_in = scripted()
-    login = Login("", log_in)
-    assert asyncio.run(login.token()) == ""
+    login = AsyncLogin("")
+    assert login.token == ""
     assert not login.rejected("", refused(errors.UserEmpty))
-    assert metadata("") == ()
-    assert not logins
+    assert rpcs.STATUS.metadata("") == ()
 
 
 def test_concurrent_calls_share_one_login() -> None:
     logins, log_in = scripted("t")
 
     async def main() -> list[str]:
-        login = Login("u", log_in)
-        return await asyncio.gather(*(login.token() for _ in range(5)))
+        login = AsyncLogin("u")
+        return await asyncio.gather(*(login.renew(log_in, math.inf) for _ in range(5)))
 
     assert asyncio.run(main()) == ["t"] * 5
     assert len(logins) == 1
@@ -54,21 +54,20 @@ def test_a_rejected_token_is_replaced_once(kind: type[errors.EtcdError]) -> None
     logins, log_in = scripted("first", "second")
 
     async def main() -> None:
-        login = Login("u", log_in)
-        first = await login.token()
+        login = AsyncLogin("u")
+        first = await login.renew(log_in, math.inf)
         assert login.rejected(first, refused(kind))
-        assert await login.token() == "second"
+        assert await login.renew(log_in, math.inf) == "second"
         # A call that was sent with the first token before that.
         assert login.rejected(first, refused(kind))
-        assert await login.token() == "second"
+        assert await login.renew(log_in, math.inf) == "second"
 
     asyncio.run(main())
     assert len(logins) == 2
 
 
 def test_other_errors_do_not_cause_a_login() -> None:
-    _, log_in = scripted("t")
-    login = Login("u", log_in)
+    login = AsyncLogin("u")
     for kind in (errors.PermissionDenied, errors.AuthFailed, errors.NoLeader, errors.Timeout):
         assert not login.rejected("t", refused(kind))
 
@@ -77,11 +76,11 @@ def test_there_is_no_token_until_authentication_is_enabled() -> None:
     logins, log_in = scripted(refused(errors.AuthNotEnabled), "t")
 
     async def main() -> None:
-        login = Login("u", log_in)
-        assert await login.token() == ""
-        assert await login.token() == ""
+        login = AsyncLogin("u")
+        assert await login.renew(log_in, math.inf) == ""
+        assert await login.renew(log_in, math.inf) == ""
         assert login.rejected("", refused(errors.UserEmpty))
-        assert await login.token() == "t"
+        assert await login.renew(log_in, math.inf) == "t"
 
     asyncio.run(main())
     assert len(logins) == 2
@@ -91,10 +90,10 @@ def test_a_failed_login_is_repeated_by_the_next_call() -> None:
     logins, log_in = scripted(refused(errors.AuthFailed), "t")
 
     async def main() -> None:
-        login = Login("u", log_in)
+        login = AsyncLogin("u")
         with pytest.raises(errors.AuthFailed):
-            await login.token()
-        assert await login.token() == "t"
+            await login.renew(log_in, math.inf)
+        assert await login.renew(log_in, math.inf) == "t"
 
     asyncio.run(main())
     assert len(logins) == 2
