@@ -38,10 +38,13 @@ def lease_id(lease: AnyLease) -> int:
     """Return the ID of a lease; 0 for None.
 
     Raises:
+        TypeError: it is not a lease.
         LeaseLost: the lease is known to be lost.
     """
     if lease is None or isinstance(lease, int):
         return lease or 0
+    if not hasattr(lease, "id"):
+        raise TypeError(f"lease must be a lease from `client.lease(ttl)` or its ID, not {lease!r}")
     lease.check()
     return lease.id
 
@@ -58,8 +61,11 @@ def not_negative(name: str, number: int) -> int:
     """Return a revision or a limit. etcd would treat a negative one as 0, which hides the mistake.
 
     Raises:
+        TypeError: it is not an integer.
         ValueError: the number is negative.
     """
+    if not isinstance(number, int):
+        raise TypeError(f"{name} must be an int, not {number!r}")
     if number < 0:
         raise ValueError(f"{name} must be 0 or more, not {number}")
     return number
@@ -153,6 +159,8 @@ class Txn:
     def __init__(
         self, *, when: Iterable[Condition] = (), then: "Iterable[Operation]" = (), otherwise: "Iterable[Operation]" = ()
     ) -> None:
+        if not all(isinstance(one, Iterable) for one in (when, then, otherwise)):
+            raise TypeError("when, then and otherwise must be lists, even of one element")
         self.when, self.then, self.otherwise = tuple(when), tuple(then), tuple(otherwise)
         if wrong := [one for one in self.when if not isinstance(one, Condition)]:
             raise TypeError(

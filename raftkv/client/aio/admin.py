@@ -16,6 +16,7 @@ from raftkv.client.aio.runtime import run_blocking
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.cluster import Alarm, AlarmKind, KeyHash, Member, Snapshot, Status
 from raftkv.client.errors import Unavailable
+from raftkv.client.operations import not_negative
 from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.client.tls import File
 from raftkv.pb import rpc_pb2 as pb
@@ -83,16 +84,18 @@ class AsyncAdmin:
 
     async def compact(self, revision: int, *, physical: bool = False, timeout: float | None = None) -> None:
         """Discard the history before `revision`. With `physical`, wait until the member has removed it from disk."""
-        await self._call(rpcs.COMPACT, pb.CompactionRequest(revision=revision, physical=physical), timeout)
+        request = pb.CompactionRequest(revision=not_negative("revision", revision), physical=physical)
+        await self._call(rpcs.COMPACT, request, timeout)
 
-    async def defragment(self, endpoint: str | None = None, *, timeout: float = math.inf) -> None:
+    async def defragment(self, endpoint: str | None = None, *, timeout: float | None = None) -> None:
         """Return the free pages of a member's store to the file system; None: of each endpoint in turn.
 
-        This takes long with a large store, so only the search for the member is limited by default.
+        `timeout` applies to each member; None: no limit once it has responded, because a large store takes long.
         """
+        seconds = math.inf if timeout is None else timeout
         for target in [endpoint] if endpoint else self._session.connections.rotation.targets:
-            await self.status(target, timeout=min(timeout, self._session.timeout))
-            await self._call(rpcs.DEFRAGMENT, pb.DefragmentRequest(), timeout, target)
+            await self.status(target, timeout=min(seconds, self._session.timeout))
+            await self._call(rpcs.DEFRAGMENT, pb.DefragmentRequest(), seconds, target)
 
     async def alarms(self, *, timeout: float | None = None) -> list[Alarm]:
         """Return the active alarms."""
@@ -104,7 +107,7 @@ class AsyncAdmin:
         await self._call(rpcs.ALARM, pb.AlarmRequest(action="ACTIVATE", memberID=member_id, alarm=kind), timeout)
 
     async def disarm(self, *, timeout: float | None = None) -> list[Alarm]:
-        """Deactivate all alarms, and return them."""
+        """Deactivate all alarms, and return them. `timeout` applies to each request."""
         alarms = (await self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)).alarms
         for alarm in alarms:
             request = pb.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)

@@ -1,6 +1,6 @@
 """Reads, writes, transactions, watches and leases. The recipes are built from these."""
 
-import contextlib
+import inspect
 import itertools
 import random
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
@@ -273,9 +273,16 @@ class AsyncKeyspace(Generic[V]):
         deadline, encoded = Deadline(timeout), Scope(self._scope.prefix, codecs.BYTES)
         for attempt in itertools.count():
             transaction = AsyncTransaction(self._session, self._scope, deadline)
-            # If the revision of its reads is compacted, the function starts again at a newer one.
-            with contextlib.suppress(errors.Compacted):
+            try:
                 result = await function(transaction)
+            except errors.Compacted:
+                # The function starts again at a newer revision, unless the error is from another read.
+                if not transaction.compacted:
+                    raise
+            else:
+                if inspect.iscoroutine(result):
+                    result.close()
+                    raise TypeError("the function given to `stm` returned a coroutine, which has not run")
                 commit, seconds = transaction.finish(), deadline.request_seconds(self._session.timeout)
                 if commit is None or await self._txn(commit, encoded, fence, seconds):
                     break
@@ -391,6 +398,8 @@ class AsyncKeyspace(Generic[V]):
     ) -> TxnResult:
         request = txn.request(scope)
         if fence is not None:
+            if not isinstance(fence, AsyncHolder):
+                raise TypeError(f"fence must be a held lock or a term, the `x` of `with ... as x`, not {fence!r}")
             fence.check()
             # Nested, so that a failed fence can be told from a failed condition, and runs neither branch.
             request = rpc_pb2.TxnRequest(compare=[fence.fence()], success=[request_op(request)])

@@ -27,6 +27,8 @@ class AsyncNamespace(AsyncKeyspace[V]):
 
     def namespace(self, prefix: AnyKey = "", *, codec: Codec[Any] | None = None) -> "AsyncNamespace[Any]":
         """Return the keys under `prefix`, with another codec if one is given. It shares the client's connections."""
+        if not isinstance(codec, Codec | None):
+            raise TypeError(f"codec must be one of raftkv.client.codecs or a Codec(encode, decode), not {codec!r}")
         return AsyncNamespace(self._session, Scope(self._scope.key(prefix), codec or self._scope.codec))
 
     def lock(self, name: AnyKey, *, ttl: int = 10, timeout: float | None = None) -> AsyncLock:

@@ -8,6 +8,7 @@ its commit. A transaction without writes needs no commit.
 
 from typing import Generic, TypeVar
 
+from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.conditions import Key
@@ -31,6 +32,8 @@ class AsyncTransaction(Generic[V]):
         self._read: dict[bytes, kv_pb2.KeyValue | None] = {}
         self._writes: dict[bytes, Put | Delete] = {}
         self._finished = False
+        self.compacted = False
+        """Whether a read has failed because the revision of this run was compacted."""
 
     async def get(self, key: AnyKey) -> V | None:
         """Return a key's value, or None. It stays the same until this transaction writes the key."""
@@ -64,7 +67,11 @@ class AsyncTransaction(Generic[V]):
     async def _fetch(self, name: bytes) -> None:
         request = rpc_pb2.RangeRequest(key=self._scope.key(name), revision=self._revision)
         seconds = self._deadline.request_seconds(self._session.timeout)
-        response = await self._session.connections.call(rpcs.RANGE, request, seconds)
+        try:
+            response = await self._session.connections.call(rpcs.RANGE, request, seconds)
+        except errors.Compacted:
+            self.compacted = True
+            raise
         revision = request.revision or response.header.revision
         self._revision = self._revision or revision
         # Of several first reads at the same time, one determines the revision. The others may have to be repeated.

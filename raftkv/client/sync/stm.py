@@ -9,6 +9,7 @@ its commit. A transaction without writes needs no commit.
 
 from typing import Generic, TypeVar
 
+from raftkv import errors
 from raftkv.client import rpcs
 from raftkv.client.conditions import Key
 from raftkv.client.deadline import Deadline
@@ -32,6 +33,8 @@ class Transaction(Generic[V]):
         self._read: dict[bytes, kv_pb2.KeyValue | None] = {}
         self._writes: dict[bytes, Put | Delete] = {}
         self._finished = False
+        self.compacted = False
+        """Whether a read has failed because the revision of this run was compacted."""
 
     def get(self, key: AnyKey) -> V | None:
         """Return a key's value, or None. It stays the same until this transaction writes the key."""
@@ -65,7 +68,11 @@ class Transaction(Generic[V]):
     def _fetch(self, name: bytes) -> None:
         request = rpc_pb2.RangeRequest(key=self._scope.key(name), revision=self._revision)
         seconds = self._deadline.request_seconds(self._session.timeout)
-        response = self._session.connections.call(rpcs.RANGE, request, seconds)
+        try:
+            response = self._session.connections.call(rpcs.RANGE, request, seconds)
+        except errors.Compacted:
+            self.compacted = True
+            raise
         revision = request.revision or response.header.revision
         self._revision = self._revision or revision
         # Of several first reads at the same time, one determines the revision. The others may have to be repeated.
