@@ -1,192 +1,178 @@
-"""Software transactional memory of the clients, on etcd and raftkv."""
+"""Software transactional memory."""
 
 import asyncio
-import threading
-from collections.abc import Iterator
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
-from raftkv.client import AsyncClient, AsyncTransaction, Client, OutcomeUnknown, Transaction
-from raftkv.client.requests import Rpc
-from raftkv.client.stm import run
+from raftkv import errors
+from raftkv.client import AsyncClient, AsyncTransaction, Client, Namespace, OutcomeUnknown, Transaction, codecs
+from raftkv.client.aio.connections import AsyncConnections
 from raftkv.pb import rpc_pb2
-from raftkv.status import Code
-from tests.support.servers import KINDS, serve
+from tests.support.faulty import close, faulty
+from tests.support.processes import CALL_SECONDS
 
 ACCOUNTS = 4
 START = 100
 
 
-@pytest.fixture(scope="module", params=KINDS)
-def live(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with serve(request.param, tmp_path_factory.mktemp("server")) as endpoint:
-        yield endpoint
+def test_reads_are_repeatable_and_include_own_writes(keys: Namespace[bytes]) -> None:
+    runs: list[list[bytes | None]] = []
+    keys.put("a", "1")
+    keys.put("b", "1")
+
+    def body(stm: Transaction[bytes]) -> list[bytes | None]:
+        first = stm.get("a")
+        if not runs:
+            keys.put("b", "2")
+        runs.append([first, stm.get("b"), stm.get("none")])
+        stm.put("b", "own")
+        stm.delete("a")
+        return [stm.get("b"), stm.get("a")]
+
+    assert keys.stm(body) == [b"own", None]
+    # The first run read the old value of b, so it must not commit.
+    assert runs == [[b"1", b"1", None], [b"1", b"2", None]]
+    assert [(item.key, item.value) for item in keys.scan()] == [("b", b"own")]
 
 
-def test_reads_are_repeatable_and_include_own_writes(live: str) -> None:
-    async def main() -> None:
-        runs = 0
+def test_a_key_that_was_missing_conflicts_once_it_exists(keys: Namespace[bytes]) -> None:
+    def body(stm: Transaction[bytes]) -> None:
+        stm.put("copy", stm.get("k") or "missing")
+        keys.create("k", "created")
 
-        async with AsyncClient(live) as client:
-            await client.put("a", "1")
-            await client.put("b", "1")
-
-            async def body(stm: AsyncTransaction) -> list[bytes | None]:
-                nonlocal runs
-                runs += 1
-                first = await stm.get("a")
-                if runs == 1:
-                    await client.put("b", "2")
-                seen = [first, await stm.get("b"), await stm.get("none")]
-                stm.put("b", "own")
-                stm.delete("a")
-                return [*seen, await stm.get("b"), await stm.get("a")]
-
-            # The first run read the old value of b, so it must not commit.
-            assert await client.stm(body) == [b"1", b"2", None, b"own", None]
-            assert runs == 2
-            kv = await client.get("b")
-            assert kv is not None
-            assert kv.value == b"own"
-            assert await client.get("a") is None
-
-    asyncio.run(main())
+    keys.stm(body)
+    assert keys.get("copy").value == b"created"
 
 
-def test_a_read_only_transaction_reads_at_one_revision(live: str) -> None:
-    async def main() -> None:
-        async with AsyncClient(live) as client:
-            await client.put("r1", "old")
-            await client.put("r2", "old")
+def test_a_read_only_transaction_reads_at_one_revision(keys: Namespace[bytes]) -> None:
+    keys.put("a", "old")
+    keys.put("b", "old")
 
-            async def body(stm: AsyncTransaction) -> tuple[bytes | None, bytes | None]:
-                first = await stm.get("r1")
-                await client.put("r1", "new")
-                await client.put("r2", "new")
-                return first, await stm.get("r2")
+    def body(stm: Transaction[bytes]) -> tuple[bytes | None, bytes | None]:
+        first = stm.get("a")
+        keys.put("a", "new")
+        keys.put("b", "new")
+        return first, stm.get("b")
 
-            assert await client.stm(body) == (b"old", b"old")
-
-    asyncio.run(main())
+    assert keys.stm(body) == (b"old", b"old")
 
 
-def test_concurrent_reads_have_one_revision() -> None:
+def test_concurrent_reads_have_one_revision(monkeypatch: pytest.MonkeyPatch) -> None:
     """The keys change between the reads, so that each read at the newest revision would return another one."""
+    revisions: list[int] = []
 
-    class Changing:
-        def __init__(self) -> None:
-            self.requested: list[int] = []
+    async def call(_: object, rpc: object, request: rpc_pb2.RangeRequest, *more: object) -> rpc_pb2.RangeResponse:
+        revisions.append(request.revision)
+        response = rpc_pb2.RangeResponse(header={"revision": 10 + len(revisions)})
+        response.kvs.add(key=request.key, value=b"%d" % (request.revision or response.header.revision))
+        await asyncio.sleep(0)
+        return response
 
-        async def call(self, rpc: Rpc[Any, Any], request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-            self.requested.append(request.revision)
-            response = rpc_pb2.RangeResponse()
-            response.header.revision = 10 + len(self.requested)
-            await asyncio.sleep(0)
-            return response
+    async def main() -> Any:
+        async with AsyncClient("unused:1") as client:
+            return await client.stm(lambda stm: asyncio.gather(stm.get("a"), stm.get("b"), stm.get("c")))
 
-    async def body(stm: AsyncTransaction) -> None:
-        await asyncio.gather(stm.get("a"), stm.get("b"), stm.get("c"))
-
-    changing = Changing()
-    asyncio.run(run(changing, body))  # type: ignore[arg-type]
-    assert changing.requested == [0, 11, 11]
+    monkeypatch.setattr(AsyncConnections, "call", call)
+    assert asyncio.run(main()) == [b"11"] * 3
 
 
-def test_a_transaction_starts_again_if_its_revision_is_compacted(live: str) -> None:
+def test_a_transaction_starts_again_if_its_revision_is_compacted(client: Client, keys: Namespace[bytes]) -> None:
     runs = 0
-    with Client(live) as client:
-        client.put("c1", "1")
 
-        def body(stm: Transaction) -> bytes | None:
-            nonlocal runs
-            runs += 1
-            stm.get("c1")
-            if runs == 1:
-                client.compact(client.put("c2", "2").header.revision)
-            return stm.get("c2")
+    def body(stm: Transaction[bytes]) -> bytes | None:
+        nonlocal runs
+        runs += 1
+        stm.get("a")
+        if runs == 1:
+            client.admin.compact(keys.put("b", "2"))
+        return stm.get("b")
 
-        assert client.stm(body) == b"2"
-    assert runs == 2
+    assert (keys.stm(body), runs) == (b"2", 2)
 
 
-def test_an_exception_writes_nothing(live: str) -> None:
-    def body(stm: Transaction) -> None:
+def test_another_read_of_a_compacted_revision_is_an_error(client: Client, keys: Namespace[bytes]) -> None:
+    old = keys.put("k", "1")
+    client.admin.compact(keys.put("k", "2"))
+    with pytest.raises(errors.Compacted):
+        keys.stm(lambda _: keys.get("k", revision=old), timeout=0)
+
+
+def test_an_exception_writes_nothing(keys: Namespace[bytes]) -> None:
+    def body(stm: Transaction[bytes]) -> None:
         stm.put("never", "x")
         raise LookupError
 
-    with Client(live) as client:
-        with pytest.raises(LookupError):
-            client.stm(body)
-        assert client.get("never") is None
+    with pytest.raises(LookupError):
+        keys.stm(body)
+    assert keys.get("never") is None
 
 
-def balance(stm_value: bytes | None) -> int:
-    assert stm_value is not None
-    return int(stm_value)
+def test_a_transaction_gives_up_at_its_timeout(keys: Namespace[bytes]) -> None:
+    def body(stm: Transaction[bytes]) -> None:
+        stm.put("k", stm.get("k") or "own")
+        keys.put("k", "other")
+
+    with pytest.raises(TimeoutError, match="without a conflict within 0 s"):
+        keys.stm(body, timeout=0)
 
 
-def test_transfers_keep_the_sum(live: str) -> None:
+def test_writes_that_would_be_lost_raise(connect: Callable[..., Client]) -> None:
+    async def not_run(stm: Transaction[bytes]) -> None:
+        stm.put("k", "v")
+
+    client = connect("unused:1")
+    with pytest.raises(TypeError, match="returned a coroutine"):
+        client.stm(not_run)
+    kept: list[Transaction[bytes]] = []
+    client.stm(kept.append)
+    with pytest.raises(RuntimeError, match="the transaction has ended"):
+        kept[0].put("k", "v")
+
+
+def test_transfers_keep_the_sum(live: str, prefix: str) -> None:
+    async def transfer(stm: AsyncTransaction[int], source: int, target: int) -> None:
+        have, got = await asyncio.gather(stm.get(str(source)), stm.get(str(target)))
+        stm.put(str(source), have - 1)
+        stm.put(str(target), got + 1)
+
+    async def total(stm: AsyncTransaction[int]) -> int:
+        return sum([await stm.get(str(number)) for number in range(ACCOUNTS)])
+
     async def main() -> None:
-        async def transfer(stm: AsyncTransaction, source: int, target: int) -> None:
-            have, got = balance(await stm.get(f"acc/{source}")), balance(await stm.get(f"acc/{target}"))
-            stm.put(f"acc/{source}", str(have - 1))
-            stm.put(f"acc/{target}", str(got + 1))
-
-        async def work(client: AsyncClient, number: int) -> None:
+        async def work(number: int) -> None:
             for step in range(15):
                 source, target = (number + step) % ACCOUNTS, (number + step * step + 1) % ACCOUNTS
                 if source != target:
-                    await client.stm(lambda stm, s=source, t=target: transfer(stm, s, t))  # type: ignore[misc]
+                    await accounts.stm(lambda stm, s=source, t=target: transfer(stm, s, t))
 
-        async def audit(client: AsyncClient) -> int:
-            async def body(stm: AsyncTransaction) -> int:
-                return sum([balance(await stm.get(f"acc/{number}")) for number in range(ACCOUNTS)])
-
-            return await client.stm(body)
-
-        async with AsyncClient(live) as client:
+        async with AsyncClient(live, timeout=CALL_SECONDS) as client:
+            accounts = client.namespace(prefix, codec=codecs.INTEGER)
             for number in range(ACCOUNTS):
-                await client.put(f"acc/{number}", str(START))
-            tasks = [asyncio.create_task(work(client, number)) for number in range(6)]
-            while not all(task.done() for task in tasks):
-                assert await audit(client) == ACCOUNTS * START
-            await asyncio.gather(*tasks)
-            assert await audit(client) == ACCOUNTS * START
+                await accounts.put(str(number), START)
+            workers = asyncio.gather(*map(work, range(6)))
+            while not workers.done():
+                assert await accounts.stm(total) == ACCOUNTS * START
+            await workers
+            assert await accounts.stm(total) == ACCOUNTS * START
 
     asyncio.run(main())
 
 
-def test_increments_by_threads_are_not_lost(live: str) -> None:
-    def count() -> None:
-        def body(stm: Transaction) -> None:
-            stm.put("counter", str(int(stm.get("counter") or 0) + 1))
+def test_concurrent_increments_are_not_lost(keys: Namespace[bytes]) -> None:
+    def increment(stm: Transaction[int]) -> None:
+        stm.put("k", (stm.get("k") or 0) + 1)
 
-        for _ in range(10):
-            client.stm(body)
-
-    with Client(live) as client:
-        threads = [threading.Thread(target=count) for _ in range(4)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        kv = client.get("counter")
-        assert kv is not None
-        assert kv.value == b"40"
+    counters = keys.namespace(codec=codecs.INTEGER)
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(counters.stm, [increment] * 40))
+    assert counters.get("k").value == 40
 
 
-def test_a_commit_with_an_unknown_outcome_is_not_repeated() -> None:
-    sent: list[rpc_pb2.TxnRequest] = []
-
-    class Broken:
-        async def call(self, rpc: Rpc[Any, Any], request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
-            sent.append(request)
-            raise OutcomeUnknown(Code.UNAVAILABLE, "gone")
-
-    async def body(stm: AsyncTransaction) -> None:
-        stm.put("k", "v")
-
-    with pytest.raises(OutcomeUnknown):
-        asyncio.run(run(Broken(), body))  # type: ignore[arg-type]
-    assert len(sent) == 1
+def test_a_commit_with_an_unknown_outcome_is_not_repeated(connect: Callable[..., Client]) -> None:
+    with faulty(close) as server:
+        with pytest.raises(OutcomeUnknown):
+            connect(server.endpoint).stm(lambda stm: stm.put("k", "v"))
+        assert len(server.requests) == 1

@@ -38,6 +38,39 @@ def answer(code: int, message: str) -> Fault:
     return fault
 
 
+def empty(server: "FaultyServer", connection: h2.connection.H2Connection, stream: int) -> bool:
+    """Respond with a message that has no fields."""
+    connection.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
+    connection.send_data(stream, bytes(5))
+    connection.send_headers(stream, [("grpc-status", "0")], end_stream=True)
+    return True
+
+
+def reset(code: int) -> Fault:
+    """Reset the stream with an error code of HTTP/2."""
+
+    def fault(server: "FaultyServer", connection: h2.connection.H2Connection, stream: int) -> bool:
+        connection.reset_stream(stream, code)
+        return True
+
+    return fault
+
+
+def go_away(*, started: bool) -> Fault:
+    """Close the connection after a GOAWAY, which says whether the request was `started`."""
+
+    def fault(server: "FaultyServer", connection: h2.connection.H2Connection, stream: int) -> bool:
+        connection.close_connection(last_stream_id=stream if started else max(stream - 2, 0))
+        return False
+
+    return fault
+
+
+def in_turn(*faults: Fault) -> Fault:
+    """Handle each request with the next fault, and all later ones with the last."""
+    return lambda server, *request: faults[min(len(server.requests), len(faults)) - 1](server, *request)
+
+
 class FaultyServer:
     """A server that handles every request with the same fault, except the probes of the client, which it answers."""
 
@@ -83,6 +116,7 @@ class FaultyServer:
                     elif isinstance(event, h2.events.StreamEnded):
                         assert event.stream_id is not None
                         if not self._handle(connection, event.stream_id, headers[event.stream_id]):
+                            accepted.sendall(connection.data_to_send())
                             return
                 accepted.sendall(connection.data_to_send())
 

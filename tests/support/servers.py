@@ -3,17 +3,25 @@
 import contextlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from raftkv.client.tls import ClientTls
-from raftkv.testing import Loopback, Ports
+from raftkv.testing import Loopback, MemberGroup, Ports
 from tests.support.certificates import Authority
 from tests.support.etcd_programs import etcd_cluster, required
 from tests.support.processes import cluster
 
 ETCD = pytest.param("etcd", marks=required)
 KINDS = [ETCD, "raftkv"]
+
+
+def serve_members(
+    kind: str, directory: Path, size: int, *flags: str, **options: Any
+) -> contextlib.AbstractContextManager[MemberGroup]:
+    """Run a cluster of raftkv or etcd, with the options of `MemberGroup`."""
+    return (cluster if kind == "raftkv" else etcd_cluster)(directory, size, *flags, **options)
 
 
 @contextlib.contextmanager
@@ -23,8 +31,7 @@ def serve(kind: str, directory: Path, ports: Sequence[int] | None = None, flags:
     The IDs depend only on the client and peer `ports`, so two servers that run one after the other on the same ports
     look the same to clients.
     """
-    start = cluster if kind == "raftkv" else etcd_cluster
-    with start(directory, 1, *flags, network=Loopback([Ports(*ports)] if ports else [])) as running:
+    with serve_members(kind, directory, 1, *flags, network=Loopback([Ports(*ports)] if ports else [])) as running:
         yield running.endpoints
 
 
