@@ -103,7 +103,7 @@ def put(*words: str, file: BinaryIO | None, lease: str, **switches: Any) -> None
 
         printer = session().printer()
         with session().client() as client:
-            printer.keys(rpc_pb2.PutResponse(header={"revision": write_back(client, file, *words)}))
+            printer.keys(write_back(client, file, *words))
         return
     request = put_request(sys.stdin.buffer.read, *words, lease=lease, **switches)
     printer = session().printer()

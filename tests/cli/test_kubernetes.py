@@ -140,6 +140,14 @@ def test_a_changed_object_is_written_once(live: str, tmp_path: Path, key: str) -
     assert "resourceVersion" not in changed["metadata"]
 
 
+def test_writing_an_object_prints_the_header_of_a_put(live: str) -> None:
+    text = raftctl("--endpoints", live, "get", DEPLOYMENT, "-w", "yaml").stdout
+    written = json.loads(raftctl("--endpoints", live, "put", "-f", "-", "-w", "json", stdin=text).stdout)
+    following = json.loads(raftctl("--endpoints", live, "put", "other", "1", "-w", "json").stdout)
+    following["header"]["revision"] -= 1
+    assert written == following
+
+
 def test_objects_that_cannot_be_written(live: str) -> None:
     def put(text: str, *arguments: str) -> str:
         result = raftctl("--endpoints", live, "put", "-f", "-", *arguments, stdin=text.encode())

@@ -11,7 +11,8 @@ from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import Json, NotAnObject, decode, identity
 from raftctl.kubernetes.schema import message_class
 from raftctl.kubernetes.yaml import load
-from raftkv.client import Client, Conflict
+from raftkv.client import Client, rpcs
+from raftkv.pb import rpc_pb2
 
 ROOT = "/registry"
 """The API server's default --etcd-prefix."""
@@ -27,8 +28,8 @@ _RESOURCES = {
 """Where the API server stores the built-in kinds whose keys do not begin with the name of their resource."""
 
 
-def write_back(client: Client, file: BinaryIO, key: str = "") -> int:
-    """Write an object that `get -w yaml` printed, unless its key has changed since. Return the new revision.
+def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResponse:
+    """Write an object that `get -w yaml` printed, unless its key has changed since.
 
     `file` has the object as YAML or JSON, with the metadata.resourceVersion that was read. Without `key`, it is written
     where the API server stores such an object.
@@ -51,14 +52,18 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> int:
     except ValueError as error:
         raise Failure(f"{file.name}: {error}") from error
     print(f"Warning: {key} bypasses the API server: the object is neither validated nor defaulted", file=sys.stderr)
-    try:
-        # Events have a lease, which must be kept.
-        return client.put(raw(key), value, lease=stored.lease, if_revision=int(metadata["resourceVersion"]))
-    except Conflict as error:
+    # Not `Client.put`, because the output formats need the header of the response.
+    request = rpc_pb2.TxnRequest()
+    request.compare.add(key=raw(key), target="MOD", result="EQUAL", mod_revision=int(metadata["resourceVersion"]))
+    # Events have a lease, which must be kept.
+    request.success.add(request_put=rpc_pb2.PutRequest(key=raw(key), value=value, ignore_lease=True))
+    response = client.call(rpcs.TXN, request)
+    if not response.succeeded:
         raise Failure(
             f"{key} was changed after revision {metadata['resourceVersion']}, at which it was read. Read it again, "
             "and repeat the change"
-        ) from error
+        )
+    return rpc_pb2.PutResponse(header=response.header)
 
 
 def storage_key(shown: Json) -> str:
