@@ -98,6 +98,8 @@ class Attempts:
         self._failed_calls = 0
         self._causes: dict[str, str] = {}
         self._refusals: dict[str, ClientError] = {}
+        self._pauses_left = timeout
+        """Seconds. The pauses also use up the time limit, in case a test has frozen the clock."""
 
     @property
     def target(self) -> str:
@@ -134,10 +136,12 @@ class Attempts:
             self._causes[target] = cause
         if cause != causes.NO_RESPONSE:
             self._refusals.pop(target, None)
-        if now >= self._dial_until:
+        if now >= self._dial_until or self._pauses_left <= 0:
             # Without a quorum, the error must not depend on which endpoint happens to be tried last.
             raise next(iter(self._refusals.values()), None) or NotConnected(self._causes)
-        return 0.0 if self._failed_connects % self._endpoints else min(PAUSE_SECONDS, self._dial_until - now)
+        pause = 0.0 if self._failed_connects % self._endpoints else min(PAUSE_SECONDS, self._dial_until - now)
+        self._pauses_left -= pause
+        return pause
 
     def call_failed(self, target: str, code: Code, message: str, now: float) -> float:
         """Record how a request failed. Return the seconds to wait before it is sent again.
@@ -151,8 +155,9 @@ class Attempts:
         if code in _UNANSWERED or concerns_member(error):
             self._rotation.leave(target)
         pause = None if self._only else self._pause(target, error)
-        if pause is None or now + pause >= self._last_start:
+        if pause is None or now + pause >= self._last_start or self._pauses_left <= 0:
             raise error
+        self._pauses_left -= pause
         self._dial_until = min(self._last_start, now + self._dial_timeout)
         return pause
 

@@ -9,6 +9,7 @@ import grpc
 import pytest
 import time_machine
 
+from raftkv.client import ClientError
 from raftkv.testing import CLIENTS, Cluster, EmbeddedMember, until
 
 
@@ -54,3 +55,14 @@ def test_calls_of_grpcio_fail_under_a_past_date(raftkv: EmbeddedMember, name: st
     with grpc.insecure_channel(raftkv.endpoints) as channel, PATCHES[name](), pytest.raises(grpc.RpcError) as caught:
         channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=60)
     assert caught.value.code() == grpc.StatusCode.DEADLINE_EXCEEDED
+
+
+@pytest.mark.parametrize("name", ["freezegun", "time-machine"])
+def test_calls_of_the_client_end_under_a_past_date(raftkv: EmbeddedMember, name: str) -> None:
+    client = raftkv.client(timeout=60)
+    client.put("key", "value")
+    with PATCHES[name]():
+        for _ in ("connected", "not connected"):
+            with pytest.raises(ClientError):
+                client.get("key", timeout=0.3)
+    assert client.get("key").value == b"value"
