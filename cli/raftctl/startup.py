@@ -54,6 +54,8 @@ class _Wait:
         """Raise the error of an attempt if it was the last one. Otherwise print it, unless it was printed before."""
         if not isinstance(error, self._passing) or (isinstance(error, NotConnected) and session().login_seconds):
             raise error
+        if isinstance(error, errors.NotSupportedForLearner) and len(session().endpoints) == 1:
+            raise error
         if (problem := text(error)) not in self._printed:
             self._printed.add(problem)
             print(f"Warning: {problem}; still waiting", file=sys.stderr)

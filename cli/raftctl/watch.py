@@ -19,7 +19,8 @@ from raftctl.printers import Printer, write_line
 from raftctl.session import MESSAGE_FORMATS, session
 from raftctl.startup import without_limit
 from raftctl.txn import split_words
-from raftkv.client import Client, Closed, Refused, Watch, WatchCompacted
+from raftkv.client import Client, ClientError, Closed, Refused, Watch, WatchCompacted
+from raftkv.errors import NotSupportedForLearner
 from raftkv.observe.enum_names import enum_name
 from raftkv.pb import kv_pb2, rpc_pb2
 
@@ -114,8 +115,8 @@ def _begin(
                 progress_notify=progress_notify,
             )
         )
-    except Refused as error:
-        if isinstance(error, LOGIN_FAILED):
+    except ClientError as error:
+        if isinstance(error, LOGIN_FAILED) or not isinstance(error, Refused | NotSupportedForLearner):
             raise
         _print_cancellation(error, printer)
         return None
@@ -139,7 +140,7 @@ def _show(watching: Watch[bytes], printer: Printer, command: Sequence[str] | Non
             _print_cancellation(error, printer)
 
 
-def _print_cancellation(error: Refused, printer: Printer) -> None:
+def _print_cancellation(error: ClientError, printer: Printer) -> None:
     print(f"watch canceled: {text(error)}", file=sys.stderr)
     if isinstance(error, WatchCompacted):
         printer.keys(compacted_response(error))

@@ -102,6 +102,11 @@ def test_a_learner_may_be_the_first_endpoint(kind: str, tmp_path: Path) -> None:
             assert watch.line() == b"PUT\n"
         alone = raftctl("--endpoints", learner, *LONG_TIMEOUTS, "put", "k", "v")
         assert alone == (1, b"", "Error: etcdserver: rpc not supported for learner\n")
+        # Without another endpoint, there is nothing to wait for.
+        for line, status in {"watch k": 5, "elect --listen name": 1, "lock name": 1}.items():
+            alone = raftctl("--endpoints", learner, SHORT, *line.split())
+            assert alone.status == status, line
+            assert "etcdserver: rpc not supported for learner\n" in alone.stderr
 
 
 @pytest.fixture(scope="module")
