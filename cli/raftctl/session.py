@@ -175,6 +175,9 @@ class Session:
         endpoints = self.endpoints if endpoints is None else endpoints
         if not endpoints:
             raise Failure("--endpoints is empty: give at least one host:port", BAD_CONNECTION)
+        if self["command-timeout"] <= 0:
+            text, source = self._find("command-timeout")
+            raise Failure(f"{source}: {text} leaves no time for a request: give a positive duration, such as 30s")
         user, password = self._credentials
         try:
             return kind(

@@ -208,6 +208,12 @@ def test_the_error_for_an_unknown_flag_refers_to_the_help() -> None:
     assert run("completion", "powershell").status == 1
 
 
+@pytest.mark.parametrize("duration", ["0", "-1s"])
+def test_a_command_timeout_must_be_positive(duration: str) -> None:
+    problem = f"--command-timeout: {duration} leaves no time for a request: give a positive duration, such as 30s"
+    assert run(f"--command-timeout={duration}", "get", "a") == (1, b"", f"Error: {problem}\n")
+
+
 def test_unreachable_endpoints_are_listed_with_their_errors() -> None:
     with refusing() as one, blackhole() as two:
         result = run("--endpoints", f"{one},{two}", "--command-timeout", "1s", "put", "a", "1")
