@@ -31,7 +31,7 @@ WRITE_SECONDS = 3.0
 STOP_SECONDS = 2.0
 """Maximum time that a fork waits for the end of grpcio's threads."""
 BRIEF_SECONDS = 0.2
-"""That time if they outlasted the previous fork, and the fixed time on systems that do not list threads."""
+"""That time if they outlasted the previous fork, and the time allowed for work whose end cannot be observed."""
 
 INHERITED = "it belongs to the parent process, which goes on using it: create a new one after the fork"
 
@@ -173,6 +173,8 @@ class Process:
     def _stop_grpc(self) -> Inheritance:
         this_thread = {threading.get_ident()}
         if this_thread & (WRITES.threads() | READS.threads()):
+            # A signal handler has interrupted a call. If grpcio had not sent it yet, both processes would do so.
+            time.sleep(BRIEF_SECONDS)
             return Inheritance.DAMAGED
         if not this_thread & ASYNC.threads():
             _wait(lambda: not any(session.is_behind() for session in self._living()), GRACE_SECONDS)
@@ -185,7 +187,10 @@ class Process:
         _wait(lambda: not READS.threads() and ASYNC.threads() <= this_thread, GRACE_SECONDS)
         if not ASYNC.threads() <= this_thread or not self._close_channels():
             return Inheritance.DAMAGED
-        if not ASYNC.threads() and self._threads_end():
+        if ASYNC.threads():
+            # The event loop is paused, so grpcio soon has no request left that the child would send too.
+            time.sleep(BRIEF_SECONDS)
+        elif self._threads_end():
             return Inheritance.STOPPED
         return Inheritance.DAMAGED if _SHUTDOWN_THREAD in (system.thread_names() or ()) else Inheritance.RUNNING
 

@@ -333,7 +333,7 @@ def asynchronous(endpoint: str, prefix: str) -> None:
     async def fork_with_streams() -> None:
         async with streaming.watch(prefix) as watch, streaming.lease(60) as lease:
             assert child_uses(streaming) == child_uses(unused) == REFUSED
-            assert in_child(lambda: use(Client(endpoint, timeout=PATIENCE), prefix)) == 0
+            assert in_child(lambda: use(Client(endpoint, timeout=PATIENCE), prefix)) == REFUSED
 
             def inherited() -> None:
                 with raises(LeaseLost, PARENT):
