@@ -45,7 +45,7 @@ def _blank(kind: type[ClientError]) -> ClientError:
 
 
 class Refused(ClientError):
-    """The server refused the request, or it cannot succeed. Nothing was changed."""
+    """The server refused the request, or it cannot succeed. Nothing was changed, except perhaps by etcd's `NoSpace`."""
 
 
 class Conflict(Refused):
