@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
+from raftkv.client import codecs
 from raftkv.client.scope import AnyKey, Scope
 from raftkv.pb.rpc_pb2 import Compare
 
@@ -111,11 +112,14 @@ class Condition:
         """Return the message for a namespace.
 
         Raises:
-            TypeError: the operand does not have the type of the field.
+            TypeError: the operand does not have the type of the field, or the server cannot order such values.
         """
         key, name = self.field.key, self.field.name
         if name != "value" and not isinstance(self.operand, int):
             raise TypeError(f"the {name} of a key must be compared with an int, not {self.operand!r}")
+        ordered = self.result in (Compare.LESS, Compare.GREATER)
+        if name == "value" and ordered and scope.codec in (codecs.INTEGER, codecs.JSON):
+            raise TypeError("the server orders values as bytes, so 10 would be less than 9: use `update` or `stm`")
         first, end = scope.key_range(key.key, key.end, key.prefix)
         message = Compare(key=first, range_end=end, target=_TARGETS[name], result=self.result)
         setattr(message, name, scope.encode(self.operand) if name == "value" else self.operand)

@@ -135,8 +135,9 @@ class Delete:
     """Delete one key, [key, end), or all keys with a prefix. The result is the number of keys deleted."""
 
     key: AnyKey | None = None
-    end: AnyKey | None = None
+    # Otherwise `Delete("a", "z")`, meant as two keys, would delete everything between them.
     _: KW_ONLY
+    end: AnyKey | None = None
     prefix: AnyKey | None = None
 
     def request(self, scope: Scope[Any]) -> pb.DeleteRangeRequest:

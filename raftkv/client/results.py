@@ -41,7 +41,7 @@ class Item(Generic[V]):
 
 @dataclass(frozen=True, slots=True)
 class Range(Generic[V]):
-    """The result of reading several keys."""
+    """The result of reading several keys. It is true if it has any."""
 
     items: list[Item[V]]
     count: int
@@ -50,6 +50,9 @@ class Range(Generic[V]):
     """Whether the limit left keys out."""
     revision: int
     """Revision of the store that was read."""
+
+    def __bool__(self) -> bool:
+        return bool(self.items)
 
 
 @dataclass(frozen=True, slots=True)

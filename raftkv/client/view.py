@@ -65,7 +65,7 @@ class MirrorView(Mapping[str, V]):
         return entry.value if isinstance(entry, _Decoded) else self._scope.decode(key, entry.stored)
 
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, str) and isinstance(self._entry(key), _Decoded)
+        return isinstance(self._entry(key), _Decoded)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._names)
@@ -96,7 +96,7 @@ class MirrorView(Mapping[str, V]):
     def _names(self) -> list[str]:
         return sorted(key for key, entry in self._merged().items() if isinstance(entry, _Decoded))
 
-    def _entry(self, key: str) -> _Entry[V] | None:
+    def _entry(self, key: object) -> _Entry[V] | None:
         if not isinstance(key, str):
             raise TypeError(f"the keys of a mirror are str, not {key!r}")
         return self._recent[key] if key in self._recent else self._base.get(key)

@@ -66,7 +66,7 @@ def test_ranges(keys: Namespace[bytes]) -> None:
     assert [item.key for item in keys.range("003").items] == ["003"]
     assert keys.range("003", "001").items == []
     assert (keys.count(), keys.count("004"), list(keys.keys())) == (5, 1, names)
-    assert (keys.delete("000", "002"), keys.delete(prefix="")) == (2, 3)
+    assert (keys.delete("000", end="002"), keys.delete(prefix="")) == (2, 3)
     old = keys.range(prefix="", revision=limited.revision)
     assert (old.count, old.revision, keys.count(revision=old.revision)) == (5, limited.revision, 5)
 
@@ -143,7 +143,7 @@ def test_a_namespace_reaches_no_other_keys(keys: Namespace[bytes], inside: bytes
         result = space.txn(when=[Key(**everything).value == "inside"], then=[GetRange(**everything)])
         assert [item.key for item in result.results[0].items] == names
     assert space.count(b"\xff") == 1
-    assert space.delete("", NO_END) == 3
+    assert space.delete("", end=NO_END) == 3
     assert keys.count() == len(outside)
 
 
@@ -208,7 +208,7 @@ MISUSE: list[tuple[Callable[[Any], object], type[Exception], str]] = [
     (lambda c: c.range(prefix="a", sort_by="size"), ValueError, "cannot sort by 'size'"),
     (lambda c: c.delete(), TypeError, "give either a key"),
     (lambda c: c.delete(prefix=False), TypeError, "must be str or bytes, not False"),
-    (lambda c: c.delete("a", ""), ValueError, "use NO_END"),
+    (lambda c: c.delete("a", end=""), ValueError, "use NO_END"),
     (lambda c: c.delete(prefix="a", if_revision=3), TypeError, "applies to one key"),
     (lambda c: c.namespace("a", codec="json"), TypeError, "codec must be"),
     (lambda c: c.namespace(codec=codecs.INTEGER).put("k", 1.5), TypeError, "must be int, not float"),

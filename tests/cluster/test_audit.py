@@ -61,7 +61,7 @@ def test_a_range_that_takes_several_event_loop_iterations_is_recorded(member: Pr
 
 def test_a_rejected_request_is_recorded_with_its_error(member: Process, log: Path) -> None:
     with client_of(member, "ann") as ann, pytest.raises(ClientError):
-        ann.delete("root's", "z")
+        ann.delete("root's", end="z")
     line = await_line(log, of("DeleteRange", user="ann"))
     assert line["request"] == {"key": "root's", "range_end": "z"}
     assert line["code"] == "PermissionDenied"

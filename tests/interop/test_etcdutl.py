@@ -76,7 +76,7 @@ def hashes_while_changing(client: Client, directory: Path) -> list[tuple[object,
     client.put("new", "2")
     seen.append(observe())
     # The hash of a store without keys is a special case, unless its revision was bumped.
-    client.delete("\0", "\0")
+    client.delete(prefix="")
     seen.append(observe())
     client.put("last", "1")
     return seen

@@ -62,12 +62,15 @@ class AsyncWatch(Generic[V]):
         return watch
 
     async def __aenter__(self) -> Self:
+        self._check()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
     def __aiter__(self) -> Self:
+        # A loop that begins after the block would otherwise end at once, as if nothing had changed.
+        self._check()
         return self
 
     async def __anext__(self) -> Event[V]:

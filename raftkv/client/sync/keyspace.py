@@ -155,8 +155,8 @@ class Keyspace(Generic[V]):
     def delete(
         self,
         key: AnyKey | None = None,
-        end: AnyKey | None = None,
         *,
+        end: AnyKey | None = None,
         prefix: AnyKey | None = None,
         if_revision: int | None = None,
         fence: Holder[Any] | None = None,
@@ -167,7 +167,7 @@ class Keyspace(Generic[V]):
         Raises:
             Conflict: `if_revision` is given, and is not the key's `Item.revision`.
         """
-        delete = Delete(key, end, prefix=prefix)
+        delete = Delete(key, end=end, prefix=prefix)
         if if_revision is None and fence is None:
             request = delete.request(self._scope)
             return (self._session.connections.call(rpcs.DELETE_RANGE, request, timeout)).deleted
@@ -218,6 +218,7 @@ class Keyspace(Generic[V]):
 
         Raises:
             KeyError: the key does not exist, and there is no default.
+            TypeError: the function returned a coroutine, or None for a value that was not None.
             TimeoutError: the key changed during each attempt.
             OutcomeUnknown: the value may have been replaced. The function is not applied again.
         """
@@ -225,12 +226,16 @@ class Keyspace(Generic[V]):
         for attempt in itertools.count():
             item = self.get(key, timeout=deadline.request_seconds(self._session.timeout))
             if item is not None:
-                value = function(item.value)
+                old = item.value
             elif default is _Default.NONE:
                 raise KeyError(key)
             else:
                 # A copy, because the function may change its argument and then run again.
-                value = function(self._scope.codec.decode(self._scope.encode(default)))
+                old = self._scope.codec.decode(self._scope.encode(default))
+            value = _plain(function(old), "update")
+            # A function that only modifies its argument would otherwise replace a JSON document with null.
+            if value is None and old is not None:
+                raise TypeError(f"the function given to `update` returned None: return the new value of {key!r}")
             unchanged = Key(key).revision == (0 if item is None else item.revision)
             put = Put(key, value, keep_lease=item is not None)
             seconds = deadline.request_seconds(self._session.timeout)
@@ -275,15 +280,12 @@ class Keyspace(Generic[V]):
         for attempt in itertools.count():
             transaction = Transaction(self._session, self._scope, deadline)
             try:
-                result = function(transaction)
+                result = _plain(function(transaction), "stm")
             except errors.Compacted:
                 # The function starts again at a newer revision, unless the error is from another read.
                 if not transaction.compacted:
                     raise
             else:
-                if inspect.iscoroutine(result):
-                    result.close()
-                    raise TypeError("the function given to `stm` returned a coroutine, which has not run")
                 commit, seconds = transaction.finish(), deadline.request_seconds(self._session.timeout)
                 if commit is None or self._txn(commit, encoded, fence, seconds):
                     break
@@ -404,6 +406,14 @@ class Keyspace(Generic[V]):
         if not response.succeeded:
             raise fence.rejected()
         return txn.result(scope, response.responses[0], response.header.revision)
+
+
+def _plain(result: T, method: str) -> T:
+    """Return the result of the function that was given to `method`, unless it is a coroutine."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(f"the function given to `{method}` returned a coroutine, which has not run")
+    return result
 
 
 def back_off(attempt: int, deadline: Deadline, failure: str) -> None:

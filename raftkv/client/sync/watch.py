@@ -63,12 +63,15 @@ class Watch(Generic[V]):
         return watch
 
     def __enter__(self) -> Self:
+        self._check()
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     def __iter__(self) -> Self:
+        # A loop that begins after the block would otherwise end at once, as if nothing had changed.
+        self._check()
         return self
 
     def __next__(self) -> Event[V]:

@@ -1,0 +1,56 @@
+"""Mistakes that come from the habits of other clients raise immediately, and change nothing."""
+
+import pytest
+
+from raftkv.client import Closed, Delete, Key, Put, codecs
+
+
+def test_two_keys_are_not_deleted_as_a_range(keys):
+    keys.put("m", "1")
+    for delete in (keys.delete, Delete):
+        with pytest.raises(TypeError):
+            delete("a", "z")
+    assert keys.delete("a", end="z") == 1
+
+
+def test_update_needs_a_function_that_returns_the_value(keys):
+    async def awaited(value):
+        return value
+
+    documents = keys.namespace(codec=codecs.JSON)
+    documents.put("k", {"a": 1})
+    with pytest.raises(TypeError, match="returned None"):
+        documents.update("k", lambda document: document.update(b=2))
+    with pytest.raises(TypeError, match="returned a coroutine"):
+        keys.namespace(codec=codecs.Codec(lambda value: b"%r" % value, bytes)).update("k", awaited)
+    assert documents.get("k").version == 1
+
+
+@pytest.mark.parametrize("codec", [codecs.INTEGER, codecs.JSON], ids=["integer", "json"])
+def test_numbers_are_not_ordered_as_text(keys, codec):
+    numbers = keys.namespace(codec=codec)
+    numbers.put("stock", 10)
+    with pytest.raises(TypeError, match="orders values as bytes"):
+        numbers.txn(when=[Key("stock").value < 9], then=[Put("stock", 0)])
+    assert numbers.txn(when=[Key("stock").value == 10, Key("stock").version < 9])
+
+
+def test_an_empty_range_is_false(keys):
+    keys.put("a", "1")
+    assert keys.range(prefix="a")
+    assert not keys.range(prefix="b")
+
+
+def test_a_mirror_does_not_deny_a_key_that_is_given_as_bytes(keys):
+    keys.put("a", "1")
+    with keys.mirror() as mirror, pytest.raises(TypeError, match="keys of a mirror are str"):
+        _ = b"a" in mirror
+
+
+def test_a_watch_cannot_be_used_after_its_block(keys):
+    with keys.watch("k") as watch:
+        pass
+    with pytest.raises(Closed):
+        aiter(watch.wrapped) if hasattr(watch, "wrapped") else iter(watch)
+    with pytest.raises(Closed), watch:
+        pass
