@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftkv.client import Closed, Delete, Key, Put, codecs
+from raftkv.client import Closed, Delete, Key, Put, Refused, codecs
+from tests.support.processes import CALL_SECONDS
 
 
 def test_two_keys_are_not_deleted_as_a_range(keys):
@@ -54,3 +55,12 @@ def test_a_watch_cannot_be_used_after_its_block(keys):
         aiter(watch.wrapped) if hasattr(watch, "wrapped") else iter(watch)
     with pytest.raises(Closed), watch:
         pass
+
+
+def test_a_lock_or_an_election_does_not_wait_for_data_under_its_name(keys):
+    keys.put("reports/1", "data")
+    with pytest.raises(Refused, match="blocked by the key 'reports/1'"):
+        keys.lock("reports", timeout=CALL_SECONDS).acquire()
+    with pytest.raises(Refused, match="blocked by the key 'reports/1'"):
+        next(keys.election("reports").terms("me", timeout=CALL_SECONDS))
+    assert list(keys.keys()) == ["reports/1"]

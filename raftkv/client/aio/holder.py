@@ -18,10 +18,11 @@ from raftkv.client.aio.session import AsyncSession
 from raftkv.client.aio.watch import AsyncWatch
 from raftkv.client.conditions import Condition, Key
 from raftkv.client.deadline import MIN_REQUEST_SECONDS, Deadline
-from raftkv.client.errors import ClientError, Closed, Lost, WatchCompacted, is_transient
+from raftkv.client.errors import ClientError, Closed, Lost, Refused, WatchCompacted, is_transient
 from raftkv.client.operations import GetRange, Put, Txn
 from raftkv.client.scope import AnyKey, Scope, key_bytes, key_text
 from raftkv.pb import rpc_pb2
+from raftkv.status import Code
 
 V = TypeVar("V")
 
@@ -259,6 +260,7 @@ class AsyncHolder(Generic[V]):
 
         Raises:
             Lost: this key has been deleted.
+            Refused: the other key is not that of a participant, so the wait would never end.
         """
         newest = GetRange(prefix=self._name + b"/", limit=1, sort_by="create_revision", descending=True)
         request = Txn(when=[self._held], then=[newest]).request(self._scope)
@@ -268,6 +270,9 @@ class AsyncHolder(Generic[V]):
             raise self.rejected()
         self._seen = response.header.revision
         older = response.responses[0].response_range.kvs
+        if older and not older[0].lease:
+            blocked = f"{self.NOUN} {key_text(self._name)!r} is blocked by the key {self._scope.name(older[0].key)!r}"
+            raise Refused(Code.FAILED_PRECONDITION, f"{blocked}, which has no lease: use a name without data under it")
         return older[0].key if older else None
 
     async def _read_again(self, deadline: Deadline) -> bool:

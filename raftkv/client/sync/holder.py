@@ -16,13 +16,14 @@ from raftkv import errors
 from raftkv.client import codecs, rpcs
 from raftkv.client.conditions import Condition, Key
 from raftkv.client.deadline import MIN_REQUEST_SECONDS, Deadline
-from raftkv.client.errors import ClientError, Closed, Lost, WatchCompacted, is_transient
+from raftkv.client.errors import ClientError, Closed, Lost, Refused, WatchCompacted, is_transient
 from raftkv.client.operations import GetRange, Put, Txn
 from raftkv.client.scope import AnyKey, Scope, key_bytes, key_text
 from raftkv.client.sync.lease import Lease
 from raftkv.client.sync.session import Session
 from raftkv.client.sync.watch import Watch
 from raftkv.pb import rpc_pb2
+from raftkv.status import Code
 
 V = TypeVar("V")
 
@@ -260,6 +261,7 @@ class Holder(Generic[V]):
 
         Raises:
             Lost: this key has been deleted.
+            Refused: the other key is not that of a participant, so the wait would never end.
         """
         newest = GetRange(prefix=self._name + b"/", limit=1, sort_by="create_revision", descending=True)
         request = Txn(when=[self._held], then=[newest]).request(self._scope)
@@ -269,6 +271,9 @@ class Holder(Generic[V]):
             raise self.rejected()
         self._seen = response.header.revision
         older = response.responses[0].response_range.kvs
+        if older and not older[0].lease:
+            blocked = f"{self.NOUN} {key_text(self._name)!r} is blocked by the key {self._scope.name(older[0].key)!r}"
+            raise Refused(Code.FAILED_PRECONDITION, f"{blocked}, which has no lease: use a name without data under it")
         return older[0].key if older else None
 
     def _read_again(self, deadline: Deadline) -> bool:
