@@ -214,6 +214,17 @@ def test_a_claim_and_a_completion_without_a_response_take_effect_once(keys, prox
     assert [(item.key, item.version) for item in keys.scan()] == [("result", 1)]
 
 
+def test_a_repeated_completion_does_not_deny_the_first_one(keys, proxy, remote, queue):
+    queue.put("a")
+    job = remote.claim(ttl=LONG)
+    proxy.intercept(b"q/done/", lambda send: send())
+    with pytest.raises(OutcomeUnknown):
+        job.complete(then=[Put("result", "1")], timeout=0)
+    job.lease.abandon()
+    job.complete(then=[Put("result", "1")])
+    assert [(item.key, item.version) for item in keys.scan()] == [("result", 1)]
+
+
 @pytest.mark.parametrize(("finished", "error"), [(False, JobLost), (True, OutcomeUnknown)])
 def test_a_completion_without_a_response_takes_no_credit_for_another_worker(
     keys, proxy, remote, queue, finished, error

@@ -78,7 +78,9 @@ class AsyncJob(AsyncHolder[V]):
             OutcomeUnknown: the job was either completed with its operations, or returns to the queue without them.
         """
         self._completing = True
-        self.check()
+        # If an earlier call may have completed the job, only the server knows whether `JobLost` is true.
+        if not self._unanswered:
+            self.check()
         receipt = f"done/{self.id}/{self.lease.id:x}"
         request = self._ending(Delete(f"jobs/{self.id}"), Put(receipt, b"", lease=self.lease.id))
         request.success.extend(Txn(then=then).request(self._scope).success)
@@ -98,6 +100,7 @@ class AsyncJob(AsyncHolder[V]):
                 if unfinished or not self._unanswered:
                     raise lost
                 raise OutcomeUnknown(lost.code, f"job {self.id} was completed, but perhaps by another worker")
+        self._unanswered = False
         with contextlib.suppress(ClientError):
             await super().release()
 
