@@ -30,7 +30,8 @@ from raftkv.client.scope import Scope
 from raftkv.testing import until
 from tests.support.etcd_programs import etcd_cluster
 from tests.support.interceptor import Interceptor
-from tests.support.processes import CALL_SECONDS, cluster
+from tests.support.processes import CALL_SECONDS, cluster, free_ports
+from tests.support.servers import serve
 
 
 def test_is_complete_at_once_and_follows_only_its_prefix(keys):
@@ -175,6 +176,18 @@ def test_raises_once_the_server_refuses_its_watch(connect, kind, tmp_path):
             with pytest.raises(Closed, match="permission denied") as raised:
                 mirror.wait_changed(CALL_SECONDS)
             assert isinstance(raised.value.__cause__, errors.PermissionDenied)
+
+
+@pytest.mark.parametrize("asks", [False, True])
+def test_ends_if_the_store_goes_back_to_an_older_revision(connect, kind, tmp_path, asks):
+    ports = free_ports(2)
+    with serve(kind, tmp_path / "old", ports) as endpoint:
+        client = connect(endpoint)
+        client.put("a", "1")
+        mirror = client.mirror()
+        mirror.catch_up()
+    with serve(kind, tmp_path / "new", ports), pytest.raises(Closed, match="went back"):
+        mirror.catch_up() if asks else mirror.wait_changed(CALL_SECONDS)
 
 
 def test_background_work_ends_with_the_last_reference(keys):

@@ -87,6 +87,11 @@ class AsyncWatch(Generic[V]):
         """Why events are delayed, while the client searches for a member that works; otherwise None."""
         return copy.copy(self._stream.delay)
 
+    @property
+    def creations(self) -> int:
+        """Number of times that a server has created the watch. It increases whenever the watch is resumed."""
+        return self._watcher.creations
+
     async def next(self, timeout: float | None = None) -> Event[V]:
         """Return the next event. Wait up to `timeout` seconds for it; None: no limit.
 

@@ -38,10 +38,26 @@ class _Copier(Keeper, Generic[V]):
         """The failure of the last step."""
         self._overdue = 0
         """A revision that the watch has not reached in time."""
+        self._compared: object = None
+        """The watch and its `creations` when the view was last compared with the revision of the store."""
 
     def load(self, timeout: float | None) -> None:
         """Read all keys."""
         self.view = self.view.after(self.follower.read(timeout))
+
+    def store_revision(self, timeout: float | None) -> int:
+        """Return the current revision of the store.
+
+        Raises:
+            Closed: it is older than the view. The watch would wait for its next revision, and miss all earlier changes.
+        """
+        seen = self.view.revision
+        # Any linearizable read returns the current revision. This one is permitted wherever the mirror is.
+        revision = (self.keys.range(b"\0", timeout=timeout)).revision
+        if revision < seen:
+            self.stop(f"the store went back from revision {seen} to {revision}, as it does when a backup is restored")
+        self.check()
+        return revision
 
     def reach(self, revision: int, deadline: Deadline) -> bool:
         """Wait until the view has a revision that the cluster has reached. Return whether it has."""
@@ -61,6 +77,9 @@ class _Copier(Keeper, Generic[V]):
 
     def _step(self) -> None:
         try:
+            if (watch := self.follower.watch) is not None and (created := (watch, watch.creations)) != self._compared:
+                self.store_revision(None)
+                self._compared = created
             if self._overdue > self.view.revision:
                 self.load(None)
             elif (update := self.follower.next(Deadline(CHECK_SECONDS), self.session.timeout)) is not None:
@@ -85,7 +104,8 @@ class Mirror(Mapping[str, V]):
     the same revision: `dict(mirror)` is one lookup for each key. Values are shared, and must not be modified.
 
     During an outage the mirror keeps its last contents, and `problem` says so. It ends with `close`, at the end of
-    a `with` block, with its client, or if the server refuses its watch. From then on, every use raises `Closed`.
+    a `with` block, with its client, if the server refuses its watch, or if the store goes back to an older
+    revision. From then on, every use raises `Closed`.
     """
 
     def __init__(self, copier: _Copier[V]) -> None:
@@ -187,10 +207,9 @@ class Mirror(Mapping[str, V]):
         copier = self._copier
         copier.check()
         deadline = copier.session.deadline(timeout)
-        # Any linearizable read returns the current revision. This one is permitted wherever the mirror is.
-        current = copier.session.repeat(lambda limit: copier.keys.range(b"\0", timeout=limit), deadline)
-        if not copier.reach(current.revision, deadline):
-            raise deadline.error(f"{copier.name} did not reach revision {current.revision}")
+        revision = copier.session.repeat(copier.store_revision, deadline)
+        if not copier.reach(revision, deadline):
+            raise deadline.error(f"{copier.name} did not reach revision {revision}")
 
     def close(self) -> None:
         """End the mirror. This also ends the waits of other threads."""

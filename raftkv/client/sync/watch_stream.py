@@ -53,14 +53,19 @@ class Watcher:
     def __init__(self, request: WatchCreateRequest) -> None:
         self.place = ResumePoint(request)
         self.changed = Signal()
-        self.created = False
-        """Whether any server has created the watcher."""
+        self.creations = 0
+        """Number of times that a server has created the watcher."""
         self.paused = False
         self.error: ClientError | None = None
         """What ended the watcher after the responses in the buffer."""
         self.buffer: deque[tuple[WatchResponse, int]] = deque()
         """Each response, and the bytes that had been received before it."""
         self._received_bytes = 0
+
+    @property
+    def created(self) -> bool:
+        """Whether any server has created the watcher."""
+        return self.creations > 0
 
     def append(self, response: WatchResponse) -> None:
         """Buffer a response, and set `paused` if it fills the buffer."""
@@ -77,7 +82,7 @@ class Watcher:
 
     def confirm(self) -> None:
         """Record that a server has created the watcher."""
-        self.created = True
+        self.creations += 1
         self.changed.notify()
 
     def resume(self) -> None:
