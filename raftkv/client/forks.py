@@ -104,7 +104,7 @@ WRITES = Gate()
 READS = Gate()
 """Blocking calls that are sent again if a fork cancels them."""
 ASYNC = Gate()
-"""Calls and streams of `grpc.aio`. A fork cannot end them, because that needs their event loop to run."""
+"""Calls and streams of `grpc.aio`. They end only while their event loop runs, so not if that one forks."""
 
 
 class Session(Protocol):
@@ -112,6 +112,9 @@ class Session(Protocol):
 
     def is_behind(self) -> bool:
         """Return whether the shared streams have work that should not wait for new channels."""
+
+    def interrupt_streams(self) -> None:
+        """End the streams that closing the channels cannot end. They are opened again after the fork."""
 
     def detach_channels(self) -> list[Callable[[], None]]:
         """Stop using the current channels if that is possible, and return the functions that close them."""
@@ -184,6 +187,9 @@ class Process:
             return Inheritance.DAMAGED
         READS.close()
         ASYNC.close()
+        # If grpcio restarts its threads in the child, they often crash on a stream of `grpc.aio`.
+        for session in self._living():
+            session.interrupt_streams()
         _wait(lambda: not READS.threads() and ASYNC.threads() <= this_thread, GRACE_SECONDS)
         if not ASYNC.threads() <= this_thread or not self._close_channels():
             return Inheritance.DAMAGED

@@ -90,11 +90,9 @@ def test_a_child_works_beside_an_idle_channel_of_another_library(server: str, pr
     run(forks.foreign, server, prefix, count, quiet=False, seconds=800)
 
 
-def test_an_async_client_works_in_the_child_unless_it_was_busy(
-    server: str, prefix: str, monkeypatch: pytest.MonkeyPatch
+def test_an_async_client_works_in_the_child_unless_its_event_loop_forks_while_it_is_busy(
+    server: str, prefix: str
 ) -> None:
-    # As the guide advises. Otherwise grpcio restarts its threads in the child of a busy client, and they may crash.
-    monkeypatch.setenv("GRPC_ENABLE_FORK_SUPPORT", "0")
     run(forks.asynchronous, server, prefix, quiet=False)
 
 

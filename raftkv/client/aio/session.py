@@ -42,6 +42,10 @@ class AsyncSession:
         """Return whether the shared streams have work that should be finished before a fork."""
         return not self.connections.ended and (self.leases.is_behind() or self.watches.is_behind())
 
+    def interrupt_streams(self) -> None:
+        """End the streams that closing the channels cannot end."""
+        self.connections.interrupt_streams()
+
     def detach_channels(self) -> list[Callable[[], None]]:
         """Stop using the current channels before a fork, and return the functions that close them."""
         return self.connections.detach_channels()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import functools
 import sys
+import threading
 from collections.abc import AsyncGenerator, Callable
 from typing import Any, Generic
 
@@ -47,6 +48,8 @@ class Stream(Generic[Q, A]):
         deliver: Callable[["Stream[Q, A]", A | StatusError], None],
     ) -> None:
         self._channel = channel
+        self._thread = threading.get_ident()
+        self._interrupted = False
         self._call = channel.grpc.stream_stream(rpc.path)(None, metadata=metadata)
         self._requests: asyncio.Queue[bytes] = asyncio.Queue()
         self._writer = _keep(asyncio.create_task(self._write()))
@@ -62,6 +65,16 @@ class Stream(Generic[Q, A]):
         if self._call is not None and not self._channel.inherited:
             self._call.cancel()
             self._writer.cancel()
+
+    def interrupt(self) -> None:
+        """Cancel the stream because of a fork. Any thread may call this."""
+        self._interrupted = True
+        if threading.get_ident() == self._thread:
+            self.close()
+        else:
+            # RuntimeError: the event loop is closed.
+            with contextlib.suppress(RuntimeError):
+                self.reader.get_loop().call_soon_threadsafe(self.close)
 
     async def _write(self) -> None:
         # The reader reports the end of the stream.
@@ -82,7 +95,7 @@ class Stream(Generic[Q, A]):
             self.close()
             # `grpc.aio` runs while any of its objects exists.
             self._call = None
-            deliver(self, end)
+            deliver(self, closed_for_fork() if self._interrupted else end)
             if self.reader.cancelling():
                 # The event loop is ending. The next one would log an error if it received the end of this call.
                 await asyncio.sleep(_LINGER_SECONDS)
@@ -127,7 +140,7 @@ class Transport:
     def __init__(self) -> None:
         self._settings: dict[str, ChannelSettings] = {}
         self._channels: dict[str, _Channel] = {}
-        self._readers: set[asyncio.Task[None]] = set()
+        self._streams: set[Stream[Any, Any]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
 
@@ -211,8 +224,8 @@ class Transport:
         except BaseException:
             forks.ASYNC.calls.pop(call, None)
             raise
-        self._readers.add(stream.reader)
-        stream.reader.add_done_callback(self._readers.discard)
+        self._streams.add(stream)
+        stream.reader.add_done_callback(lambda _: self._streams.discard(stream))
         stream.reader.add_done_callback(lambda _: forks.ASYNC.calls.pop(call, None))
         return stream
 
@@ -221,8 +234,8 @@ class Transport:
         self._closed = True
         for channel in self._take_channels():
             await channel.close()
-        if self._readers and self._loop is asyncio.get_running_loop():
-            await asyncio.wait(self._readers)
+        if self._streams and self._loop is asyncio.get_running_loop():
+            await asyncio.wait([stream.reader for stream in self._streams])
 
     def abandon(self) -> None:
         """Close all channels without waiting. A finalizer may call this."""
@@ -235,6 +248,11 @@ class Transport:
                     spawn("raftkv-channel", lambda: forks.run_all(closing))
                 else:
                     self._loop.call_soon_threadsafe(lambda: _keep(asyncio.create_task(self.close())))
+
+    def interrupt_streams(self) -> None:
+        """Cancel the streams before a fork. Any thread may call this."""
+        for stream in tuple(self._streams):
+            stream.interrupt()
 
     def detach_channels(self) -> list[Callable[[], None]]:
         """Stop using the current channels before a fork, if all are idle. Return the functions that close them."""

@@ -62,6 +62,10 @@ class Connections:
         self.end(reason)
         self._transport.abandon()
 
+    def interrupt_streams(self) -> None:
+        """End the streams that closing the channels cannot end, before a fork."""
+        self._transport.interrupt_streams()
+
     def detach_channels(self) -> list[Callable[[], None]]:
         """Stop using the current channels before a fork, and return the functions that close them."""
         return self._transport.detach_channels()

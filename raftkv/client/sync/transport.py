@@ -270,6 +270,9 @@ class Transport:
         self._closed = True
         _close(self._take_channels(), 0)
 
+    def interrupt_streams(self) -> None:
+        """Do nothing: closing a channel ends its streams."""
+
     def detach_channels(self) -> list[Callable[[], None]]:
         """Stop using the current channels before a fork, and return the functions that close them."""
         return [channel.detach() for channel in self._take_channels()]

@@ -314,7 +314,7 @@ async def use_async(client: AsyncClient, prefix: str) -> None:
 
 
 def asynchronous(endpoint: str, prefix: str) -> None:
-    """An `AsyncClient` works in the child unless the parent has a stream or a call."""
+    """An `AsyncClient` works in the child unless its own event loop forks while it has a stream or a call."""
     unused, closed, idle, streaming = (AsyncClient(endpoint, timeout=PATIENCE) for _ in range(4))
 
     def child_uses(client: AsyncClient) -> int:
@@ -333,7 +333,12 @@ def asynchronous(endpoint: str, prefix: str) -> None:
     async def fork_with_streams() -> None:
         async with streaming.watch(prefix) as watch, streaming.lease(60) as lease:
             assert child_uses(streaming) == child_uses(unused) == REFUSED
-            assert in_child(lambda: use(Client(endpoint, timeout=PATIENCE), prefix)) == REFUSED
+            assert in_child(lambda: use(Client(endpoint, timeout=PATIENCE), prefix)) == 0
+            # These children must not crash, although they do not use gRPC.
+            for _ in range(8):
+                assert await streaming.put(prefix, "") == (await watch.next(PATIENCE)).revision
+                assert in_child(lambda: time.sleep(0.2)) == 0
+            assert await asyncio.to_thread(child_uses, unused) == 0
 
             def inherited() -> None:
                 with raises(LeaseLost, PARENT):
