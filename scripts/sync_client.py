@@ -19,8 +19,7 @@ REPLACEMENTS = {
     r"an `async with`": "a `with`",
     r"\b(async|await) ": "",
     r"AsyncGenerator\[(.+), None\]": r"Generator[\1, None, None]",
-    r"Awaitable\[(\w+)\]": r"\1",
-    r"\bAwaitable, ": "",
+    r"(?:Awaitable\[|Coroutine\[Any, Any, )(\w+)\]": r"\1",
     r"\bAsync(?=[A-Z])|(?<=\bStop)Async|\basync(?=contextmanager)|(?<=\benter_)async_": "",
     r"\b(__)?a(enter__|exit__|iter__|next__|next\b|close\b|closing\b)": r"\1\2",
     r"\btask(s?)\b": r"thread\1",
@@ -35,7 +34,8 @@ def twin(source: Path) -> str:
     for pattern, replacement in REPLACEMENTS.items():
         text = re.sub(pattern, replacement, text)
     text = f"{MARK}aio/{source.name}. Do not edit.\n{text}"
-    for command in (["check", "--quiet", "--select", "I,C416,UP028,UP034", "--fix-only", "--unsafe-fixes"], ["format"]):
+    fix = ["check", "--quiet", "--select", "I,F401,C416,UP028,UP034", "--fix-only", "--unsafe-fixes"]
+    for command in (fix, ["format"]):
         ruff = [sys.executable, "-m", "ruff", *command, "--stdin-filename", str(CLIENT / "sync" / source.name)]
         text = subprocess.run(ruff, input=text, stdout=subprocess.PIPE, encoding="utf-8", check=True).stdout
     return text

@@ -1,8 +1,10 @@
 """Mistakes that come from the habits of other clients raise immediately, and change nothing."""
 
+import asyncio
+
 import pytest
 
-from raftkv.client import Closed, Delete, Key, Put, Refused, codecs
+from raftkv.client import AsyncClient, Closed, Delete, Key, Put, Refused, codecs
 from tests.support.processes import CALL_SECONDS
 
 
@@ -64,3 +66,17 @@ def test_a_lock_or_an_election_does_not_wait_for_data_under_its_name(keys):
     with pytest.raises(Refused, match="blocked by the key 'reports/1'"):
         next(keys.election("reports").terms("me", timeout=CALL_SECONDS))
     assert list(keys.keys()) == ["reports/1"]
+
+
+@pytest.mark.parametrize("forgotten", [lambda job: job.complete(then=[Put("result", "1")]), lambda job: job.release()])
+def test_a_forgotten_await_does_not_lose_a_job(live, prefix, forgotten):
+    async def work():
+        async with AsyncClient(live, timeout=CALL_SECONDS) as client:
+            queue = client.namespace(prefix).queue("q")
+            await queue.put("a")
+            async with queue.claim() as job:
+                forgotten(job).close()
+            async with queue.claim(timeout=0) as again:
+                assert again.attempt == 2
+
+    asyncio.run(work())

@@ -1,9 +1,9 @@
 """One claim of a job. `raftkv.client.aio.queue` describes the keys."""
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Coroutine, Iterable
 from functools import cached_property
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from raftkv.client import codecs, rpcs
 from raftkv.client.aio.holder import AsyncHolder
@@ -48,15 +48,15 @@ class AsyncJob(AsyncHolder[V]):
         self.token = self.revision = self._seen = token
         self._queue = Scope(scope.key(queue), codecs.BYTES)
         self._stored = job.value
-        self._completing = False
-        """Whether `complete` was called. If it failed, the job must not be completed without its results."""
+        self._decided = False
+        """Whether `complete` or `release` was called. Even if that failed or never ran, the block must not complete."""
         self._unanswered = False
         """Whether a request to complete the job got no response."""
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Complete the job as `complete` does, unless the block has raised an exception or ended the claim."""
         try:
-            if kind is None and not self._completing and not self._released:
+            if kind is None and not self._decided:
                 await self.complete()
         finally:
             with contextlib.suppress(ClientError):
@@ -67,7 +67,7 @@ class AsyncJob(AsyncHolder[V]):
         """The value of the job. It is decoded here, so that a worker can catch a `DecodeError` and discard the job."""
         return self._scope.decode(self.id, self._stored)
 
-    async def complete(self, *, then: Iterable[Operation] = (), timeout: float | None = None) -> None:
+    def complete(self, *, then: Iterable[Operation] = (), timeout: float | None = None) -> Coroutine[Any, Any, None]:
         """Remove the job from the queue, and run the operations of `then` in the same transaction: at most once.
 
         The operations use the namespace of the queue. A request without a response is repeated for up to `timeout`
@@ -77,7 +77,15 @@ class AsyncJob(AsyncHolder[V]):
             JobLost: the claim has ended, and nothing was changed. Another worker may have the job.
             OutcomeUnknown: the job was either completed with its operations, or returns to the queue without them.
         """
-        self._completing = True
+        self._decided = True
+        return self._complete(then, timeout)
+
+    def release(self, *, timeout: float | None = None) -> Coroutine[Any, Any, None]:
+        """Return the job to its place in the queue. If this raises an error, it returns when the lease expires."""
+        self._decided = True
+        return self._release(timeout)
+
+    async def _complete(self, then: Iterable[Operation], timeout: float | None) -> None:
         # If an earlier call may have completed the job, only the server knows whether `JobLost` is true.
         if not self._unanswered:
             self.check()
@@ -104,8 +112,7 @@ class AsyncJob(AsyncHolder[V]):
         with contextlib.suppress(ClientError):
             await super().release()
 
-    async def release(self, *, timeout: float | None = None) -> None:
-        """Return the job to its place in the queue. If this raises an error, it returns when the lease expires."""
+    async def _release(self, timeout: float | None) -> None:
         try:
             if not self.lost:
                 # Revoking the lease would suffice, but the next worker would have to search for the job.

@@ -49,15 +49,15 @@ class Job(Holder[V]):
         self.token = self.revision = self._seen = token
         self._queue = Scope(scope.key(queue), codecs.BYTES)
         self._stored = job.value
-        self._completing = False
-        """Whether `complete` was called. If it failed, the job must not be completed without its results."""
+        self._decided = False
+        """Whether `complete` or `release` was called. Even if that failed or never ran, the block must not complete."""
         self._unanswered = False
         """Whether a request to complete the job got no response."""
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Complete the job as `complete` does, unless the block has raised an exception or ended the claim."""
         try:
-            if kind is None and not self._completing and not self._released:
+            if kind is None and not self._decided:
                 self.complete()
         finally:
             with contextlib.suppress(ClientError):
@@ -78,7 +78,15 @@ class Job(Holder[V]):
             JobLost: the claim has ended, and nothing was changed. Another worker may have the job.
             OutcomeUnknown: the job was either completed with its operations, or returns to the queue without them.
         """
-        self._completing = True
+        self._decided = True
+        return self._complete(then, timeout)
+
+    def release(self, *, timeout: float | None = None) -> None:
+        """Return the job to its place in the queue. If this raises an error, it returns when the lease expires."""
+        self._decided = True
+        return self._release(timeout)
+
+    def _complete(self, then: Iterable[Operation], timeout: float | None) -> None:
         # If an earlier call may have completed the job, only the server knows whether `JobLost` is true.
         if not self._unanswered:
             self.check()
@@ -103,8 +111,7 @@ class Job(Holder[V]):
         with contextlib.suppress(ClientError):
             super().release()
 
-    def release(self, *, timeout: float | None = None) -> None:
-        """Return the job to its place in the queue. If this raises an error, it returns when the lease expires."""
+    def _release(self, timeout: float | None) -> None:
         try:
             if not self.lost:
                 # Revoking the lease would suffice, but the next worker would have to search for the job.
