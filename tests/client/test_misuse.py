@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftkv.client import AsyncClient, Closed, Delete, Key, Put, Refused, codecs
+from raftkv.client import AsyncClient, Client, Closed, Delete, Key, Put, Refused, codecs
 from tests.support.processes import CALL_SECONDS
 
 
@@ -80,3 +80,14 @@ def test_a_forgotten_await_does_not_lose_a_job(live, prefix, forgotten):
                 assert again.attempt == 2
 
     asyncio.run(work())
+
+
+def test_a_nested_block_of_a_lock_does_not_wait_for_itself(live, prefix):
+    with Client(live, timeout=CALL_SECONDS) as client:
+        with client.lock(prefix + "a"), client.lock(prefix + "b"):
+            with pytest.raises(TimeoutError), client.lock(prefix + "a", timeout=0):
+                pass
+            with pytest.raises(RuntimeError, match="not reentrant"), client.namespace(prefix).lock("a"):
+                pass
+        with client.lock(prefix + "a"):
+            pass

@@ -10,6 +10,7 @@ from raftkv.client import rpcs
 from raftkv.client.aio.follower import AsyncFollower
 from raftkv.client.aio.holder import AsyncHolder, oldest
 from raftkv.client.aio.keyspace import AsyncKeyspace
+from raftkv.client.aio.lease import valid_ttl
 from raftkv.client.aio.runtime import opens, sleep
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.candidates import Candidates
@@ -49,7 +50,7 @@ class AsyncElection(Generic[V]):
         self._session = session
         self._scope = scope
         self._name = name
-        self._ttl = ttl
+        self._ttl = valid_ttl(ttl)
 
     @opens
     async def campaign(self, value: V | str, *, timeout: float | None = None) -> AsyncTerm[V]:

@@ -1,8 +1,10 @@
 """Distributed locks, compatible with `etcdctl lock` and the Go client."""
 
+import weakref
 from typing import Any
 
 from raftkv.client.aio.holder import AsyncHolder
+from raftkv.client.aio.lease import valid_ttl
 from raftkv.client.aio.runtime import current_owner, opens
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.deadline import Deadline
@@ -28,7 +30,8 @@ class AsyncLock:
         self._session = session
         self._scope = scope
         self._name = name
-        self._ttl = ttl
+        self._stored_name = scope.key(name)
+        self._ttl = valid_ttl(ttl)
         self._timeout = timeout
         self._blocks: dict[object, AsyncHeldLock] = {}
         """The acquisition of each task that is inside a block."""
@@ -53,7 +56,14 @@ class AsyncLock:
         owner = current_owner()
         # A child process may have inherited the entry, which then counts as lost.
         if owner in self._blocks and self._blocks[owner].lease.loss != INHERITED:
-            raise RuntimeError(f"lock {self._name!r} is not reentrant, and this task holds it already")
+            raise self._reentered()
+        # `client.lock(name)` returns a new object each time. With a timeout, that one may wait for the first.
+        entered = self._session.locks.setdefault(owner, weakref.WeakValueDictionary())
+        outer = entered.get(self._stored_name, self)._blocks.get(owner)
+        if outer is None or outer.lost:
+            entered[self._stored_name] = self
+        elif self._timeout is None:
+            raise self._reentered()
         held = self._blocks[owner] = await self._acquire(self._timeout)
         return held
 
@@ -72,6 +82,9 @@ class AsyncLock:
             if (held := held or self._blocks.pop(current_owner(), None)) is not None:
                 held.lease.abandon()
             raise
+
+    def _reentered(self) -> RuntimeError:
+        return RuntimeError(f"lock {self._name!r} is not reentrant, and this task holds it already")
 
     def _leave(self) -> AsyncHeldLock:
         owner = current_owner()

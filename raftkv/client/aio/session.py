@@ -1,8 +1,8 @@
 """What a client shares with its namespaces, watches, leases and locks."""
 
 import weakref
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, MutableMapping
+from typing import Any, TypeVar
 
 from raftkv.client import forks
 from raftkv.client.aio.connections import AsyncConnections
@@ -27,6 +27,8 @@ class AsyncSession:
         self.timeout = settings.timeout
         self.held: set[object] = set()
         """Locks that were acquired outside a `with` block. They stay held even if the program drops them."""
+        self.locks: MutableMapping[object, MutableMapping[bytes, Any]] = weakref.WeakKeyDictionary()
+        """The lock objects that each task has entered, by their stored names."""
         self._closed = False
         self._connect(settings)
         forks.PROCESS.add(self)

@@ -18,6 +18,7 @@ from raftkv.client.scope import AnyKey, Scope, key_bytes
 from raftkv.client.sync.follower import Follower
 from raftkv.client.sync.holder import Holder, oldest
 from raftkv.client.sync.keyspace import Keyspace
+from raftkv.client.sync.lease import valid_ttl
 from raftkv.client.sync.runtime import sleep
 from raftkv.client.sync.session import Session
 
@@ -50,7 +51,7 @@ class Election(Generic[V]):
         self._session = session
         self._scope = scope
         self._name = name
-        self._ttl = ttl
+        self._ttl = valid_ttl(ttl)
 
     def campaign(self, value: V | str, *, timeout: float | None = None) -> Term[V]:
         """Become a candidate with `value`, and wait up to `timeout` seconds to be elected; None: no limit.

@@ -2,8 +2,8 @@
 """What a client shares with its namespaces, watches, leases and locks."""
 
 import weakref
-from collections.abc import Callable
-from typing import TypeVar
+from collections.abc import Callable, MutableMapping
+from typing import Any, TypeVar
 
 from raftkv.client import forks
 from raftkv.client.deadline import Deadline
@@ -28,6 +28,8 @@ class Session:
         self.timeout = settings.timeout
         self.held: set[object] = set()
         """Locks that were acquired outside a `with` block. They stay held even if the program drops them."""
+        self.locks: MutableMapping[object, MutableMapping[bytes, Any]] = weakref.WeakKeyDictionary()
+        """The lock objects that each thread has entered, by their stored names."""
         self._closed = False
         self._connect(settings)
         forks.PROCESS.add(self)
