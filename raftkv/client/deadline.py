@@ -11,10 +11,13 @@ class Deadline:
     """The moment `timeout` seconds from now; None: never.
 
     Raises:
+        TypeError: the timeout is not a number.
         ValueError: the timeout is negative.
     """
 
     def __init__(self, timeout: float | None) -> None:
+        if not isinstance(timeout, int | float | None):
+            raise TypeError(f"timeout must be None or a number of seconds, not {timeout!r}")
         if timeout is not None and not timeout >= 0:
             raise ValueError(f"timeout must be None or at least 0 seconds, not {timeout}")
         self._timeout = timeout

@@ -1,6 +1,7 @@
 """Mistakes that come from the habits of other clients raise immediately, and change nothing."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
@@ -50,13 +51,14 @@ def test_a_mirror_does_not_deny_a_key_that_is_given_as_bytes(keys):
         _ = b"a" in mirror
 
 
-def test_a_watch_cannot_be_used_after_its_block(keys):
-    with keys.watch("k") as watch:
+def test_a_watch_or_a_mirror_cannot_be_used_after_its_block(keys):
+    with keys.watch("k") as watch, keys.mirror() as mirror:
         pass
     with pytest.raises(Closed):
         aiter(watch.wrapped) if hasattr(watch, "wrapped") else iter(watch)
-    with pytest.raises(Closed), watch:
-        pass
+    for ended in (watch, mirror):
+        with pytest.raises(Closed), ended:
+            pass
 
 
 def test_a_lock_or_an_election_does_not_wait_for_data_under_its_name(keys):
@@ -91,3 +93,11 @@ def test_a_nested_block_of_a_lock_does_not_wait_for_itself(live, prefix):
                 pass
         with client.lock(prefix + "a"):
             pass
+
+
+def test_a_wrong_ttl_or_timeout_is_named(keys):
+    for recipe in (keys.lock, keys.election):
+        with pytest.raises(ValueError, match="ttl must be"):
+            recipe("a", ttl=0.5)
+    with pytest.raises(TypeError, match="number of seconds"):
+        keys.queue("q").claim(timeout=timedelta(seconds=1))

@@ -124,6 +124,7 @@ class AsyncMirror(Mapping[str, V]):
         )
 
     async def __aenter__(self) -> Self:
+        self._copier.check()
         return self
 
     async def __aexit__(self, *_: object) -> None:

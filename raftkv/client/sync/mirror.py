@@ -125,6 +125,7 @@ class Mirror(Mapping[str, V]):
         )
 
     def __enter__(self) -> Self:
+        self._copier.check()
         return self
 
     def __exit__(self, *_: object) -> None:
