@@ -54,6 +54,10 @@ def test_inherited_handles_raise_in_the_child_and_go_on_in_the_parent(live: str,
     assert run(forks.handles, live, prefix, first=first) == "the parent goes on\n"
 
 
+def test_a_watch_stays_with_the_thread_that_is_reading_it(server: str, prefix: str) -> None:
+    run(forks.reading, server, prefix)
+
+
 def test_a_child_does_not_renew_an_inherited_lease(server: str, prefix: str, first: str) -> None:
     run(forks.orphan, server, prefix, first=first)
 

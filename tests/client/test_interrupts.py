@@ -28,6 +28,10 @@ def test_an_exception_anywhere_in_a_call_arrives_and_blocks_no_other_thread(live
     run(interrupts.in_grpc, live, prefix)
 
 
+def test_an_interrupted_reader_of_a_watch_loses_no_event(live: str, prefix: str) -> None:
+    run(interrupts.in_watch, live, prefix)
+
+
 def test_nothing_stays_held_after_a_cancellation_at_any_await(live: str, prefix: str) -> None:
     run(interrupts.cancelled, live, prefix)
 

@@ -3,18 +3,20 @@
 import copy
 import weakref
 from collections import deque
+from collections.abc import Callable
 from typing import Generic, Self, TypeVar
 
 from raftkv.client.aio.runtime import current_owner
 from raftkv.client.aio.session import AsyncSession
 from raftkv.client.aio.watch_stream import Watcher
 from raftkv.client.deadline import Deadline
-from raftkv.client.errors import ClientError, Closed, Unavailable
+from raftkv.client.errors import ClientError, Closed, DecodeError, Unavailable
 from raftkv.client.results import Batch, Event, Header
 from raftkv.client.scope import Scope
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.status import Code
 
+T = TypeVar("T")
 V = TypeVar("V")
 
 
@@ -103,21 +105,14 @@ class AsyncWatch(Generic[V]):
             Closed: the watch or its client was closed.
             RuntimeError: another task is waiting for an event of this watch.
         """
-        deadline = Deadline(timeout)
-        await self._fill(deadline)
-        while not self._events:
-            await self._fill(deadline)
-        return self._scope.event(self._events.popleft())
+        return await self._read(self._take_event, Deadline(timeout), progress=False)
 
     async def next_batch(self, timeout: float | None = None) -> Batch[V]:
         """Return the events of the next whole revisions, or a report of progress.
 
         The timeout and the errors are those of `next`. After a `DecodeError`, the events of the batch are still unread.
         """
-        await self._fill(Deadline(timeout))
-        events = [self._scope.event(event) for event in self._events]
-        self._events.clear()
-        return Batch(events, events[-1].revision if events else self._header.revision, Header.of(self._header))
+        return await self._read(self._take_batch, Deadline(timeout), progress=True)
 
     async def wait(self, timeout: float | None = None) -> bool:
         """Wait up to `timeout` seconds until `next_batch` would not have to wait. Return whether that is the case.
@@ -153,19 +148,44 @@ class AsyncWatch(Generic[V]):
     def _has_ended(self) -> bool:
         return bool(self._watcher.error or self._stream.connections.ended) or not self._cancel.alive
 
-    async def _fill(self, deadline: Deadline) -> None:
-        """Take the next response from the buffer, unless events of the previous one are unread."""
-        if self._reader not in (None, reader := current_owner()):
+    async def _read(self, take: Callable[[], T], deadline: Deadline, *, progress: bool) -> T:
+        """Wait for unread events, or with `progress` for any response, and return the result of `take`.
+
+        A signal handler can raise an exception after any call. So events are removed last, and without a call.
+        """
+        # A child process inherits the reader, but not its thread.
+        self._check()
+        reader = current_owner()
+        if self._reader not in (None, reader):
             raise RuntimeError("another task is reading this watch: give each reader a watch of its own")
         try:
             self._reader = reader
-            if not await self.wait(deadline.remaining):
-                raise deadline.error("the watch had no event")
-            if not self._events:
-                response, _ = self._watcher.buffer.popleft()
+            while not self._events:
+                if not await self.wait(deadline.remaining):
+                    raise deadline.error("the watch had no event")
+                response, _ = self._watcher.buffer[0]
                 self._header, self._events = response.header, deque(response.events)
+                del self._watcher.buffer[0]
+                if progress:
+                    break
+            return take()
         finally:
             self._reader = None
+
+    def _take_event(self) -> Event[V]:
+        try:
+            event = self._scope.event(self._events[0])
+        except DecodeError:
+            del self._events[0]
+            raise
+        del self._events[0]
+        return event
+
+    def _take_batch(self) -> Batch[V]:
+        events = [self._scope.event(event) for event in self._events]
+        batch = Batch(events, events[-1].revision if events else self._header.revision, Header.of(self._header))
+        self._events = deque()
+        return batch
 
     def _check(self) -> None:
         if not self._cancel.alive:

@@ -130,6 +130,24 @@ def handles(endpoint: str, prefix: str) -> None:
         client.close()
 
 
+def reading(endpoint: str, prefix: str) -> None:
+    """Another thread waits for an event during the fork."""
+    client = Client(endpoint, timeout=PATIENCE)
+    watch, revisions = client.watch(prefix), []
+    reader = threading.Thread(target=lambda: revisions.append(watch.next(PATIENCE).revision), daemon=True)
+    reader.start()
+    eventually(lambda: watch._reader is reader, lambda: "the reader does not wait")
+
+    def inherited() -> None:
+        with raises(Closed, PARENT):
+            watch.next()
+
+    assert in_child(inherited) == 0
+    revision = client.put(prefix, "")
+    reader.join()
+    assert revisions == [revision]
+
+
 def orphan(endpoint: str, prefix: str) -> None:
     """The lease of a parent that has given it up expires, although a child lives in its block."""
     client = Client(endpoint, timeout=PATIENCE)

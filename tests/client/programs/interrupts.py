@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Generator
 from types import FrameType
 from typing import Any
 
-from raftkv.client import AsyncClient, Client, rpcs
+from raftkv.client import AsyncClient, Client, Put, rpcs
 from tests.client.programs import PATIENCE, eventually
 from tests.client.programs.forks import in_child, use
 
@@ -25,6 +25,23 @@ def _works_in_another_thread(client: Client, prefix: str) -> None:
     thread.start()
     thread.join(PATIENCE)
     assert not thread.is_alive()
+
+
+def in_watch(endpoint: str, prefix: str) -> None:
+    """Interrupt the reader of a watch again and again. It still gets every event once."""
+    keys = Client(endpoint, timeout=PATIENCE).namespace(prefix)
+    names, watch = [str(number) for number in range(3000)], keys.watch(prefix="")
+    for first in range(0, len(names), 100):
+        keys.txn(then=[Put(name, "") for name in names[first : first + 100]])
+    events: list[Any] = []
+    signal.signal(signal.SIGALRM, signal.default_int_handler)
+    deadline = time.monotonic() + PATIENCE
+    while len(events) < len(names) and time.monotonic() < deadline:
+        with contextlib.suppress(KeyboardInterrupt):
+            signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-4, 1e-3))
+            events.extend(itertools.islice(watch, len(names) - len(events)))
+            signal.setitimer(signal.ITIMER_REAL, 0)
+    assert [event.key for event in events] == names
 
 
 def at_random(endpoint: str, prefix: str, count: int) -> None:
