@@ -240,6 +240,10 @@ def test_a_client_cannot_be_copied() -> None:
         for duplicate in (copy.copy, copy.deepcopy, pickle.dumps):
             with pytest.raises(TypeError, match="create one in each process"):
                 duplicate(client)
+        # `multiprocessing` pickles the arguments of a process that it spawns.
+        for handle in (client.namespace("a"), client.lock("a"), client.admin):
+            with pytest.raises(TypeError, match="create one in each process"):
+                pickle.dumps(handle)
 
 
 def test_threads_share_a_client(live: str, prefix: str) -> None:

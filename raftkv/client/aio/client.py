@@ -70,7 +70,7 @@ class AsyncClient(AsyncNamespace[bytes]):
         return f"{type(self).__name__}({','.join(self.endpoints)!r})"
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a client cannot be pickled or copied: create one in each process")
+        self._session.__reduce__()
 
     async def __aenter__(self) -> Self:
         return self

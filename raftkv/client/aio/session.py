@@ -2,7 +2,7 @@
 
 import weakref
 from collections.abc import Awaitable, Callable, MutableMapping
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from raftkv.client import forks
 from raftkv.client.aio.connections import AsyncConnections
@@ -32,6 +32,9 @@ class AsyncSession:
         self._closed = False
         self._connect(settings)
         forks.PROCESS.add(self)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a client and its handles cannot be pickled or copied: create one in each process")
 
     def _connect(self, settings: Settings) -> None:
         self.connections = AsyncConnections(settings)

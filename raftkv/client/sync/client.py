@@ -71,7 +71,7 @@ class Client(Namespace[bytes]):
         return f"{type(self).__name__}({','.join(self.endpoints)!r})"
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a client cannot be pickled or copied: create one in each process")
+        self._session.__reduce__()
 
     def __enter__(self) -> Self:
         return self

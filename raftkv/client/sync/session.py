@@ -3,7 +3,7 @@
 
 import weakref
 from collections.abc import Callable, MutableMapping
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from raftkv.client import forks
 from raftkv.client.deadline import Deadline
@@ -33,6 +33,9 @@ class Session:
         self._closed = False
         self._connect(settings)
         forks.PROCESS.add(self)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a client and its handles cannot be pickled or copied: create one in each process")
 
     def _connect(self, settings: Settings) -> None:
         self.connections = Connections(settings)
