@@ -74,6 +74,7 @@ def configure(
         raise TypeError(f'tls must be a ClientTls, such as ClientTls(ca="ca.pem"), not {tls!r}')
     if tls is not None:
         tls.read()
+        tls = tls.absolute()
     return Settings(
         tuple(targets(endpoints, tls=tls is not None)),
         positive_seconds("timeout", timeout),

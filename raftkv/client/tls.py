@@ -4,8 +4,9 @@ import contextlib
 import os
 import socket
 import ssl
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Self
 
 File = str | os.PathLike[str]
 
@@ -37,6 +38,11 @@ class ClientTls:
     """Name expected in the servers' certificates, instead of the host of the endpoint."""
     verify: bool = True
     """False: accept any certificate. An attacker on the network can then read and change everything."""
+
+    def absolute(self) -> Self:
+        """Return these settings with absolute paths, which stay valid if the program changes its directory."""
+        ca, certificate, key = (path and Path(path).absolute() for path in (self.ca, self.certificate, self.key))
+        return replace(self, ca=ca, certificate=certificate, key=key)
 
     def read(self) -> Credentials:
         """Read the files.

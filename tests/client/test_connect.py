@@ -1,6 +1,7 @@
 """The environment, TLS, and the causes that connection errors name."""
 
 import os
+import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -53,6 +54,30 @@ def test_an_error_names_what_is_wrong_with_tls(connect: Connect, secured: Secure
     for cause, call in calls.items():
         with pytest.raises(NotConnected, match=cause):
             call.result()
+
+
+def test_tls_from_the_environment_survives_a_change_of_directory(
+    connect: Connect, secured: Secured, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    endpoint, tls, _ = secured
+    monkeypatch.chdir(tls.ca.parent)
+    monkeypatch.setenv("RAFTCTL_ENDPOINTS", endpoint)
+    for name, path in (("CACERT", tls.ca), ("CERT", tls.certificate), ("KEY", tls.key)):
+        monkeypatch.setenv(f"ETCDCTL_{name}", path.name)
+    client = connect()
+    monkeypatch.chdir(tmp_path)
+    assert client.put("k", "v")
+
+
+def test_tls_files_are_read_again_after_a_failure(connect: Connect, secured: Secured, tmp_path: Path) -> None:
+    endpoint, tls, _ = secured
+    old = Authority(tmp_path).client_tls("client")
+    client = connect(endpoint, tls=old)
+    with pytest.raises(NotConnected):
+        client.put("k", "v", timeout=0.5)
+    for name in ("ca", "certificate", "key"):
+        shutil.copy(getattr(tls, name), getattr(old, name))
+    assert client.put("k", "v")
 
 
 def test_an_error_names_the_cause_for_each_endpoint(connect: Connect) -> None:
