@@ -10,7 +10,7 @@ import pytest
 
 from raftkv.client import Client, NotConnected, OutcomeUnknown, Unavailable
 from raftkv.testing import MemberGroup, until
-from tests.support.processes import cluster
+from tests.support.processes import CALL_SECONDS, cluster
 from tests.support.servers import serve_members
 
 Connect = Callable[..., Client]
@@ -35,10 +35,27 @@ def test_a_read_moves_on_from_a_frozen_member(connect: Connect, three: MemberGro
         frozen.signal(signal.SIGCONT)
 
 
-def test_no_write_is_applied_twice_or_denied_wrongly_during_a_graceful_stop(
-    connect: Connect, three: MemberGroup, kind: str, prefix: str
+def test_a_client_that_follows_the_members_leaves_the_only_one_it_was_given(
+    connect: Connect, three: MemberGroup, prefix: str
 ) -> None:
-    stopped, done = three.followers()[0], threading.Event()
+    given = three.followers()[0]
+    client = connect(given.endpoint, follow_members=True)
+    with client.watch(prefix) as watch:
+        until(lambda: set(client.endpoints) == {member.endpoint for member in three.members})
+        given.pause()
+        try:
+            assert client.get(prefix, timeout=12) is None
+            revision = client.put(prefix, "v")
+            assert watch.next(CALL_SECONDS).revision == revision
+        finally:
+            given.signal(signal.SIGCONT)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_no_write_is_applied_twice_or_denied_wrongly_during_a_graceful_stop(
+    connect: Connect, three: MemberGroup, kind: str, prefix: str, role: str
+) -> None:
+    stopped, done = three.leader() if role == "leader" else three.followers()[0], threading.Event()
     keys = connect([member.endpoint for member in (stopped, *three.others(stopped))]).namespace(prefix)
     acknowledged, unknown = [], []
 
