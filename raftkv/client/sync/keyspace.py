@@ -365,7 +365,7 @@ class Keyspace(Generic[V]):
     def _read(
         self, request: rpc_pb2.RangeRequest, revision: int, serializable: bool, timeout: float | None
     ) -> rpc_pb2.RangeResponse:
-        if revision or serializable:
+        if revision != 0 or serializable:
             request.revision, request.serializable = not_negative("revision", revision), serializable
         return self._session.connections.call(rpcs.range_rpc(request), request, timeout)
 
