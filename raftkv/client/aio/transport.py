@@ -66,7 +66,7 @@ class Stream(Generic[Q, A]):
             self._call.cancel()
             self._writer.cancel()
 
-    def interrupt(self) -> None:
+    def _interrupt(self) -> None:
         """Cancel the stream because of a fork. Any thread may call this."""
         self._interrupted = True
         if threading.get_ident() == self._thread:
@@ -252,7 +252,7 @@ class Transport:
     def interrupt_streams(self) -> None:
         """Cancel the streams before a fork. Any thread may call this."""
         for stream in tuple(self._streams):
-            stream.interrupt()
+            stream._interrupt()
 
     def detach_channels(self) -> list[Callable[[], None]]:
         """Stop using the current channels before a fork, if all are idle. Return the functions that close them."""
