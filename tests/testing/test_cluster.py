@@ -78,7 +78,7 @@ def test_overlapping_cuts_end_separately(network: str) -> None:
             assert_unavailable(a)
             write(cluster.leader())
             with a.client() as client:
-                until(lambda: client.range("key", serializable=True), "clients still reach the member")
+                until(lambda: client.range("key", serializable=True).revision, "clients still reach the member")
         write(a)
         with cluster.cut(a, CLIENTS):
             assert_unavailable(a)
