@@ -43,6 +43,11 @@ def was_not_sent(code: Code, message: str) -> bool:
     return code is Code.UNAVAILABLE and bool(message.startswith(_NO_CONNECTION) or re.search(_REFUSED_STREAM, message))
 
 
+def was_reset(message: str) -> bool:
+    """Return whether the other side reset one stream, rather than the connection."""
+    return "RST_STREAM" in message
+
+
 def is_broken(code: Code, message: str) -> bool:
     """Return whether a stream was reset or lost. grpcio reports that with several codes, which servers also use."""
     return code is not Code.DEADLINE_EXCEEDED and message.startswith(("Stream removed", "Received RST_STREAM"))

@@ -105,6 +105,8 @@ def test_the_workers_of_gunicorn_use_a_preloaded_client(server: str, prefix: str
     code = f"{GEVENT if patched else ''}\nfrom gunicorn.app.wsgiapp import run\nrun()"
     address = f"127.0.0.1:{free_ports(1)[0]}"
     options = f"--preload --workers 2 --max-requests 2 --timeout 0 --no-control-socket -k {worker} -b {address}"
+    # A worker that is still booting misses SIGTERM.
+    options += " --graceful-timeout 1"
     application = f"tests.client.programs.web:create({server!r}, {prefix!r})"
     workers = set()
 

@@ -115,7 +115,7 @@ def test_terms_and_observers_go_on_after_the_leader_is_killed(cluster: MemberGro
             assert term.wait_lost(CALL_SECONDS)
             following = waiting.result(CALL_SECONDS)
             with pytest.raises(LeadershipLost):
-                spaces[0].put("k", "", fence=term)
+                spaces[1 - number].put("k", "", fence=term)
             assert following.token > term.token
             term = following
             assert [next(observer).key for observer in observers] == [term.key] * 2

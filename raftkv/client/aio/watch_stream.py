@@ -15,7 +15,7 @@ import time
 from collections import deque
 from dataclasses import dataclass, field
 
-from raftkv.client import rpcs
+from raftkv.client import causes, rpcs
 from raftkv.client.aio.connections import AsyncConnections
 from raftkv.client.aio.runtime import Signal
 from raftkv.client.aio.shared_stream import BROKEN, AsyncSharedStream
@@ -366,9 +366,11 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
     def _failed(self, error: ClientError) -> None:
         # A proxy that refuses a request just resets the stream. If a new watcher causes that twice, it is to blame.
         unconfirmed = self._current.unconfirmed
-        if error.code in BROKEN and any(not registration.watcher.created for registration in unconfirmed):
+        reset = error.code in BROKEN or causes.was_reset(error.message)
+        if reset and any(not registration.watcher.created for registration in unconfirmed):
             if self._isolating and len(unconfirmed) == 1:
-                self._fail(unconfirmed[0].watcher, error)
+                refusal = Refused(error.code, f"the request for this watch ends the stream; is it too large? {error}")
+                self._fail(unconfirmed[0].watcher, refusal)
             self._isolating = True
         super()._failed(error)
 

@@ -16,7 +16,7 @@ import time
 from collections import deque
 from dataclasses import dataclass, field
 
-from raftkv.client import rpcs
+from raftkv.client import causes, rpcs
 from raftkv.client.errors import ClientError, Refused, Unavailable, is_transient, rejects_token
 from raftkv.client.resume import ResumePoint
 from raftkv.client.sync.connections import Connections
@@ -367,9 +367,11 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
     def _failed(self, error: ClientError) -> None:
         # A proxy that refuses a request just resets the stream. If a new watcher causes that twice, it is to blame.
         unconfirmed = self._current.unconfirmed
-        if error.code in BROKEN and any(not registration.watcher.created for registration in unconfirmed):
+        reset = error.code in BROKEN or causes.was_reset(error.message)
+        if reset and any(not registration.watcher.created for registration in unconfirmed):
             if self._isolating and len(unconfirmed) == 1:
-                self._fail(unconfirmed[0].watcher, error)
+                refusal = Refused(error.code, f"the request for this watch ends the stream; is it too large? {error}")
+                self._fail(unconfirmed[0].watcher, refusal)
             self._isolating = True
         super()._failed(error)
 
