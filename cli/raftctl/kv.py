@@ -18,7 +18,7 @@ from raftctl.progress import waiting
 from raftctl.ranges import Range, fetch
 from raftctl.session import MESSAGE_FORMATS, session
 from raftkv.client import Client
-from raftkv.client.rpcs import DELETE_RANGE, PUT, RANGE_STREAM, range_rpc
+from raftkv.client.rpcs import COMPACT, DELETE_RANGE, PUT, RANGE_STREAM, range_rpc
 from raftkv.pb import rpc_pb2
 from raftkv.prefix import prefix_end
 
@@ -296,5 +296,6 @@ def compaction(revision: str, *, physical: bool) -> None:
     except ValueError as error:
         raise Failure(f"REVISION: {error}") from error
     with session().client() as client, waiting(f"compacting to revision {number}"):
-        client.admin.compact(number, physical=physical)
+        # As in etcdctl, the server judges a negative revision.
+        client.call(COMPACT, rpc_pb2.CompactionRequest(revision=number, physical=physical))
     print(f"compacted revision {number}")
