@@ -23,14 +23,15 @@ settings.load_profile("repeat")
 def pytest_configure(config: pytest.Config) -> None:
     """Restore the default handling of signals, let Python cache bytecode, and run doctests only on plain Python.
 
-    Shells ignore SIGINT in background jobs, and nohup ignores SIGHUP. The commands under test would inherit this. Where
+    Background jobs ignore SIGINT and SIGQUIT, and nohup SIGHUP. The commands under test would inherit this. Where
     the environment forbids Python to cache bytecode, the thousand members and commands that the suite starts would
     spend a quarter of their processor time compiling the same modules again.
     """
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
-        signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    for number in (signal.SIGHUP, signal.SIGQUIT):
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, signal.SIG_DFL)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
     if COMPILED:
