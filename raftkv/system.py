@@ -77,6 +77,24 @@ def sync(fd: int) -> None:
         os.fsync(fd)
 
 
+def sync_name(path: "os.PathLike[str]") -> None:
+    """Make the name of a file that a user asked for durable, after it was created or renamed.
+
+    As in PostgreSQL, it is no error if the directory cannot be synced at all: Windows cannot open one, a user may lack
+    the permission to read it, and some network file systems refuse.
+    """
+    if sys.platform != "win32":
+        try:
+            fd = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
+            try:
+                sync(fd)
+            finally:
+                os.close(fd)
+        except OSError as error:
+            if error.errno not in (errno.EACCES, errno.EINVAL):
+                raise
+
+
 def sync_data(fd: int) -> None:
     """Make the contents and the size of an open file durable. Linux can omit other metadata, which is faster."""
     if sys.platform == "linux":
@@ -438,6 +456,25 @@ def register_at_fork(
     """Call functions around each fork, like `os.register_at_fork`. Do nothing on Windows, which has no fork."""
     if sys.platform != "win32":
         os.register_at_fork(before=before, after_in_parent=after_in_parent, after_in_child=after_in_child)
+
+
+def keep_for_ever(inherited: object) -> None:
+    """Never free an object, not even at exit. Its finalizer could close a connection that the parent process uses."""
+    import ctypes
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
+
+
+def thread_names() -> list[str] | None:
+    """Return the names that the system has for the threads of this process. None: unknown, except on Linux."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            names = []
+            for thread in os.listdir("/proc/self/task"):
+                with contextlib.suppress(OSError), open(f"/proc/self/task/{thread}/comm", "rb") as file:
+                    names.append(os.fsdecode(file.read().strip()))
+            return names
+    return None
 
 
 def mortal_prefix() -> list[str]:

@@ -11,8 +11,7 @@ from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import Json, NotAnObject, decode, identity
 from raftctl.kubernetes.schema import message_class
 from raftctl.kubernetes.yaml import load
-from raftkv.client import Client
-from raftkv.client.requests import TXN
+from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2
 
 ROOT = "/registry"
@@ -41,10 +40,9 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResp
     shown = _read(file)
     metadata = shown["metadata"]
     key = key or storage_key(shown)
-    found = client.range(raw(key)).kvs
-    if not found:
+    stored = client.get(raw(key))
+    if stored is None:
         raise Failure(f"{key} does not exist. If the object is stored elsewhere, name its key: raftctl put KEY -f FILE")
-    stored = found[0]
     try:
         if identity(shown) != identity(decode(stored.value)):
             raise Failure(f"{key} holds a different object than {file.name}")
@@ -54,19 +52,18 @@ def write_back(client: Client, file: BinaryIO, key: str = "") -> rpc_pb2.PutResp
     except ValueError as error:
         raise Failure(f"{file.name}: {error}") from error
     print(f"Warning: {key} bypasses the API server: the object is neither validated nor defaulted", file=sys.stderr)
+    # Not `Client.put`, because the output formats need the header of the response.
     request = rpc_pb2.TxnRequest()
     request.compare.add(key=raw(key), target="MOD", result="EQUAL", mod_revision=int(metadata["resourceVersion"]))
     # Events have a lease, which must be kept.
-    request.success.add().request_put.MergeFrom(rpc_pb2.PutRequest(key=raw(key), value=value, ignore_lease=True))
-    response = client.call(TXN, request)
+    request.success.add(request_put=rpc_pb2.PutRequest(key=raw(key), value=value, ignore_lease=True))
+    response = client.call(rpcs.TXN, request)
     if not response.succeeded:
         raise Failure(
             f"{key} was changed after revision {metadata['resourceVersion']}, at which it was read. Read it again, "
             "and repeat the change"
         )
-    written = response.responses[0].response_put
-    written.header.CopyFrom(response.header)
-    return written
+    return rpc_pb2.PutResponse(header=response.header)
 
 
 def storage_key(shown: Json) -> str:
