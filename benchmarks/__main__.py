@@ -1,4 +1,4 @@
-"""Compare etcd and raftkv under the same load, and print a table. Progress is printed to stderr."""
+"""Compare etcd and raftkv under the same load, and print the results. Progress is printed to stderr."""
 
 import argparse
 import os
@@ -10,30 +10,35 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.argument_types import count, counts, loads, some_of
+from benchmarks.generators import go_client
 from benchmarks.generators.load import CheckFailed
 from benchmarks.machine.description import describe
 from benchmarks.reports import json_file, plots, table
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.phases import CLI, FAN_OUT, NAMES, PYTHON, RESTART, measure
 from benchmarks.runner.plan import CURVE, Plan
+from benchmarks.runner.storage import STORAGE, measure_storage
+from benchmarks.scenarios.storage import STEPS, Workload
 from benchmarks.servers.contenders import ETCD, FORMS, missing, versions
 from benchmarks.servers.engines import EngineError
 
-USUAL = ("put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART, PYTHON)
+WORKS = (STORAGE, *NAMES)
+USUAL = (STORAGE, "put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART, PYTHON)
 TLS = ("off", "on")
+ENGINES = {ETCD.name: ETCD, **FORMS}
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument(
-        "--quick", action="store_true", help="2 short rounds over 10,000 keys instead of 5 over 100,000"
-    )
+    parser.add_argument("--quick", action="store_true", help="use fewer keys, and fewer and shorter rounds")
     parser.add_argument("--members", type=counts, default=(1, 3), help="sizes of the clusters (1,3)")
     parser.add_argument(
-        "--work", type=some_of(NAMES), default=USUAL, help=f"some of {', '.join(NAMES)} ({','.join(USUAL)})"
+        "--work", type=some_of(WORKS), default=USUAL, help=f"some of {', '.join(WORKS)} ({','.join(USUAL)})"
     )
     forms = tuple(FORMS)
-    parser.add_argument("--forms", type=some_of(forms), default=forms, help="forms of raftkv (plain,compiled)")
+    engines = parser.add_mutually_exclusive_group()
+    engines.add_argument("--forms", type=some_of(forms), default=forms, help="forms of raftkv (plain,compiled)")
+    engines.add_argument("--only", choices=ENGINES, help="measure one engine, without ratios")
     parser.add_argument("--tls", type=some_of(TLS), default=TLS, help="TLS for clients and between members (off,on)")
     parser.add_argument("--load", type=loads, help="connections x streams, such as 1x1,10x10 (all)")
     parser.add_argument("--rounds", type=count, help="number of measured runs per engine (5; quick: 2)")
@@ -51,12 +56,21 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="measure 1 to 1,024 requests in flight, and write SVG plots here",
     )
-    parser.add_argument("--write", action="store_true", help="write the table to benchmarks/README.md")
+    parser.add_argument("--write", action="store_true", help="write the tables to benchmarks/README.md")
+    storage = parser.add_argument_group(
+        "storage workload",
+        "It runs with the last of --forms and the first of --tls, and ignores --load to --let-sleep.",
+    )
+    storage.add_argument("--steps", type=some_of(STEPS), default=STEPS, help=f"some of {', '.join(STEPS)} (all)")
+    storage.add_argument("--keys", type=count, help="number of keys; three members get a tenth (500000; quick: 20000)")
+    storage.add_argument("--duration", type=float, metavar="SECONDS", help="duration of the updates (40; quick: 4)")
+    storage.add_argument("--runs", type=count, default=1, help="number of runs per engine (1)")
     return parser
 
 
 def _plan(arguments: argparse.Namespace) -> Plan:
     quick = arguments.quick
+    names = (arguments.only,) if arguments.only else (ETCD.name, *arguments.forms)
     return Plan(
         members=arguments.members,
         works=arguments.work,
@@ -66,11 +80,17 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         requests=arguments.requests,
         keys=10_000 if quick else 100_000,
         patience=arguments.wait_idle,
-        contenders=(ETCD, *(FORMS[name] for name in arguments.forms)),
+        contenders=tuple(ENGINES[name] for name in names),
         tls=tuple(setting == "on" for setting in arguments.tls),
         curve=CURVE if arguments.plots is not None else (),
         keep_awake=not arguments.let_sleep,
     )
+
+
+def _workload(arguments: argparse.Namespace) -> Workload:
+    usual = Workload(keys=20_000, seconds=4.0) if arguments.quick else Workload()
+    keys, seconds = arguments.keys or usual.keys, arguments.duration or usual.seconds
+    return Workload(keys=keys, seconds=seconds, steps=arguments.steps, runs=arguments.runs)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -79,7 +99,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     argv = sys.argv[1:] if argv is None else argv
     arguments = _parser().parse_args(argv)
     plan = _plan(arguments)
-    if absent := missing(plan.contenders):
+    if absent := missing(plan.contenders) or (STORAGE in plan.works and go_client.missing()):
         print(absent, file=sys.stderr)
         return 2
     command = f"make bench ARGS={shlex.quote(shlex.join(argv))}" if argv else "make bench"
@@ -87,24 +107,31 @@ def main(argv: Sequence[str] | None = None) -> int:
         directory = Path(name).resolve()
         properties = describe(directory, versions(plan.contenders))
         properties["load average before"] = f"{os.getloadavg()[0]:.2f}"
-        properties["CPUs"] = "may sleep" if arguments.let_sleep else "kept awake"
+        storage: list[Cell] = []
         cells: list[Cell] = []
         complete = False
         try:
+            if STORAGE in plan.works and (storage := measure_storage(plan, _workload(arguments), directory)):
+                storage_text = table.storage_markdown(storage, properties, command)
+                print(storage_text, end="\n\n", flush=True)
+                if arguments.write:
+                    table.write_readme(storage_text, markers=table.STORAGE_MARKERS)
+            properties["CPUs"] = "may sleep" if arguments.let_sleep else "kept awake"
             cells.extend(measure(plan, directory))
             complete = True
         except (EngineError, CheckFailed, KeyboardInterrupt) as error:
             print(f"The table is incomplete: {str(error) or 'interrupted'}", file=sys.stderr)
-    text = table.markdown(cells, properties, command)
-    print(text)
+    if cells:
+        text = table.markdown(cells, properties, command)
+        print(text)
+        if arguments.write and complete:
+            table.write_readme(text)
     if arguments.json is not None:
-        json_file.write(arguments.json, cells, properties, command)
+        json_file.write(arguments.json, storage + cells, properties, command)
     if arguments.plots is not None:
         for path in plots.write(cells, arguments.plots):
             print(path, file=sys.stderr)
-    if arguments.write and complete:
-        table.write_readme(text)
-    return 1 if not complete or any(cell.failure is not None for cell in cells) else 0
+    return 1 if not complete or any(cell.failure is not None for cell in storage + cells) else 0
 
 
 if __name__ == "__main__":

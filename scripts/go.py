@@ -1,4 +1,4 @@
-"""Runs Go for Kubernetes and h2spec. All commands use the same toolchain and flags, so they share Go's build cache."""
+"""Runs Go. By default, all commands use the same toolchain and flags, so they share Go's build cache."""
 
 import os
 import subprocess

@@ -9,29 +9,68 @@ from benchmarks.runner.cell import Cell
 
 README = ROOT / "benchmarks" / "README.md"
 BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
+STORAGE_MARKERS = "<!-- storage: begin -->", "<!-- storage: end -->"
 
 
 def markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
     """Return the command, the properties of the machine, and a table of the results."""
-    properties = [f"- {name}: {value}" for name, value in machine.items()]
-    lines = [f"`{command}`", "", *properties, f"- CPU time of other processes: {_others(cells)}"]
+    lines = [*_heading(machine, command), f"- CPU time of other processes: {_others(cells)}"]
     # Cells that compare other things, such as clients, get a table of their own.
     for kinds in dict.fromkeys(cell.kinds for cell in cells):
         lines += ["", *_table([cell for cell in cells if cell.kinds == kinds])]
     return "\n".join(lines)
 
 
-def write_readme(text: str, readme: Path = README) -> None:
+def storage_markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
+    """Return the command, the properties of the machine, and the storage workload's results with their targets."""
+    kinds = cells[0].kinds
+    head = ["measurement", "cluster", *kinds]
+    if len(kinds) > 1:
+        head += [f"{kinds[1]} ÷ {kinds[0]}", "target", "met"]
+    lines = [*_heading(machine, command), "", f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
+    for cell in cells:
+        row = [cell.title, f"{cell.cluster}, {cell.load}", *_against_target(cell)]
+        lines.append(f"| {' | '.join(row)} |" + " |" * (len(head) - len(row)))
+    return "\n".join(lines)
+
+
+def write_readme(text: str, readme: Path = README, markers: tuple[str, str] = (BEGIN, END)) -> None:
     """Replace the text between the markers in README.md.
 
     Raises:
         ValueError: the markers are missing.
     """
-    head, begin, rest = readme.read_text().partition(BEGIN)
-    _, end, tail = rest.partition(END)
+    head, begin, rest = readme.read_text().partition(markers[0])
+    _, end, tail = rest.partition(markers[1])
     if not begin or not end:
-        raise ValueError(f"{readme} has no {BEGIN} … {END}")
-    readme.write_text(f"{head}{BEGIN}\n{text}\n{END}{tail}")
+        raise ValueError(f"{readme} has no {' … '.join(markers)}")
+    readme.write_text(f"{head}{begin}\n{text}\n{end}{tail}")
+
+
+def _heading(machine: dict[str, str], command: str) -> list[str]:
+    return [f"`{command}`", "", *(f"- {name}: {value}" for name, value in machine.items())]
+
+
+def _against_target(cell: Cell) -> Iterable[str]:
+    if cell.failure is not None:
+        yield _failed(cell.failure)
+        return
+    yield from (_figure(cell, kind) for kind in cell.kinds)
+    for ratio in cell.ratios.values():
+        yield f"**{ratio:.2f}**"
+        if cell.target is not None:
+            is_rate = cell.unit == "/s"
+            yield f"at {'least' if is_rate else 'most'} {cell.target:g}"
+            yield "yes" if (ratio >= cell.target if is_rate else ratio <= cell.target) else "no"
+
+
+def _failed(reason: str) -> str:
+    return "FAILED: " + " ".join(reason.split())[:120].replace("|", "¦")
+
+
+def _figure(cell: Cell, kind: str) -> str:
+    unit = "/s" if cell.unit == "/s" else f" {cell.unit}"
+    return f"{_number(cell.median(kind))}{unit}{_remarks(cell, kind)}"
 
 
 def _others(cells: list[Cell]) -> str:
@@ -47,7 +86,7 @@ def _table(cells: list[Cell]) -> Iterable[str]:
     first, *others = cells[0].kinds
     ratios = (f"{kind} ÷ {first}" for kind in others)
     head = ["members", "TLS", "work", "load", first, *ratios, "CPU µs", "p50 ms", "p99 ms"]
-    yield "Ratios above 1 are better for rates, and ratios below 1 for times and memory."
+    yield "Microbenchmarks. Ratios above 1 are better for rates, and ratios below 1 for times and memory."
     yield f"The last three columns show {' / '.join(cells[0].kinds)}.\n"
     yield f"| {' | '.join(head)} |"
     yield "|---" * len(head) + "|"
@@ -58,11 +97,9 @@ def _table(cells: list[Cell]) -> Iterable[str]:
 
 def _results(cell: Cell) -> Iterable[str]:
     if cell.failure is not None:
-        yield "FAILED: " + " ".join(cell.failure.split())[:120].replace("|", "¦")
+        yield _failed(cell.failure)
         return
-    first = cell.kinds[0]
-    unit = "/s" if cell.unit == "/s" else f" {cell.unit}"
-    yield f"{_number(cell.median(first))}{unit}{_remarks(cell, first)}"
+    yield _figure(cell, cell.kinds[0])
     for kind, ratio in cell.ratios.items():
         yield f"**{ratio:.2f}**{_remarks(cell, kind)}"
     yield _medians(cell.cpu.values())

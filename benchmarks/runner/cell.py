@@ -28,6 +28,8 @@ class Cell:
     unit: str
     tls: bool = False
     place: Place | None = None
+    target: float | None = None
+    """Limit of the ratios: a minimum for rates, otherwise a maximum."""
     kinds: tuple[str, ...]
     """Names of the engines, which are the keys of the following fields."""
     figures: dict[str, list[float]] = field(default_factory=dict)
@@ -77,8 +79,8 @@ class Cell:
         self.repeated += 1
 
     def fail(self, reason: str) -> None:
-        """Record why the results do not count."""
-        self.failure = reason
+        """Record why the results do not count. The first reason is kept."""
+        self.failure = self.failure or reason
 
     @property
     def cluster(self) -> str:

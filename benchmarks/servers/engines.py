@@ -3,13 +3,14 @@
 import contextlib
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from benchmarks.clients.grpc_channel import Channel
 from benchmarks.clients.tls import certificates
+from benchmarks.machine import usage
 from benchmarks.machine.cpu_time import process_cpu_seconds
-from benchmarks.servers.contenders import Contender
+from benchmarks.servers.contenders import ETCD, Contender
 from raftkv.client.tls import ClientTls
 from raftkv.testing import MemberExited, MemberGroup, MemberProcess
 
@@ -63,6 +64,14 @@ class Member:
         """Return the resident memory (VmRSS), which includes mapped files."""
         pages = Path(f"/proc/{self._process.pid}/statm").read_text().split()[1]
         return int(pages) * os.sysconf("SC_PAGE_SIZE")
+
+    def anonymous_bytes(self) -> int:
+        """Return the anonymous memory of all its processes."""
+        return usage.anonymous_bytes(self._process.pid)
+
+    def disk_bytes(self) -> int:
+        """Return the space allocated to the data directory."""
+        return usage.disk_bytes(self._process.data)
 
 
 class Engine:
@@ -118,20 +127,25 @@ def settle(*engines: Engine) -> None:
             return
 
 
-def _tls_flags() -> list[str]:
+def _tls_flags(contender: Contender) -> list[str]:
     files = {"cert": "server.pem", "key": "server.key"}
     files |= {"peer-cert": "peer.pem", "peer-key": "peer.key", "peer-trusted-ca": "ca.pem"}
-    return ["--peer-client-cert-auth", *(f"--{flag}-file={certificates() / name}" for flag, name in files.items())]
+    flags = ["--peer-client-cert-auth", *(f"--{flag}-file={certificates() / name}" for flag, name in files.items())]
+    # Without a separate port for HTTP, etcd passes gRPC through Go's HTTP server, which is much slower.
+    return [*flags, "--listen-client-http-urls=https://127.0.0.1:0"] if contender is ETCD else flags
 
 
 @contextlib.contextmanager
-def running(contender: Contender, size: int, directory: Path, *, tls: bool = False) -> Iterator[Engine]:
+def running(
+    contender: Contender, size: int, directory: Path, *, tls: bool = False, flags: Sequence[str] = ()
+) -> Iterator[Engine]:
     """Run a cluster with an empty store in a new directory. All processes are killed at the end.
 
     Raises:
         EngineError: a member did not become ready.
     """
-    flags, trust = (_tls_flags(), ClientTls(ca=certificates() / "ca.pem")) if tls else ([], None)
+    trust = ClientTls(ca=certificates() / "ca.pem") if tls else None
+    flags = [*flags, *_tls_flags(contender)] if tls else flags
     with _as_engine_error(contender.name):
         group = MemberGroup(size, flags=flags, program=contender.server, directory=directory, tls=trust, peer_tls=tls)
     with group:

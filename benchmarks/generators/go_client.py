@@ -1,0 +1,77 @@
+"""Builds and runs `storage_client`, the load generator of the storage workload, which uses etcd's Go client."""
+
+import hashlib
+import json
+import os
+import subprocess
+import tempfile
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+from benchmarks.clients.tls import certificates, uses_tls
+from benchmarks.generators.load import CheckFailed
+from benchmarks.servers.etcd_build import CACHE
+from scripts.go import GoError, go
+
+SOURCES = Path(__file__).with_name("storage_client")
+
+Figures = dict[str, float]
+"""The results of a step. Each name includes its unit."""
+
+
+@cache
+def program() -> Path:
+    """Return the path of the program. It is built once for each version of its sources.
+
+    Raises:
+        GoError: Go is not installed, or the build failed.
+    """
+    digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(SOURCES.glob("*go*"))))
+    built = CACHE / f"storage_client-{digest.hexdigest()[:12]}"
+    if not built.exists():
+        CACHE.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
+            # The settings with which etcd is built: the code is optimised, and most of it is in Go's build cache.
+            settings = {name: os.environ.get(name, "") for name in ("GOTOOLCHAIN", "CGO_ENABLED")}
+            go("build", "-o", f"{scratch}/program", ".", cwd=SOURCES, **settings)
+            Path(scratch, "program").rename(built)
+    return built
+
+
+def missing() -> str:
+    """Return why the program cannot be built, or an empty string."""
+    try:
+        program()
+    except GoError as error:
+        return f"cannot build {SOURCES}: {error}"
+    return ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GoClient:
+    """The client of one cluster. It keeps the versions that it has written in `directory`, and its backups."""
+
+    directory: Path
+    keys: int
+    value_bytes: int = 3000
+    """Mean size of a value. Sizes range from 0.5 to 1.5 times this."""
+
+    def run(self, endpoint: str, step: str, seconds: float = 40.0, compact_seconds: float = 10.0) -> Figures:
+        """Run a step on the member with this URL. `seconds` and `compact_seconds` are `-duration` and `-compact-every`.
+
+        Raises:
+            CheckFailed: a request failed, or a response or an event was missing or wrong.
+        """
+        flags = {"endpoint": endpoint, "keys": self.keys, "value-bytes": self.value_bytes}
+        flags |= {"duration": f"{seconds:f}s", "compact-every": f"{compact_seconds:f}s"}
+        flags |= {"state": self.directory / "versions", "backup-dir": self.directory}
+        if uses_tls(endpoint):
+            flags["cacert"] = certificates() / "ca.pem"
+        command = [str(program()), *(f"-{name}={value}" for name, value in flags.items()), step]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        if done.returncode != 0:
+            reason = done.stderr.strip() or f"{step} failed with exit status {done.returncode}"
+            raise CheckFailed(f"{reason}\n{done.stdout}".strip())
+        figures: Figures = json.loads(done.stdout)["figures"]
+        return figures
