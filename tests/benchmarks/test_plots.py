@@ -59,3 +59,10 @@ def test_the_file_depends_only_on_the_results(tmp_path: Path, monkeypatch: pytes
 
 def test_failed_cells_and_single_points_are_not_drawn(tmp_path: Path) -> None:
     assert plots.write([CELLS[0], cell("10×1", 100, 100, failure="etcd: gone")], tmp_path) == []
+
+
+def test_the_plot_by_size_has_a_line_for_each_figure() -> None:
+    names = [name for lines in plots.SIZE_PANELS.values() for name in lines]
+    points = [{"gib": gib, **{name: gib * factor for factor, name in enumerate(names, 1)}} for gib in (0.5, 16.0)]
+    lines = [line.get_xydata().tolist() for axes in plots.draw_sizes(points).axes for line in axes.lines]
+    assert lines == [[[0.5, 0.5 * factor], [16, 16 * factor]] for factor in range(1, 6)]
