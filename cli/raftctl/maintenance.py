@@ -118,7 +118,8 @@ def alarm_list() -> None:
 def alarm_disarm() -> None:
     """Disarm all alarms, and print them.
 
-    Before you disarm NOSPACE, compact and defragment. Otherwise the next write raises it again.
+    A raftkv member clears its own NOSPACE alarm once it is below 90% of its quota and its disk has room, so free space
+    instead: delete keys and compact. With etcd, also defragment, and then disarm the alarm.
 
     \b
     Example:

@@ -69,6 +69,11 @@ class Model:
         """Numbers of operations that are in the log more than once."""
         self.full: set[int] = set()
         """Members with an active NOSPACE alarm."""
+        self._held: set[int] = set()
+        """Those of `full` whose alarm an operator has raised."""
+        self._removed: set[int] = set()
+        self._by_member = False
+        """Whether a member made the current proposal itself."""
         self._term = 0
         self._uncommitted: list[kv_pb2.Event] = []
         """Events of the next revision."""
@@ -91,6 +96,7 @@ class Model:
             if operation is None:
                 continue
             request, before = getattr(proposal, name), self.revision
+            self._by_member = proposal.caller.member
             response: Message | None = None
             error: type[StatusError] | None = None
             try:
@@ -104,6 +110,11 @@ class Model:
                 if mark in self.outcomes:
                     self.repeated.append(mark)
                 self.outcomes[mark] = ProposalOutcome(self.revision, self.revision > before, response, error)
+
+    def remove_member(self, member: int) -> None:
+        """Apply the removal of a member, which ends the alarm that it has raised."""
+        self._removed.add(member)
+        self.full -= {member} - self._held
 
     def _commit(self) -> None:
         """Make the events so far a revision, if there are any."""
@@ -188,10 +199,16 @@ class Model:
         return rpc_pb2.CompactionResponse()
 
     def _alarm(self, request: rpc_pb2.AlarmRequest) -> None:
-        if request.alarm == rpc_pb2.NOSPACE and request.action == rpc_pb2.AlarmRequest.ACTIVATE:
-            self.full.add(request.memberID)
-        elif request.alarm == rpc_pb2.NOSPACE and request.action == rpc_pb2.AlarmRequest.DEACTIVATE:
-            self.full.discard(request.memberID)
+        member = request.memberID
+        if request.alarm != rpc_pb2.NOSPACE or (self._by_member and member in self._held | self._removed):
+            return
+        if request.action == rpc_pb2.AlarmRequest.ACTIVATE:
+            self.full.add(member)
+            if not self._by_member:
+                self._held.add(member)
+        elif request.action == rpc_pb2.AlarmRequest.DEACTIVATE:
+            self.full.discard(member)
+            self._held.discard(member)
 
     # Leases
 

@@ -1,4 +1,7 @@
-"""The space quota: maximum size of the store and minimum free disk space, beyond which a member raises NOSPACE."""
+"""The space quota: maximum size of the store and minimum free disk space, beyond which a member raises NOSPACE.
+
+The member clears its alarm at lower thresholds than those that raise it, so that the alarm does not flap.
+"""
 
 import asyncio
 import contextlib
@@ -6,7 +9,7 @@ from collections.abc import Callable
 
 from raftkv import errors
 from raftkv.mvcc import Store
-from raftkv.replica.alarms import NOSPACE, Alarms, raise_alarm
+from raftkv.replica.alarms import NOSPACE, Alarms, clear_alarm, raise_alarm
 from raftkv.replica.background import BackgroundJobs, Blocking
 from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.protocols import Proposer, RaftView
@@ -15,6 +18,11 @@ DEFAULT_BYTES = 2 << 30
 RESERVE_BYTES = 64 << 20
 """Free disk space that writes may not use. It is needed for a flush, for the log of requests that free space, and for
 other programs."""
+CLEAR_PERCENT = 90
+"""Percentage of the quota below which a member clears its alarm."""
+CLEAR_MARGIN_BYTES = 96 << 20
+"""Free disk space beyond the reserve that a member needs to clear its alarm. It exceeds a segment of the log (64 MiB),
+because free space changes by that much whenever a segment is created or deleted."""
 MEASURE_SECONDS = 0.5
 """Interval at which the free disk space is measured."""
 
@@ -22,8 +30,7 @@ MEASURE_SECONDS = 0.5
 class Quota:
     """The space quota of one member, with etcd's rules and costs.
 
-    The size is that of the file, which only shrinks through defragmentation, or of the data in use and not yet flushed
-    if that is larger. A nearly full disk counts as an exceeded quota.
+    The size of the store is the backend's `quota_bytes`. A nearly full disk counts as an exceeded quota.
     """
 
     def __init__(
@@ -55,11 +62,12 @@ class Quota:
         self._measured_at = float("-inf")
         self._measuring = False
         self._alarm: asyncio.Future[list[bytes]] | None = None
+        """The last proposal to raise or clear the alarm that no request waits for."""
         self.bytes = max_bytes or DEFAULT_BYTES
         """Maximum size of the store; less than 0: no limit."""
 
     def tick(self) -> None:
-        """Measure the free disk space periodically, and raise the alarm if the disk is nearly full.
+        """Measure the free disk space periodically. Raise the alarm if the disk is nearly full, or clear it.
 
         The log's thread measures it. On a stalled network file system the query blocks, and it then delays the next
         write of the log instead of the event loop.
@@ -68,6 +76,10 @@ class Quota:
         if self._free_bytes is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
             self._jobs.run(self._wal_thread, self._measure, self._measured)
+        # After a restart, the disk may still be full although it has not been measured yet.
+        disk_known = self._free_bytes is None or self._measured_bytes is not None
+        if self._alarms.is_automatic(self._node.id) and disk_known and self._has_room():
+            self._propose_once(lambda: clear_alarm(self._propose, self._node.id))
 
     def _measured(self) -> None:
         self._measuring = False
@@ -103,13 +115,21 @@ class Quota:
     async def admit(self, cost_bytes: int) -> None:
         """Check that a request fits, and otherwise wait until the NOSPACE alarm is active.
 
+        A request that is too large although the member has room is refused without an alarm. The member would clear
+        that alarm at once, and each retry would interrupt the writes of all clients again.
+
         Raises:
             NoSpace: the store or the disk is full.
         """
         if not self.admits(cost_bytes):
-            if not self._alarms.is_on(NOSPACE, self._node.id):
+            if not self._alarms.is_on(NOSPACE, self._node.id) and not self._has_room():
                 await raise_alarm(self._propose, NOSPACE, self._node.id)
             raise errors.NoSpace
+
+    def _has_room(self) -> bool:
+        """Whether both the store and the disk are within the thresholds for clearing the alarm."""
+        below = self.bytes < 0 or self._store.backend.quota_bytes * 100 < self.bytes * CLEAR_PERCENT
+        return below and self._fits(CLEAR_MARGIN_BYTES)
 
     def _fits(self, cost_bytes: int) -> bool:
         free = self._measured_bytes
@@ -118,11 +138,14 @@ class Quota:
     def raise_alarm(self) -> None:
         """Raise NOSPACE for this member unless it is active: the other members accept puts that must also be stored
         here."""
-        if self._alarms.is_on(NOSPACE, self._node.id) or not self._node.leader:
-            return
-        if self._alarm is None or self._alarm.done():
-            # Refused while too many proposals are waiting: the next put or measurement tries again.
+        if not self._alarms.is_on(NOSPACE, self._node.id):
+            self._propose_once(lambda: raise_alarm(self._propose, NOSPACE, self._node.id))
+
+    def _propose_once(self, propose: Callable[[], asyncio.Future[list[bytes]]]) -> None:
+        """Call `propose` if there is a leader and the previous proposal has ended."""
+        if self._node.leader and (self._alarm is None or self._alarm.done()):
+            # Refused while too many proposals are waiting: the next put or tick tries again.
             with contextlib.suppress(errors.RequestTooManyRequests):
-                self._alarm = raise_alarm(self._propose, NOSPACE, self._node.id)
+                self._alarm = propose()
                 # Ignore its outcome.
                 self._alarm.add_done_callback(lambda alarm: alarm.cancelled() or alarm.exception())

@@ -136,7 +136,6 @@ class ReplicatedState:
             "lease_revoke": lambda request: leases.revoke(request.ID),
             "lease_expiry": self._expire_leases,
             "lease_checkpoints": self._checkpoint_leases,
-            "alarm": lambda request: rpc_pb2.AlarmResponse(alarms=self.alarms.apply(request)).SerializeToString(),
             "member_attributes": membership.publish,
             "log_in": lambda request: apply_login(auth, tokens, request, self.index).encode(),
             "auth_enable": lambda _: auth.enable(),
@@ -155,8 +154,8 @@ class ReplicatedState:
                 request.role, request.key, request.range_end
             ),
         }
-        """Applies each operation. The functions return the encoded response without its header, or a prepared
-        transaction."""
+        """Applies each operation except `alarm`, which also needs its caller. The functions return the encoded response
+        without its header, or a prepared transaction."""
 
     def _load(self) -> None:
         self.index, self.term = applied_position(self.store.backend)
@@ -272,7 +271,10 @@ class ReplicatedState:
                         self.authorizer.check_proposal(name, proposal.message)
                     self.alarms.check(name, proposal.message)
                     simple = proposal.compare_and_put
-                    result = operations[name](proposal.request) if simple is None else store.start_txn(simple)
+                    if name == "alarm":
+                        result = self.alarms.apply_proposal(proposal.message, self.membership.removed)
+                    else:
+                        result = operations[name](proposal.request) if simple is None else store.start_txn(simple)
                 except StatusError as error:
                     result = error.with_traceback(None)
             ok = True
@@ -309,6 +311,7 @@ class ReplicatedState:
         error: StatusError | None = None
         try:
             self.membership.apply(change, entry.index)
+            self.alarms.drop_removed(self.membership.removed)
         except StatusError as refused:
             error = refused
         self._on_conf_change(change, entry.index, error)

@@ -13,9 +13,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from raftkv import system
-from raftkv.client import rpcs
 from raftkv.observe import failpoints
-from raftkv.pb import rpc_pb2
 from raftkv.testing.faults import ActiveFault
 from raftkv.testing.group import MemberGroup, MemberRef
 from raftkv.testing.links import CLIENTS, MEMBERS, Link, Links, Undo
@@ -113,7 +111,7 @@ class Cluster(MemberGroup):
         Raises:
             MemberExited: a member has exited by itself.
         """
-        # Members start with working disks and links. Only then is there a quorum to replace members and disarm alarms.
+        # Members start with working disks and links. Only then is there a quorum to replace members and clear alarms.
         order = {"kill": 1, "failpoint": 1, "wipe": 2, "full_disk": 3}
         for member in self.members:
             self._failpoints_file(member.name).unlink(missing_ok=True)
@@ -121,7 +119,7 @@ class Cluster(MemberGroup):
             fault.undo()
         self.wait_ready()
         for member in {fault.member for fault in self._faults if fault.kind == "full_disk"}:
-            self._disarm(member)
+            self._wait_cleared(member)
 
     def close(self) -> None:
         """Kill all members, and remove the network and the temporary directory. Safe to call twice.
@@ -301,8 +299,8 @@ class Cluster(MemberGroup):
     def full_disk(self, member: MemberRef) -> ActiveFault:
         """Leave no space on a member's disk, and wait for its NOSPACE alarm, after which all members refuse puts.
 
-        Undoing this frees the space and disarms the alarm. Alarms need a quorum: without one, the alarm is raised later
-        or is left to `heal()`.
+        Undoing this frees the space, and waits until the member has cleared the alarm. Alarms need a quorum: without
+        one, the alarm is raised or cleared later.
         """
         victim = self[member]
         free = self._arm(victim, "free-space=enospc,wal-create=enospc,store-flush=enospc")
@@ -312,7 +310,7 @@ class Cluster(MemberGroup):
             self._revive(victim)
             if len(self._faults_of(victim, "full_disk")) == 1:
                 with self._if_quorum() as seconds:
-                    self._disarm(victim, seconds)
+                    self._wait_cleared(victim, seconds)
 
         def alarmed() -> bool:
             return not victim.serving() or any("NOSPACE" in one for one in victim.status(**self._client_options).errors)
@@ -374,18 +372,12 @@ class Cluster(MemberGroup):
         else:
             yield PATIENCE_SECONDS
 
-    def _disarm(self, member: MemberProcess, seconds: float = PATIENCE_SECONDS) -> None:
-        """Disarm the NOSPACE alarm of a member, and those of former IDs: a wiped member returns with a new one."""
-        others = {other.id for other in self.members if other is not member}
-
-        def disarmed() -> bool:
+    def _wait_cleared(self, member: MemberProcess, seconds: float = PATIENCE_SECONDS) -> None:
+        def cleared() -> bool:
             with self._leader_client(seconds) as client:
-                owners = {alarm.member_id for alarm in client.admin.alarms() if alarm.kind == "NOSPACE"}
-                for owner in {member.id, *owners} - others:
-                    client.call(rpcs.ALARM, rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=owner, alarm="NOSPACE"))
-            return True
+                return ("NOSPACE", member.id) not in {(one.kind, one.member_id) for one in client.admin.alarms()}
 
-        until(disarmed, f"the alarm of {member} is disarmed", seconds)
+        until(cleared, f"{member} clears its NOSPACE alarm", seconds)
 
 
 def _probability(value: float) -> float:

@@ -1,5 +1,6 @@
 """Alarms of three members that exceed their quota."""
 
+import os
 import subprocess
 import sys
 import time
@@ -14,6 +15,7 @@ from raftkv.client import Alarm, Client, ClientError, Delete, Put
 from raftkv.client.rpcs import ALARM
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
+from raftkv.testing import until
 from tests.support.etcd_programs import required
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
 from tests.support.raftctl import ETCDCTL, LONG_TIMEOUTS
@@ -35,7 +37,7 @@ def fill(client: Client) -> int:
     """Put keys until one is rejected, and return the number of accepted puts."""
     for number in range(100):
         try:
-            client.put(f"key{number}", b"v" * 20_000)
+            client.put(f"key{number}", os.urandom(20_000))
         except ClientError as error:
             assert (error.code, error.message) == NO_SPACE
             return number
@@ -168,6 +170,70 @@ def test_a_member_raises_the_alarm_if_writes_through_other_members_exceed_its_qu
             assert not is_rejected(member, put=False)
     finally:
         three.close()
+
+
+def free_space(client: Client) -> None:
+    """Delete the keys of `fill`, and free the space of some of them."""
+    # A compaction keeps the values that its own revision has deleted (docs/decisions/0013).
+    for prefix in ("key1", "key"):
+        client.delete(prefix=prefix)
+    client.admin.compact(client.admin.status().revision, physical=True)
+    client.admin.defragment()
+
+
+def restart(running: Cluster, member: Process) -> None:
+    member.kill()
+    member.start()
+    running.wait_ready(member)
+
+
+def test_a_member_clears_its_alarm_after_a_restart_and_loses_it_when_it_is_removed(tmp_path: Path) -> None:
+    three = Cluster(tmp_path, 3, "--strict-reconfig-check=false")
+    small = three.members[1]
+    small.arguments.append(f"--quota-backend-bytes={QUOTA}")
+    try:
+        three.start()
+        alarm = Alarm(small.member_id, "NOSPACE")
+        with small.client() as client:
+            fill(client)
+        restart(three, small)
+        with small.client() as client:
+            assert until(client.admin.alarms) == [alarm]
+            free_space(client)
+            until(lambda: not client.admin.alarms(), "the member clears its alarm")
+            assert not any(is_rejected(member) for member in three.members)
+            fill(client)
+        with three.client(small) as client:
+            assert client.admin.alarms() == [alarm]
+            client.admin.remove_member(alarm.member_id)
+            until(lambda: not client.admin.alarms(), "the alarm is dropped")
+            client.put("after", "")
+    finally:
+        three.close()
+
+
+def test_an_alarm_stays_once_an_operator_has_raised_it_too(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, f"--quota-backend-bytes={QUOTA}") as two:
+        held, other = two.members
+        with held.client() as client:
+            fill(client)
+            client.admin.raise_alarm(held.member_id, "NOSPACE")
+        with other.client() as client:
+            # The read waits until this member has applied the puts.
+            assert client.get("key0") is not None
+            with pytest.raises(ClientError):
+                client.put("large", os.urandom(QUOTA // 10))
+        restart(two, held)
+        with held.client() as client:
+            assert len(until(client.admin.alarms)) == 2
+            free_space(client)
+        with other.client() as client:
+            client.admin.defragment()
+            # The other member had room later, so the first one has had time to clear its alarm if it could.
+            until(lambda: Alarm(other.member_id, "NOSPACE") not in client.admin.alarms(), "one alarm is cleared")
+            assert is_rejected(other)
+            assert client.admin.disarm() == [Alarm(held.member_id, "NOSPACE")]
+            assert not is_rejected(other)
 
 
 def test_a_killed_member_restarts_after_alarms_were_listed(tmp_path: Path) -> None:

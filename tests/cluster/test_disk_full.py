@@ -16,6 +16,7 @@ from raftkv.client import Alarm, Client, ClientError
 from raftkv.client.rpcs import ALARM
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
+from raftkv.testing import until
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
 
 NO_SPACE = (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
@@ -87,6 +88,10 @@ def disarm(client: Client, member_id: int) -> None:
     client.call(ALARM, rpc_pb2.AlarmRequest(action=action, memberID=member_id, alarm=rpc_pb2.NOSPACE))
 
 
+def wait_cleared(client: Client) -> None:
+    until(lambda: not client.admin.alarms(), "the member clears its alarm")
+
+
 def restart(running: Cluster, member: Process) -> None:
     member.kill()
     member.start()
@@ -117,8 +122,8 @@ def test_a_nearly_full_disk_raises_the_alarm_and_space_can_be_freed(disk: Path) 
             assert time.monotonic() < deadline
             time.sleep(0.05)
         (disk / "ballast").unlink()
+        wait_cleared(client)
         client.admin.defragment()
-        disarm(client, member_id)
         written["more"] = client.put("more", VALUE)
         check(client, written)
         before = client.admin.hash_keys()
@@ -157,7 +162,7 @@ def test_no_acknowledged_write_is_lost_if_the_disk_becomes_completely_full_durin
         assert not [name for _, _, names in os.walk(member.data / "member/snapshot.sending") for name in names]
         (disk / "ballast").unlink()
         assert client.admin.save_snapshot(tmp_path / "s.db").size > 50 * len(VALUE)
-        disarm(client, member_id)
+        wait_cleared(client)
         written["c"] = client.put("c", VALUE)
         client.admin.defragment()
         restart(one, member)
@@ -177,7 +182,7 @@ def test_a_nearly_full_disk_of_a_follower_raises_an_alarm_and_all_members_reject
             written = put_until_refused(client, "k")
             assert client.admin.alarms() == [Alarm(member_id, "NOSPACE")]
             (disk / "ballast").unlink()
-            disarm(client, member_id)
+            wait_cleared(client)
             written["more"] = client.put("more", VALUE)
             check(client, written)
         with follower.client() as client:

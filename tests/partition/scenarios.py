@@ -336,16 +336,7 @@ def full_disk(cluster: FaultyCluster, recorder: Recorder) -> None:
         if not member.running():
             cluster.restart(member)
             cluster.wait_ready(member)
-
-        def disarmed() -> bool:
-            with contextlib.suppress(ClientError):
-                client.admin.disarm()
-            with contextlib.suppress(ClientError):
-                client.put("space", "")
-                return True
-            return False
-
-        until(disarmed, "a put is accepted when there is space again")
+        until(lambda: client.put("space", ""), "a put is accepted when there is space again")
     wait_writes(recorder, "after the disk was full")
 
 

@@ -16,7 +16,7 @@ from raftkv.checkers.linearizability import linearizable
 from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
 from raftkv.client import Client, ClientError, rpcs
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
 from raftkv.testing.cluster import Cluster
 from raftkv.testing.waiting import until
 from raftkv.testing.workload.holders import check_fenced, check_left, known_committed_at
@@ -198,6 +198,8 @@ def check(cluster: CheckedCluster, recorder: Recorder, settled: Settled, summary
     model = Model()
     for term, place, kind, data in entries:
         model.apply(place, term, data if kind == _NORMAL else b"")
+        if kind != _NORMAL and (removed := log_pb2.ConfChange.FromString(data).remove):
+            model.remove_member(removed)
         if place == settled.index and model.leases:
             raise Violation(f"I17: leases {[hex(lease) for lease in model.leases]} are in the log, but on no member")
     # The commit time of entries is unknown, so I8 is checked only in part. All other checks are exact.

@@ -155,6 +155,26 @@ def test_the_watch_checker_finds(batches: list[list[int]], reached: int, guarant
         guarantees.check_watches(run.history, run.model, drained=True)
 
 
+def test_in_the_model_only_an_operator_ends_the_alarm_of_an_operator() -> None:
+    model = Model()
+
+    def apply(action: str, *members: int, by_member: bool) -> None:
+        caller = log_pb2.Caller(member=by_member)
+        alarms = [rpc_pb2.AlarmRequest(action=action, memberID=member, alarm="NOSPACE") for member in members]
+        batch = log_pb2.Batch(proposals=[log_pb2.Proposal(alarm=alarm, caller=caller) for alarm in alarms])
+        model.apply(model.index + 1, 1, batch.SerializeToString())
+
+    apply("ACTIVATE", 1, 2, 3, 4, by_member=True)
+    apply("ACTIVATE", 1, 2, by_member=False)
+    apply("DEACTIVATE", 1, 3, by_member=True)
+    model.remove_member(2)
+    model.remove_member(4)
+    apply("ACTIVATE", 4, by_member=True)
+    assert model.full == {1, 2}
+    apply("DEACTIVATE", 1, 2, by_member=False)
+    assert not model.full
+
+
 def test_the_model_refuses_puts_during_a_nospace_alarm() -> None:
     """Deletions are still accepted."""
     model = Model()

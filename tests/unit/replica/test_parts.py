@@ -1,19 +1,17 @@
 """Parts of a replica, each built alone from what its constructor asks for."""
 
-import asyncio
 import random
 from pathlib import Path
 
 import pytest
 
 from raftkv import errors
-from raftkv.auth import Caller
 from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Message, RequestVote
-from raftkv.replica.alarms import ACTIVATE, NOSPACE, Alarms
+from raftkv.replica.alarms import ACTIVATE, NOSPACE
 from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.disk_monitor import DiskMonitor, WriteTimer
@@ -24,13 +22,11 @@ from raftkv.replica.log_retention import LogRetention
 from raftkv.replica.log_writer import LogWriter
 from raftkv.replica.member_changes import MemberChanges
 from raftkv.replica.membership import Membership
-from raftkv.replica.quota import RESERVE_BYTES, Quota
 from raftkv.replica.state import ReplicatedState, applied_position
 from raftkv.replica.timings import Timings
 from raftkv.replica.wakeup import Wakeup
 from raftkv.wal import Wal
 from raftkv.wal.disk import OsDisk
-from tests.support import virtual
 from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
 from tests.unit.replica.idle import idle_proposals
 from tests.unit.replica.threads import Thread
@@ -158,41 +154,6 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
     reopened = Store(LmdbBackend(str(tmp_path / "store")))
     assert (applied_position(reopened.backend), reopened.keys((b"", None))) == ((1, 1), [b"before"])
     reopened.backend.close()
-
-
-# Quota
-
-
-@pytest.mark.parametrize(("max_bytes", "free_bytes"), [(100, 1 << 40), (-1, RESERVE_BYTES + 100)])
-def test_a_request_that_exceeds_the_quota_or_the_disk_raises_the_alarm_once(max_bytes: int, free_bytes: int) -> None:
-    async def scenario() -> None:
-        store, lifecycle, proposed = Store(MemoryBackend()), Lifecycle(1), list[str]()
-        alarms = Alarms(store)
-
-        def propose(operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
-            proposed.append(operation)
-            alarms.apply(rpc_pb2.AlarmRequest.FromString(request))
-            return asyncio.ensure_future(asyncio.sleep(0, []))
-
-        quota = Quota(
-            new_node(1),
-            store,
-            alarms,
-            propose=propose,
-            max_bytes=max_bytes,
-            free_bytes=lambda: free_bytes,
-            jobs=BackgroundJobs(lifecycle),
-            thread=Thread().run,
-            lifecycle=lifecycle,
-        )
-        quota.tick()
-        await quota.admit(99)
-        for _ in range(2):
-            with pytest.raises(errors.NoSpace):
-                await quota.admit(100)
-        assert (proposed, alarms.is_on(NOSPACE, 1)) == (["alarm"], True)
-
-    virtual.run(scenario())
 
 
 # MemberChanges and ConfChanges
