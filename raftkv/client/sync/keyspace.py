@@ -398,7 +398,7 @@ class Keyspace(Generic[V]):
             if not isinstance(fence, Holder):
                 raise TypeError(f"fence must be a held lock or a term, the `x` of `with ... as x`, not {fence!r}")
             fence.check()
-            # Nested, so that a failed fence can be told from a failed condition, and runs neither branch.
+            # Nested, so that a failed fence can be distinguished from a failed condition, and runs neither branch.
             request = rpc_pb2.TxnRequest(compare=[fence.fence()], success=[request_op(request)])
         response = self._session.connections.call(rpcs.txn_rpc(request), request, timeout)
         if fence is None:
