@@ -9,6 +9,7 @@ it. When a lease ends, its keys are deleted and a watcher is notified immediatel
 """
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 
 from raftkv.checkers.history import ClientOperation, History
@@ -28,7 +29,7 @@ LOCK = rpcs.Rpc("/v3lockpb.Lock/Lock", v3lock_pb2.LockRequest, v3lock_pb2.LockRe
 UNLOCK = rpcs.Rpc("/v3lockpb.Lock/Unlock", v3lock_pb2.UnlockRequest, v3lock_pb2.UnlockResponse)
 
 
-class RecordingHolder(RecordingClient):
+class RecordingHolder(RecordingClient, ABC):
     """A client that holds leases."""
 
     async def run(self) -> None:
@@ -38,8 +39,9 @@ class RecordingHolder(RecordingClient):
                 await self._pause()
                 await self._hold()
 
+    @abstractmethod
     async def _hold(self) -> None:
-        raise NotImplementedError
+        """Acquire one lease or lock, and hold it for a while."""
 
     async def _pause(self) -> None:
         await asyncio.sleep(self.rng.uniform(0.4, 1.6) * PAUSE_SECONDS)
