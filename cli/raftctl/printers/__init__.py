@@ -12,7 +12,10 @@ Row = tuple[str, ...]
 
 
 class Printer:
-    """Prints responses. `Session.printer` refuses formats that a command does not support."""
+    """Prints responses. `Session.printer` refuses formats that a command does not support.
+
+    `answer` and `table` are not abstract, because a format implements only what its commands need.
+    """
 
     compares = False
     """Whether a watch must request previous values."""
