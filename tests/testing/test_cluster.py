@@ -198,7 +198,7 @@ def test_members_are_added_and_removed(cluster: Cluster) -> None:
 
 def test_heal_ends_faults_that_depend_on_each_other(cluster: Cluster) -> None:
     a, b, c = cluster.members
-    cluster.full_disk(a)  # Its alarm outlives its ID.
+    cluster.full_disk(a)  # Its alarm ends only when it is removed.
     cluster.full_disk(b)
     cluster.wipe(a)
     cluster.kill(b)
