@@ -455,8 +455,11 @@ class RaftNode:
 
         Members with faster disks then campaign first. If all disks are slow, an election has time for its two writes:
         the candidate's vote, and then those of the voters. One tick does not count, because it may fall into any write.
+        A vote takes three syncs, so the limit is three times as high while the election that we voted in is undecided.
         """
-        return self._randomized_timeout + min(2 * max(0, self.disk.ticks - 1), 3 * self.config.election_ticks)
+        voting = self.leader == NOBODY and self.voted_for != NOBODY and self.role is not Role.PRE_CANDIDATE
+        limit = (9 if voting else 3) * self.config.election_ticks
+        return self._randomized_timeout + min(2 * max(0, self.disk.ticks - 1), limit)
 
     def _promotable(self) -> bool:
         """Whether we may start an election: we are a voter, with no snapshot to install and no configuration to

@@ -149,6 +149,23 @@ def test_the_last_tick_of_the_election_timeout_is_announced_however_slow_the_dis
     assert not any(announced[:-1])
 
 
+@pytest.mark.parametrize("role", ["candidate", "voter", "follower"])
+def test_an_election_has_time_for_two_votes_on_slow_disks(role: str) -> None:
+    """A sync takes 1.5 election timeouts, and a vote three syncs. A follower of a leader does not wait that long."""
+    core = node([1])
+    core.report_disk(DiskStatus(45))
+    if role == "candidate":
+        core.campaign()
+        core.step(RequestVoteResponse(2, 1, 2, granted=True, pre_vote=True))
+    else:
+        assert votes(core, RequestVote(2, 1, 2, 1, 1, False, False))
+    if role == "follower":
+        core.step(AppendEntries(2, 1, 2, 1, 1, [], 0))
+    for _ in range(2 * 45):
+        core.tick()
+    assert core.role is {"candidate": Role.CANDIDATE, "voter": Role.FOLLOWER, "follower": Role.PRE_CANDIDATE}[role]
+
+
 # 3.5: replication
 
 
