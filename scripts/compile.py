@@ -34,7 +34,7 @@ MODULES = (
     "replica/proposals replica/pump replica/quota replica/reads replica/state replica/status replica/ticker",
     "replica/timings replica/wakeup",
     "peer/codec peer/connection peer/transport",
-    "wal/disk wal/format wal/log",
+    "wal/disk wal/format wal/log wal/reader",
     "watch/event watch/history watch/hub watch/index watch/queue",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute

@@ -20,7 +20,7 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import applied_position
-from raftkv.wal import Wal, WalContents
+from raftkv.wal import RefusedLog, Wal, WalContents
 from raftkv.wal.disk import Disk
 from raftkv.wal.log import SEGMENT_BYTES
 
@@ -56,6 +56,8 @@ def bootstrap(
         flush.write()
         store.backend.end_flush(flush)
         return Wal.create(disk, data_dir.wal, identity.encode(), segment_bytes)
+    except RefusedLog as error:
+        raise StartError(str(error)) from error
     except OSError as error:
         raise disk_error(error, data_dir.path) from error
     except lmdb.Error as error:

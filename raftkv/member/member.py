@@ -81,7 +81,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import StoreCopy, settle_at_start
 from raftkv.rpc import App, ClientVersionCounter, Context, Method, Multiplexer, Requests
 from raftkv.status import Code, StatusError
-from raftkv.wal import CorruptLog, Wal, WalContents
+from raftkv.wal import RefusedLog, Wal, WalContents
 from raftkv.wal.disk import OsDisk, free_bytes
 
 logger = logging.getLogger(__name__)
@@ -279,7 +279,7 @@ class Member:
             return wal, None, store
         try:
             wal, contents = Wal.open(self._disk, data_dir.wal)
-        except CorruptLog as error:
+        except RefusedLog as error:
             raise StartError(str(error)) from error
         self._exit.callback(wal.close)
         if contents.repaired:

@@ -53,6 +53,13 @@ class FaultyFile:
         self._life = disk.life
         self._closed = False
 
+    def read(self, offset: int, length: int) -> bytes:
+        self._check()
+        return bytes(self._inode.cached[offset : offset + length])
+
+    def size(self) -> int:
+        return len(self._inode.cached)
+
     def write(self, offset: int, data: bytes) -> None:
         self._check()
         # A write that fails or is hit by a power failure may be partial.
@@ -104,7 +111,7 @@ class FaultyDisk:
         self._change({path: Inode(size)})
         return FaultyFile(self, self._cached[path], path)
 
-    def open(self, path: str) -> FaultyFile:
+    def open(self, path: str, *, writable: bool = True) -> FaultyFile:
         self.perform("open", path)
         return FaultyFile(self, self._inode(path), path)
 
@@ -132,6 +139,9 @@ class FaultyDisk:
         for change in self._changes:
             _apply(change, self._durable)
         self._changes.clear()
+
+    def salt(self) -> int:
+        return self.rng.getrandbits(32)
 
     # Faults
 

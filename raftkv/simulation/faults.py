@@ -9,11 +9,13 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from raftkv.member.data_dir import DataDir
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import SYNC_SECONDS, Process
 from raftkv.simulation.options import ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES, Options, generator
 from raftkv.simulation.scheduler import ITERATION_NS
 from raftkv.simulation.staged import FAULTS, StagedFaults, fault
+from raftkv.wal import votes
 
 STATIC = frozenset({ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES})
 """Fault types that are a property of the whole run instead of events."""
@@ -315,6 +317,29 @@ class Nemesis(StagedFaults):
             machine.flip_bit(rng)
             self._cluster.start(number)
             self._later(seconds, self._flip_back, number)
+        return number
+
+    @fault
+    def vote_damage(self, rng: random.Random, seconds: float) -> int:
+        """Cut the power, and damage, remove or roll back one copy of a member's vote. The member must start again."""
+        number = self._any(rng)
+        machine = self._cluster.machines[number]
+        if machine.process is None:
+            return number
+        self._cluster.kill(number, power=True)
+        disk, directory = machine.disk, DataDir(machine.config.data_dir).wal
+        (path, vote, _), other = rng.sample(votes.read_copies(disk, directory), 2)
+        # The power failure may have torn a copy already.
+        if vote is not None and other.vote is not None:
+            data = votes.encode(vote)
+            first = votes.encode(votes.Vote(0, 0, 0, vote.identity))
+            image = rng.choice((None, first, data[: rng.randrange(len(data))], rng.randbytes(len(data))))
+            if image is None:
+                disk.remove(path)
+                disk.sync_directory(directory)
+            else:
+                disk.restore(path, image)
+        self._later(rng.choice((0.02, seconds)), self._cluster.start, number)
         return number
 
     def _flip_back(self, number: int) -> None:

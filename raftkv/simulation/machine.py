@@ -50,7 +50,7 @@ from raftkv.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, Sched
 from raftkv.simulation.trigger import Trigger
 from raftkv.status import Code, StatusError
 from raftkv.steps import SLICE_ITEMS
-from raftkv.wal import CorruptLog, Wal, WalContents
+from raftkv.wal import RefusedLog, Wal, WalContents
 from raftkv.wal.log import EntryLike, RecordGroup
 
 SYNC_SECONDS = 0.0008
@@ -330,7 +330,7 @@ class Process:
         """Open the data directory, start the replica, and return whether that succeeded. Runs in the event loop."""
         try:
             self._start()
-        except (StartError, OSError, CorruptLog) as error:
+        except (StartError, OSError, RefusedLog) as error:
             self.kill()
             self._supervisor.member_stopped(self.number, f"refused to start: {error}")
         except PowerCut:

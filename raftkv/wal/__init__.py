@@ -1,6 +1,19 @@
-"""The write-ahead log: segments, a CRC chain, group commit and repair of torn writes. See docs/formats.md."""
+"""The write-ahead log: segments, group commit, repair of torn writes and two copies of the vote.
 
-from raftkv.wal.format import CorruptLog, WalError
+See docs/formats.md.
+"""
+
+from raftkv.wal.format import CorruptLog, LostVote, RefusedLog, UnsupportedLog, WalError
 from raftkv.wal.log import Log, RecordGroup, Wal, WalContents
 
-__all__ = ["CorruptLog", "Log", "RecordGroup", "Wal", "WalContents", "WalError"]
+__all__ = [
+    "CorruptLog",
+    "Log",
+    "LostVote",
+    "RecordGroup",
+    "RefusedLog",
+    "UnsupportedLog",
+    "Wal",
+    "WalContents",
+    "WalError",
+]

@@ -16,6 +16,11 @@ from raftkv.observe.histogram import Histogram
 class File(Protocol):
     """An open file. Offsets and sizes are in bytes. All methods raise OSError."""
 
+    def read(self, offset: int, length: int) -> bytes:
+        """Return `length` bytes, or fewer at the end of the file."""
+
+    def size(self) -> int: ...
+
     def write(self, offset: int, data: bytes) -> None:
         """Write all of `data`. It is durable after `sync`."""
 
@@ -31,7 +36,7 @@ class Disk(Protocol):
     def create(self, path: str, size: int) -> File:
         """Create or overwrite a file of `size` zero bytes, with its space allocated."""
 
-    def open(self, path: str) -> File: ...
+    def open(self, path: str, *, writable: bool = True) -> File: ...
 
     def read(self, path: str) -> bytes: ...
 
@@ -47,6 +52,9 @@ class Disk(Protocol):
 
     def sync_directory(self, path: str) -> None: ...
 
+    def salt(self) -> int:
+        """Return 32 random bits for the checksums of a new file. A simulated disk derives them from its seed."""
+
 
 class OsFile:
     """A file of the operating system."""
@@ -56,6 +64,16 @@ class OsFile:
     def __init__(self, fd: int, times: "DiskTimes") -> None:
         self._fd = fd
         self._times = times
+
+    def read(self, offset: int, length: int) -> bytes:
+        data = system.read_at(self._fd, length, offset)
+        # A short read must not be taken for the end of the file.
+        while len(data) < length and (more := system.read_at(self._fd, length - len(data), offset + len(data))):
+            data += more
+        return data
+
+    def size(self) -> int:
+        return os.fstat(self._fd).st_size
 
     def write(self, offset: int, data: bytes) -> None:
         self._times.written_bytes += len(data)
@@ -103,8 +121,8 @@ class OsDisk:
             raise
         return OsFile(fd, self.times)
 
-    def open(self, path: str) -> File:
-        return OsFile(os.open(path, os.O_RDWR), self.times)
+    def open(self, path: str, *, writable: bool = True) -> File:
+        return OsFile(os.open(path, os.O_RDWR if writable else os.O_RDONLY), self.times)
 
     def read(self, path: str) -> bytes:
         with open(path, "rb") as file:
@@ -133,6 +151,9 @@ class OsDisk:
 
     def sync_directory(self, path: str) -> None:
         fsync(path)
+
+    def salt(self) -> int:
+        return int.from_bytes(os.urandom(4), "little")
 
 
 def free_bytes(path: str) -> int:

@@ -8,7 +8,8 @@ seeded with 0 and contains the chain value for the next record, so a segment can
 
 A group of records is written and synced together and ends with a marker. A marker contains the start of its group and a
 checksum of its own payload, so it can be found and verified after damaged records. Markers do not change the chain,
-because groups are encoded before their offsets are known.
+because groups are encoded before their offsets are known. A marker's checksum is seeded with the segment's random salt
+and covers the marker's offset, so a copy of a marker inside a value does not verify.
 """
 
 import struct
@@ -18,14 +19,17 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from raftkv.wal.reader import Reader
+
 SECTOR_BYTES = 512
 """The largest unit that a disk writes atomically."""
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
 
 _HEADER = struct.Struct("<IB3xI")
 _CHECKED = struct.Struct("<IB")
-_SEGMENT = struct.Struct("<IQI QQQ QQI")
+_VERSION = struct.Struct("<I")
+_SEGMENT = struct.Struct("<QII QQQ QQI")
 _MARKER = struct.Struct("<8sQI")
 STATE = struct.Struct("<QQQ")
 ENTRY = struct.Struct("<QQB")
@@ -41,8 +45,34 @@ class WalError(Exception):
     """The log can no longer be written, and the process must stop: a failed fsync is never retried."""
 
 
-class CorruptLog(Exception):
-    """Acknowledged records are damaged. The log has not been changed."""
+class RefusedLog(Exception):
+    """The log cannot be used, and has not been changed. The message names the file and the remedy."""
+
+
+class UnsupportedLog(RefusedLog):
+    """Another version of raftkv wrote the log."""
+
+    def __init__(self, path: str, found: str) -> None:
+        super().__init__(
+            f"{path} has {found}, so another version of raftkv wrote it. Nothing was changed. Start that version and "
+            "run `raftctl snapshot save`, then create a new data directory with this version's "
+            "`raftctl snapshot restore`"
+        )
+
+
+class LostVote(RefusedLog):
+    """The member's term and vote are not known for certain, or have no log."""
+
+    def __init__(self, problem: str, remedy: str = "Remove") -> None:
+        super().__init__(
+            f"{problem}, so this member could break the promises of its votes. Nothing was changed. {remedy} the "
+            "member (`raftctl member remove`), delete its data and add it as a new one; a cluster of one member is "
+            "restored with `raftctl snapshot restore`"
+        )
+
+
+class CorruptLog(RefusedLog):
+    """Acknowledged records are damaged."""
 
     def __init__(self, path: str, offset: int, problem: str) -> None:
         super().__init__(
@@ -65,12 +95,16 @@ class RecordType(IntEnum):
 
 
 class LogRecord(NamedTuple):
-    """A verified record. Offsets are in bytes from the start of its segment."""
+    """A verified record. Offsets are in bytes from the start of its segment.
+
+    The payload is `fields`, whose size depends only on the type, followed by `data`.
+    """
 
     offset: int
     end: int
     type: RecordType
-    payload: bytes
+    fields: bytes
+    data: bytes
     crc: int
 
 
@@ -79,19 +113,21 @@ class SegmentHeader(NamedTuple):
 
     sequence: int
     chain: int
+    salt: int
     hard_state: tuple[int, int, int]
     snapshot: tuple[int, int, bytes]
     identity: bytes
 
 
-_MIN_PAYLOAD_BYTES: dict[int, int] = {
-    RecordType.SEGMENT: _SEGMENT.size,
+_FIELD_BYTES: dict[int, int] = {
+    RecordType.SEGMENT: _VERSION.size,
     RecordType.STATE: STATE.size,
     RecordType.ENTRY: ENTRY.size,
     RecordType.MARKER: _MARKER.size,
     RecordType.SNAPSHOT: SNAPSHOT.size,
     RecordType.RESTORE: SNAPSHOT.size,
 }
+_HEAD_BYTES = HEADER_BYTES + max(_FIELD_BYTES.values())
 _TYPES = {int(kind): kind for kind in RecordType}
 
 
@@ -107,81 +143,88 @@ def encode_record(kind: RecordType, payload: bytes, chain: int) -> tuple[bytes, 
     return b"".join((_HEADER.pack(length, kind, crc), payload, bytes(-(HEADER_BYTES + length) % 8))), crc
 
 
-def decode_entry(payload: bytes) -> tuple[int, int, int, bytes]:
+def decode_entry(record: LogRecord) -> tuple[int, int, int, bytes]:
     """Return the term, index, kind and data of an entry."""
-    term, index, kind = ENTRY.unpack_from(payload)
-    return term, index, kind, payload[ENTRY.size :]
+    term, index, kind = ENTRY.unpack(record.fields)
+    return term, index, kind, record.data
 
 
-def decode_snapshot(payload: bytes) -> tuple[int, int, bytes]:
+def decode_snapshot(record: LogRecord) -> tuple[int, int, bytes]:
     """Return the index, term and conf state of a snapshot."""
-    index, term = SNAPSHOT.unpack_from(payload)
-    return index, term, payload[SNAPSHOT.size :]
+    index, term = SNAPSHOT.unpack(record.fields)
+    return index, term, record.data
 
 
-def encode_marker(group_start: int, chain: int) -> bytes:
-    """Encode the marker of the group that starts at this offset of the segment."""
-    body = _MARKER.pack(_MAGIC, group_start, 0)[:16]
-    return encode_record(RecordType.MARKER, body + struct.pack("<I", checksum(0, body)), chain)[0]
+def encode_marker(offset: int, group_start: int, chain: int, salt: int) -> bytes:
+    """Encode the marker at `offset` of a segment, for the group that starts at `group_start`."""
+    return encode_record(RecordType.MARKER, _marker_payload(offset, group_start, salt), chain)[0]
+
+
+def _marker_payload(offset: int, group_start: int, salt: int) -> bytes:
+    return _MARKER.pack(_MAGIC, group_start, checksum(salt, struct.pack("<QQ", group_start, offset)))
 
 
 def encode_header(header: SegmentHeader) -> bytes:
     """Encode the first record of a segment."""
-    sequence, chain, hard_state, (index, term, conf_state), identity = header
-    payload = _SEGMENT.pack(FORMAT_VERSION, sequence, chain, *hard_state, index, term, len(conf_state))
-    return encode_record(RecordType.SEGMENT, payload + conf_state + identity, 0)[0]
+    sequence, chain, salt, hard_state, (index, term, conf_state), identity = header
+    fields = _SEGMENT.pack(sequence, chain, salt, *hard_state, index, term, len(conf_state))
+    return encode_record(RecordType.SEGMENT, _VERSION.pack(FORMAT_VERSION) + fields + conf_state + identity, 0)[0]
 
 
-def decode_header(path: str, data: bytes) -> tuple[SegmentHeader, int]:
+def decode_header(path: str, reader: Reader) -> tuple[SegmentHeader, int]:
     """Decode the first record of a segment, and return it with the offset of the next.
 
     Raises:
-        CorruptLog: the record does not verify, or its format version is not supported.
+        CorruptLog: the record does not verify.
+        UnsupportedLog: it has another format version.
     """
-    record = read_record(data, 0, 0)
+    record = read_record(reader, 0, 0)
     if record is None or record.type is not RecordType.SEGMENT:
         raise CorruptLog(path, 0, "the segment header is damaged")
-    version, sequence, chain, term, vote, commit, index, snapshot_term, size = _SEGMENT.unpack_from(record.payload)
+    (version,) = _VERSION.unpack(record.fields)
     if version != FORMAT_VERSION:
-        raise CorruptLog(path, 0, f"format version {version} is not supported (expected {FORMAT_VERSION})")
-    rest = record.payload[_SEGMENT.size :]
+        raise UnsupportedLog(path, f"format version {version} (expected {FORMAT_VERSION})")
+    if len(record.data) < _SEGMENT.size:
+        raise CorruptLog(path, 0, "the segment header is damaged")
+    sequence, chain, salt, term, vote, commit, index, snapshot_term, size = _SEGMENT.unpack_from(record.data)
+    rest = record.data[_SEGMENT.size :]
     snapshot = index, snapshot_term, rest[:size]
-    return SegmentHeader(sequence, chain, (term, vote, commit), snapshot, rest[size:]), record.end
+    return SegmentHeader(sequence, chain, salt, (term, vote, commit), snapshot, rest[size:]), record.end
 
 
-def read_records(data: bytes, offset: int, chain: int) -> Iterator[LogRecord]:
+def read_records(reader: Reader, offset: int, chain: int) -> Iterator[LogRecord]:
     """Read and verify records, starting at `offset`, up to the first one that is not valid."""
-    while (record := read_record(data, offset, chain)) is not None:
+    while (record := read_record(reader, offset, chain)) is not None:
         yield record
         offset = record.end
         if record.type is not RecordType.MARKER:
             chain = record.crc
 
 
-def read_record(data: bytes, offset: int, chain: int) -> LogRecord | None:
+def read_record(reader: Reader, offset: int, chain: int) -> LogRecord | None:
     """Read and verify the record at `offset`; None if there is no valid record."""
-    if offset + HEADER_BYTES > len(data):
+    head = reader.read(offset, _HEAD_BYTES)
+    if len(head) < HEADER_BYTES:
         return None
-    length, kind, crc = _HEADER.unpack_from(data, offset)
+    length, kind, crc = _HEADER.unpack_from(head)
     start = offset + HEADER_BYTES
-    min_length = _MIN_PAYLOAD_BYTES.get(kind)
-    if min_length is None or length < min_length or start + length > len(data):
+    field_bytes = _FIELD_BYTES.get(kind)
+    if field_bytes is None or length < field_bytes or start + length > reader.size:
         return None
-    payload = data[start : start + length]
-    if checksum(chain, _CHECKED.pack(length, kind) + payload) != crc:
+    fields = head[HEADER_BYTES : HEADER_BYTES + field_bytes]
+    data = reader.read(start + field_bytes, length - field_bytes)
+    if checksum(checksum(chain, head[: _CHECKED.size] + fields), data) != crc:
         return None
-    return LogRecord(offset, start + length + -(HEADER_BYTES + length) % 8, _TYPES[kind], payload, crc)
+    return LogRecord(offset, start + length + -(HEADER_BYTES + length) % 8, _TYPES[kind], fields, data, crc)
 
 
-def find_markers(data: bytes, offset: int) -> Iterator[tuple[int, int]]:
-    """Find all valid markers, starting at `offset`, and yield the offset of each and the start of its group."""
-    position = data.find(_MAGIC, offset)
+def find_markers(data: bytes, base: int, salt: int) -> Iterator[tuple[int, int]]:
+    """Yield the offset of each valid marker and the start of its group. `data` is a segment from offset `base` on."""
+    position = data.find(_MAGIC)
     while position >= 0:
         payload = data[position : position + _MARKER.size]
         if len(payload) == _MARKER.size:
-            _, group_start, crc = _MARKER.unpack(payload)
-            # A value may contain the magic, but is very unlikely to contain a valid checksum and an earlier group start
-            # as well.
-            if checksum(0, payload[:16]) == crc and group_start <= position:
-                yield position - HEADER_BYTES, group_start
+            offset, group_start = base + position - HEADER_BYTES, _MARKER.unpack(payload)[1]
+            if group_start <= offset and payload == _marker_payload(offset, group_start, salt):
+                yield offset, group_start
         position = data.find(_MAGIC, position + 1)

@@ -8,16 +8,21 @@ only then are they acknowledged, and only then is the next group written. An unr
 - Only the marker of its own group after it: the write was torn if a sector of the group still holds the zeros from
   before, as sectors reach a disk in any order. Otherwise the whole group was written and damaged later: the log is
   refused.
+
+Term and vote do not depend on this distinction, because they are also kept apart from the segments (`votes.py`).
 """
 
 import errno
 from collections.abc import Iterable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from raftkv.wal import format as fmt
+from raftkv.wal import votes
 from raftkv.wal.disk import Disk, File
 from raftkv.wal.format import CorruptLog, LogRecord, RecordType, SegmentHeader, WalError
+from raftkv.wal.reader import Reader
 
 SEGMENT_BYTES = 64 << 20
 SHORT_SEGMENT_FACTOR = 16
@@ -62,7 +67,7 @@ class WalContents:
     """Contents of an opened log.
 
     `entries` are (term, index, kind, data). `hard_state` is (term, vote, commit), `snapshot` (index, term, conf state).
-    `repaired` describes the torn write that will be removed, if there is one.
+    `repaired` describes what `Wal.repair` will mend, if anything: a torn write, or a copy of the vote.
     """
 
     identity: bytes
@@ -77,27 +82,33 @@ class WalContents:
         An entry replaces all entries with the same or a higher index. A snapshot removes the entries that it covers.
         """
         if record.type is RecordType.STATE:
-            self.hard_state = fmt.STATE.unpack_from(record.payload)
+            self.hard_state = fmt.STATE.unpack(record.fields)
         elif record.type is RecordType.SNAPSHOT:
-            self.snapshot = fmt.decode_snapshot(record.payload)
+            self.snapshot = fmt.decode_snapshot(record)
             if self.entries:
                 del self.entries[: max(0, self.snapshot[0] + 1 - self.entries[0][1])]
         elif record.type is RecordType.RESTORE:
-            self.snapshot = fmt.decode_snapshot(record.payload)
+            self.snapshot = fmt.decode_snapshot(record)
             self.entries.clear()
         elif record.type is RecordType.ENTRY:
-            entry = fmt.decode_entry(record.payload)
+            entry = fmt.decode_entry(record)
             if self.entries and entry[1] <= self.entries[-1][1]:
                 del self.entries[max(0, entry[1] - self.entries[0][1]) :]
             self.entries.append(entry)
             return entry[1]
         return 0
 
+    def latest_vote(self) -> tuple[int, int]:
+        """Return the highest term of the hard state, the snapshot and the entries, and the vote in it or 0."""
+        term = max(self.snapshot[1], self.entries[-1][0] if self.entries else 0)
+        return (term, 0) if term > self.hard_state[0] else (self.hard_state[0], self.hard_state[1])
+
 
 @dataclass(slots=True)
 class _Segment:
     path: str
     sequence: int
+    salt: int
     last_index: int = 0
 
 
@@ -125,6 +136,7 @@ class Wal:
     1. The last segment is durable before `_position`, and contains only zeros after it.
     2. `_encoded` is the last encoded group, and `_written` the last durable one.
     3. After an error in `write`, every later call raises.
+    4. Both copies of the vote are durable before a segment contains their term and vote.
     """
 
     def __init__(self, disk: Disk, directory: str, identity: bytes, segment_bytes: int) -> None:
@@ -135,6 +147,7 @@ class Wal:
         self._segment_bytes = segment_bytes
         self._segments: list[_Segment] = []
         self._file: File | None = None
+        self._votes: votes.VoteFiles | None = None
         self._size = 0
         self._position = 0
         self._encoded = self._written = RecordGroup()
@@ -146,10 +159,13 @@ class Wal:
         """Create a log in a directory that has none. `open` returns its `identity`.
 
         Raises:
+            RefusedLog: the directory contains the vote of a log that is missing.
             OSError: the disk is full or read-only.
         """
         wal = cls(disk, directory, identity, segment_bytes)
         disk.make_directory(directory)
+        # First, so that a segment proves that both copies existed.
+        wal._votes = votes.create(disk, directory, identity)
         for name in disk.list(directory):
             if name.endswith(".tmp"):
                 disk.remove(f"{directory}/{name}")
@@ -162,13 +178,15 @@ class Wal:
 
         Raises:
             CorruptLog: acknowledged records are damaged.
+            LostVote: neither copy of the vote can be used.
+            UnsupportedLog: another version of raftkv wrote the log.
             OSError: a file cannot be read.
         """
         wal = cls(disk, directory, b"", segment_bytes)
         return wal, wal._load()
 
     def repair(self) -> None:
-        """Make the contents that `open` returned durable, and remove a torn write. Blocks.
+        """Make the contents that `open` returned durable, also in both copies of the vote. Remove a torn write. Blocks.
 
         The last group may have been read from the page cache only: its writer may have crashed before the fsync, or
         after a failed fsync, which marks the cache as clean. It is therefore written and synced again. The torn write
@@ -179,6 +197,8 @@ class Wal:
         """
         if self._unrepaired is not None:
             assert self._file is not None, "the log is closed"
+            assert self._votes is not None
+            self._votes.repair()
             self._file.write(*self._unrepaired)
             self._file.sync()
             self._disk.sync_directory(self._directory)
@@ -222,6 +242,8 @@ class Wal:
     def write(self, groups: Sequence[RecordGroup]) -> None:
         """Make groups durable with one write and one fdatasync. Blocks: call it in a thread, one call at a time.
 
+        A new term or vote costs two more of each, for its copies.
+
         Raises:
             WalError: this write or an earlier one failed. No later record can be acknowledged.
         """
@@ -236,17 +258,20 @@ class Wal:
             raise WalError(f"cannot write the log in {self._directory}: {error.strerror or error}") from error
 
     def _write(self, groups: Sequence[RecordGroup]) -> None:
+        assert self._votes is not None
+        term, voted_for, _ = groups[-1].hard_state
+        self._votes.save(term, voted_for)
         records = b"".join(group.records for group in groups)
         needed = len(records) + fmt.MARKER_BYTES
         if self._position + needed > self._size:
             self._rotate(needed)
         assert self._file is not None, "the log is closed"
-        marker = fmt.encode_marker(self._position, groups[-1].chain)
+        segment = self._segments[-1]
+        marker = fmt.encode_marker(self._position + len(records), self._position, groups[-1].chain, segment.salt)
         self._file.write(self._position, records + marker + self._zeros_after(needed))
         self._file.sync()
         self._position += needed
         self._written = groups[-1]
-        segment = self._segments[-1]
         segment.last_index = max(segment.last_index, *(group.last_index for group in groups))
 
     def _zeros_after(self, group_bytes: int) -> bytes:
@@ -266,7 +291,12 @@ class Wal:
             self._disk.sync_directory(self._directory)
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the files."""
+        if self._votes is not None:
+            self._votes.close()
+        self._close_segment()
+
+    def _close_segment(self) -> None:
         if self._file is not None:
             self._file.close()
             self._file = None
@@ -274,17 +304,19 @@ class Wal:
     def _rotate(self, needed: int) -> None:
         """Start a segment with space for `needed` bytes. It has a temporary name until its header is durable."""
         sequence = self._segments[-1].sequence + 1 if self._segments else 0
-        last = self._written
-        header = fmt.encode_header(SegmentHeader(sequence, last.chain, last.hard_state, last.snapshot, self._identity))
+        last, salt = self._written, self._disk.salt()
+        header = fmt.encode_header(
+            SegmentHeader(sequence, last.chain, salt, last.hard_state, last.snapshot, self._identity)
+        )
         path = f"{self._directory}/{_name(sequence)}"
         file, size = self._allocate(path + ".tmp", len(header) + needed)
         file.write(0, header)
         file.sync()
         self._disk.rename(path + ".tmp", path)
         self._disk.sync_directory(self._directory)
-        self.close()
+        self._close_segment()
         self._file, self._size, self._position = file, size, len(header)
-        self._segments.append(_Segment(path, sequence))
+        self._segments.append(_Segment(path, sequence, salt))
 
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
         size = max(self._segment_bytes, needed)
@@ -301,37 +333,48 @@ class Wal:
     # Opening
 
     def _load(self) -> WalContents:
+        contents, chain = self._load_segments()
+        copies = votes.read_copies(self._disk, self._directory)
+        vote = votes.newest(copies, contents.identity, contents.latest_vote())
+        self._votes = votes.VoteFiles(self._disk, copies, vote)
+        contents.hard_state = vote.term, vote.voted_for, contents.hard_state[2]
+        torn = [] if contents.repaired is None else [contents.repaired]
+        contents.repaired = "; ".join(torn + self._votes.repairs()) or None
+        self._encoded = self._written = RecordGroup(b"", chain, 0, contents.hard_state, contents.snapshot)
+        self._file = self._disk.open(self._segments[-1].path)
+        return contents
+
+    def _load_segments(self) -> tuple[WalContents, int]:
+        """Return the contents of all segments, and the chain value after them."""
         names = [name for name in self._disk.list(self._directory) if name.endswith(".wal")]
         contents: WalContents | None = None
         chain = 0
         for name in names:
             path = f"{self._directory}/{name}"
-            data = self._disk.read(path)
-            header, offset = fmt.decode_header(path, data)
-            if name != (own := _name(header.sequence)):
-                raise CorruptLog(path, 0, f"the file contains segment {header.sequence}, which belongs in {own}")
-            if contents is None:
-                self._identity, chain = header.identity, header.chain
-                contents = WalContents(header.identity, header.hard_state, snapshot=header.snapshot)
-            elif header.sequence != (expected := self._segments[-1].sequence + 1):
-                raise CorruptLog(path, 0, f"segment {expected} is missing before this one")
-            elif header.chain != chain:
-                raise CorruptLog(path, 0, "the segment does not continue the one before it")
-            self._segments.append(_Segment(path, header.sequence))
-            chain = self._load_segment(path, data, offset, chain, contents, last=name == names[-1])
+            with closing(self._disk.open(path, writable=False)) as file:
+                reader = Reader(file)
+                header, offset = fmt.decode_header(path, reader)
+                if name != (own := _name(header.sequence)):
+                    raise CorruptLog(path, 0, f"the file contains segment {header.sequence}, which belongs in {own}")
+                if contents is None:
+                    self._identity, chain = header.identity, header.chain
+                    contents = WalContents(header.identity, header.hard_state, snapshot=header.snapshot)
+                elif header.sequence != (expected := self._segments[-1].sequence + 1):
+                    raise CorruptLog(path, 0, f"segment {expected} is missing before this one")
+                elif header.chain != chain:
+                    raise CorruptLog(path, 0, "the segment does not continue the one before it")
+                self._segments.append(_Segment(path, header.sequence, header.salt))
+                chain = self._load_segment(reader, offset, chain, contents, last=name == names[-1])
         if contents is None:
             raise FileNotFoundError(f"{self._directory} holds no log")
-        self._encoded = self._written = RecordGroup(b"", chain, 0, contents.hard_state, contents.snapshot)
-        return contents
+        return contents, chain
 
-    def _load_segment(
-        self, path: str, data: bytes, offset: int, chain: int, contents: WalContents, *, last: bool
-    ) -> int:
+    def _load_segment(self, reader: Reader, offset: int, chain: int, contents: WalContents, *, last: bool) -> int:
         """Add the groups of one segment to the contents, and return the chain value after the last complete one."""
         segment = self._segments[-1]
         last_group_start = group_start = offset
         group: list[LogRecord] = []
-        for record in fmt.read_records(data, offset, chain):
+        for record in fmt.read_records(reader, offset, chain):
             offset = record.end
             if record.type is not RecordType.MARKER:
                 group.append(record)
@@ -343,13 +386,14 @@ class Wal:
                 chain = member.crc
             group.clear()
             last_group_start, group_start = group_start, offset
+        tail = read_tail(reader, group_start)
         if last:
-            contents.repaired = end_of_log(path, data, group_start, offset)
-            self._file, self._size, self._position = self._disk.open(path), len(data), group_start
-            tail = 0 if contents.repaired is None else len(data.rstrip(b"\0")) - group_start
-            self._unrepaired = last_group_start, data[last_group_start:group_start] + bytes(tail)
-        elif offset != group_start or any(fmt.find_markers(data, offset)):
-            raise CorruptLog(path, offset, "a record is damaged")
+            contents.repaired = end_of_log(segment.path, tail, group_start, offset, segment.salt)
+            self._size, self._position = reader.size, group_start
+            last_group = reader.read(last_group_start, group_start - last_group_start)
+            self._unrepaired = last_group_start, last_group + bytes(len(tail))
+        elif offset != group_start or any(fmt.find_markers(tail, group_start, segment.salt)):
+            raise CorruptLog(segment.path, offset, "a record is damaged")
         return chain
 
 
@@ -357,29 +401,30 @@ def _name(sequence: int) -> str:
     return f"{sequence:016x}.wal"
 
 
-def end_of_log(path: str, data: bytes, group_start: int, damage: int) -> str | None:
-    """Interpret the first unreadable record of the last segment, at offset `damage`.
+def read_tail(reader: Reader, group_start: int) -> bytes:
+    """Return a segment from `group_start` on, without most of the zeros at its end; empty if there are only zeros."""
+    used = reader.used_end(group_start) - group_start
+    # A marker may end with zeros.
+    return reader.read(group_start, used + fmt.MARKER_BYTES) if used else b""
+
+
+def end_of_log(path: str, tail: bytes, group_start: int, damage: int, salt: int) -> str | None:
+    """Interpret the first unreadable record of the last segment, at offset `damage`. `tail` is from `read_tail`.
 
     Return a description of the torn write to remove; None for the regular end of the log.
 
     Raises:
         CorruptLog: acknowledged records are damaged.
     """
-    # If the padding of the header is truncated, the header ends after the file.
-    if data.endswith(bytes(max(0, len(data) - group_start))):
+    if not tail:
         return None
-    own_marker = False
-    for offset, start in fmt.find_markers(data, damage):
-        if start != group_start:
+    for offset, start in fmt.find_markers(tail, group_start, salt):
+        if start != group_start or not _has_unwritten_sector(tail[: offset + fmt.MARKER_BYTES - start], start):
             raise CorruptLog(path, damage, "a record is damaged")
-        own_marker = True
-        end = offset + fmt.MARKER_BYTES
-    if own_marker and not _has_unwritten_sector(data, group_start, end):
-        raise CorruptLog(path, damage, "a record is damaged")
     return f"{path}: removed an unfinished write at byte {group_start}"
 
 
-def _has_unwritten_sector(data: bytes, start: int, end: int) -> bool:
+def _has_unwritten_sector(group: bytes, start: int) -> bool:
     """Return whether any sector of a group is zero. For its first and last sector, only the group's part counts."""
-    sectors = range(start - start % fmt.SECTOR_BYTES, end, fmt.SECTOR_BYTES)
-    return any(not data[max(start, at) : min(end, at + fmt.SECTOR_BYTES)].strip(b"\0") for at in sectors)
+    sectors = range(-(start % fmt.SECTOR_BYTES), len(group), fmt.SECTOR_BYTES)
+    return any(not group[max(0, at) : at + fmt.SECTOR_BYTES].strip(b"\0") for at in sectors)

@@ -354,6 +354,18 @@ def test_damaged_records_in_the_log_are_reported(created: Path) -> None:
     assert segment.name in message
 
 
+def test_a_member_needs_one_copy_of_its_vote(created: Path) -> None:
+    first, second = sorted((created / "d/member/wal").glob("vote.*"))
+    first.unlink()
+    with started(created, "--data-dir", "d") as member:
+        member.put(b"k", b"v")
+        stop(member)
+    assert first.read_bytes() == second.read_bytes()
+    first.write_bytes(b"")
+    second.unlink()
+    assert f"{first} is damaged and {second} is missing" in error_of(created, *ANY_PORTS, "--data-dir", "d")
+
+
 def test_a_log_without_a_store_is_rejected(created: Path) -> None:
     shutil.rmtree(created / "d/member" / "store")
     assert "store is missing" in error_of(created, *ANY_PORTS, "--data-dir", "d")

@@ -12,7 +12,7 @@ from raftkv.backup.bbolt.pages import META, META_BYTES, fnv1a
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.simulation.disk import FaultyDisk
-from raftkv.wal import CorruptLog, Wal
+from raftkv.wal import RefusedLog, Wal, votes
 from raftkv.wal import format as fmt
 from raftkv.wal.dump import dump
 from tests.fuzz.bytestream import Choices
@@ -21,6 +21,8 @@ from tests.support.etcd_files import database
 
 SEGMENT_BYTES = 2048
 NAME = "0000000000000000.wal"
+VOTE = votes.encode(votes.Vote(4, 1 << 62, 7, b"identity"))
+"""A copy of the vote that few damaged logs are ahead of."""
 MEMORY = Path("/dev/shm")
 
 
@@ -68,15 +70,15 @@ def wal(data: bytes) -> None:
     choices = Choices(data)
     corrected = choices.byte() & 1
     segment = sealed(choices.rest()) if corrected else choices.rest()
-    disk = disk_of({f"wal/{NAME}": segment})
+    disk = disk_of({f"wal/{NAME}": segment, "wal/vote.0": VOTE, "wal/vote.1": VOTE})
     try:
         log, contents = Wal.open(disk, "wal", SEGMENT_BYTES)
-    except CorruptLog:
+    except RefusedLog:
         return
     log.repair()
     last = contents.entries[-1] if contents.entries else (1, contents.snapshot[0], 0, b"")
     if last[1] + 1 < 1 << 63:
-        log.write([log.encode((last[0], 0, 0), [Entry(last[0], last[1] + 1, EntryKind.NORMAL, b"added")])])
+        log.write([log.encode(contents.hard_state, [Entry(last[0], last[1] + 1, EntryKind.NORMAL, b"added")])])
         log.close()
         _, again = Wal.open(disk, "wal", SEGMENT_BYTES)
         assert again.repaired is None
@@ -84,10 +86,30 @@ def wal(data: bytes) -> None:
         assert again.entries[:-1] == contents.entries
 
 
+def wal_vote(data: bytes) -> None:
+    """Any contents of one copy of the vote are rejected or repaired, and never lower the term of the other copy."""
+    choices = Choices(data)
+    corrected = choices.byte() & 1
+    copy = choices.rest()
+    if corrected and len(copy) >= 12:
+        copy = copy[:8] + struct.pack("<I", fmt.checksum(0, copy[12:])) + copy[12:]
+    other = votes.encode(votes.Vote(4, 4, 7, b"identity"))
+    disk = disk_of({f"wal/{NAME}": SEGMENT, "wal/vote.0": copy, "wal/vote.1": other})
+    try:
+        log, contents = Wal.open(disk, "wal", SEGMENT_BYTES)
+    except RefusedLog:
+        assert copy[8:12] == struct.pack("<I", fmt.checksum(0, copy[12:])), "damage to one copy must be survived"
+        return
+    log.repair()
+    assert contents.hard_state[0] > 4 or contents.hard_state == (4, 7, 4)
+    assert disk.read("wal/vote.0") == disk.read("wal/vote.1")
+
+
 def wal_dump(data: bytes) -> None:
     """`raftkv wal dump` prints what it can read, however damaged the log is."""
     with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
         Path(directory, NAME).write_bytes(sealed(data))
+        Path(directory, "vote.0").write_bytes(VOTE)
         dump(directory, io.StringIO())
 
 
@@ -98,8 +120,10 @@ def segment() -> bytes:
         entries = [Entry(number, number * 2 + one, EntryKind.NORMAL, b"data" * number) for one in (0, 1)]
         log.write([log.encode((number, 7, number), entries)])
     log.close()
-    [name] = disk.list("wal")
-    return disk.read(f"wal/{name}").rstrip(b"\0") + bytes(64)
+    return disk.read(f"wal/{NAME}").rstrip(b"\0") + bytes(64)
+
+
+SEGMENT = segment()
 
 
 # Snapshots
@@ -131,7 +155,8 @@ def _seal_meta(content: bytearray, at: int) -> None:
 
 
 TARGETS = (
-    Target("wal", wal, (b"\0" + segment(), b"\1" + segment()), 4096),
-    Target("wal_dump", wal_dump, (segment(),), 4096),
+    Target("wal", wal, (b"\0" + SEGMENT, b"\1" + SEGMENT), 4096),
+    Target("wal_vote", wal_vote, (b"\0" + VOTE, b"\1" + VOTE), 256),
+    Target("wal_dump", wal_dump, (SEGMENT,), 4096),
     Target("bbolt", bbolt, (b"\0" + database(), b"\1" + database()), 1 << 16),
 )

@@ -1,6 +1,7 @@
 """The log after torn writes and bit flips: it returns every acknowledged group, or refuses to open."""
 
 import errno
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -10,8 +11,9 @@ from hypothesis import strategies as st
 from raftkv.raft import Entry, EntryKind
 from raftkv.wal import CorruptLog, Wal, WalError
 from raftkv.wal.disk import File, OsDisk
-from raftkv.wal.format import SECTOR_BYTES
+from raftkv.wal.format import ENTRY, HEADER_BYTES, SECTOR_BYTES
 from raftkv.wal.log import SMALL_GROUP_BYTES, ZERO_AHEAD_BYTES
+from raftkv.wal.reader import WINDOW_BYTES
 from tests.support.disk import WrappedDisk
 
 SEGMENT = 8 << 10
@@ -53,10 +55,9 @@ def write(directory: Path, made: Groups) -> list[tuple[str, int, int]]:
     wal = Wal.create(OsDisk(), str(directory), b"identity", SEGMENT)
     places = []
     for number, group in enumerate(made):
-        wal.write([wal.encode((number + 1, 7, 0), group)])
+        wal.write([wal.encode((number + 1, 7, number + 1), group)])
         path = sorted(directory.glob("*.wal"))[-1]
-        end = len(path.read_bytes().rstrip(b"\0"))
-        places.append((path.name, end))
+        places.append((path.name, contents_end(path)))
     wal.close()
     found = []
     last = ("", 0)
@@ -80,13 +81,13 @@ def test_small_groups_write_zeros_ahead_within_their_segment(tmp_path: Path, siz
     wal = Wal.create(disk, str(tmp_path), b"identity", segment)
     made = [[Entry(1, index + 1, EntryKind.NORMAL, b"\xa5" * size)] for index in range(segment // size + 2)]
     for group in made:
-        wal.write([wal.encode(None, group)])
+        wal.write([wal.encode((1, 0, 0), group)])
     wal.close()
     files = [path.read_bytes() for path in tmp_path.glob("*.wal")]
     assert [len(data) for data in files] == [segment, segment]
     extra = disk.times.written_bytes - sum(len(data.rstrip(b"\0")) for data in files)
     assert extra / ZERO_AHEAD_BYTES == pytest.approx(zeros, abs=0.02)
-    assert read(tmp_path) == (replay(made), (0, 0, 0), None)
+    assert read(tmp_path) == (replay(made), (1, 0, 0), None)
 
 
 def test_a_log_truncated_within_its_header_is_refused_or_empty(tmp_path: Path) -> None:
@@ -95,7 +96,7 @@ def test_a_log_truncated_within_its_header_is_refused_or_empty(tmp_path: Path) -
     (path,) = tmp_path.glob("*.wal")
     data = path.read_bytes()
     found = []
-    for length in range(96):
+    for length in range(104):
         path.write_bytes(data[:length])
         try:
             _, contents = Wal.open(OsDisk(), str(tmp_path))
@@ -104,7 +105,7 @@ def test_a_log_truncated_within_its_header_is_refused_or_empty(tmp_path: Path) -
         else:
             assert (contents.entries, contents.repaired) == ([], None)
             found.append("empty")
-    assert found == ["refused"] * 75 + ["empty"] * 21
+    assert found == ["refused"] * 79 + ["empty"] * 25
 
 
 @LIMITS
@@ -112,7 +113,7 @@ def test_a_log_truncated_within_its_header_is_refused_or_empty(tmp_path: Path) -
 def test_written_groups_are_read_back(made: Groups, tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("wal")
     write(directory, made)
-    assert read(directory) == (replay(made), (len(made), 7, 0), None)
+    assert read(directory) == (replay(made), (len(made), 7, len(made)), None)
 
 
 @LIMITS
@@ -134,8 +135,8 @@ def test_a_torn_last_group_is_removed(
         image[lo:hi] = bytes(hi - lo)
     path.write_bytes(image)
     entries, state, repaired = read(directory)
-    without = (replay(made[:-1]), (len(made) - 1, 7, 0) if len(made) > 1 else (0, 0, 0))
-    whole_log = (replay(made), (len(made), 7, 0))
+    without = (replay(made[:-1]), (len(made), 7, len(made) - 1))
+    whole_log = (replay(made), (len(made), 7, len(made)))
     assert (entries, state) == whole_log or (lost and (entries, state) == without)
     assert not (repaired and (entries, state) == whole_log)
     assert read(directory)[:2] == (entries, state), "a repaired log must stay the same"
@@ -159,12 +160,12 @@ def test_a_flipped_bit_is_detected(made: Groups, data: st.DataObject, tmp_path_f
     except CorruptLog:
         assert path.read_bytes() == image, "a refused log must not be changed"
         return
-    if number == len(places) - 1 and (entries, state) != (replay(made), (len(made), 7, 0)):
+    if number == len(places) - 1 and (entries, state) != (replay(made), (len(made), 7, len(made))):
         # With a damaged marker, the last group looks like a torn write (see docs/formats.md).
         assert at >= end - 40
         assert entries == replay(made[:-1])
         return
-    assert (entries, state) == (replay(made), (len(made), 7, 0))
+    assert (entries, state) == (replay(made), (len(made), 7, len(made)))
 
 
 @LIMITS
@@ -190,7 +191,7 @@ def test_a_truncated_file_is_repaired_or_refused(
         return
     whole = [index for index, place in enumerate(places) if place[0] != name or place[2] <= size]
     survived = len(whole) if name == places[-1][0] else len(places)
-    assert (entries, state) == (replay(made[:survived]), (survived, 7, 0) if survived else (0, 0, 0))
+    assert (entries, state) == (replay(made[:survived]), (len(made), 7, survived))
     assert read(directory)[:2] == (entries, state), "a repaired log must stay the same"
 
 
@@ -207,14 +208,14 @@ def test_a_write_without_its_shared_first_sector_is_removed(size: int, tmp_path:
     path.write_bytes(image)
     entries, state, repaired = read(tmp_path)
     assert [entry[1] for entry in entries] == [1]
-    assert (state, bool(repaired)) == ((1, 7, 0), True)
+    assert (state, bool(repaired)) == ((2, 7, 1), True)
 
 
 def test_stale_records_after_a_torn_write_are_never_read(tmp_path: Path) -> None:
     """New groups may grow up to a stale one, after a torn write was removed."""
     wal = Wal.create(OsDisk(), str(tmp_path), b"identity", SEGMENT)
-    wal.write([wal.encode(None, [Entry(1, 1, EntryKind.NORMAL, b"a" * 600)])])
-    wal.write([wal.encode(None, [Entry(1, 2, EntryKind.NORMAL, b"b" * 1800)])])
+    wal.write([wal.encode((1, 0, 0), [Entry(1, 1, EntryKind.NORMAL, b"a" * 600)])])
+    wal.write([wal.encode((1, 0, 0), [Entry(1, 2, EntryKind.NORMAL, b"b" * 1800)])])
     wal.close()
     path = next(tmp_path.glob("*.wal"))
     image = bytearray(path.read_bytes())
@@ -229,8 +230,65 @@ def test_stale_records_after_a_torn_write_are_never_read(tmp_path: Path) -> None
     assert not path.read_bytes()[contents_end(path) : end].strip(b"\0")
 
 
+@pytest.mark.parametrize("source", ["another log", "the same segment"])
+def test_markers_in_the_value_of_a_torn_write_are_ignored(tmp_path: Path, source: str) -> None:
+    """The value is a piece of a log. That of another log even lies at its original offset."""
+    before = [[Entry(1, index, EntryKind.NORMAL, b"a" * 100)] for index in range(1, 4)]
+    other = tmp_path / "other"
+    name, _, _ = write(other, [[Entry(1, index, EntryKind.NORMAL, b"b")] for index in range(1, 30)])[-1]
+    directory = tmp_path / "own"
+    write(directory, before)
+    path = directory / name
+    wal, _ = Wal.open(OsDisk(), str(directory), SEGMENT)
+    wal.repair()
+    start = contents_end(path)
+    if source == "another log":
+        value = (other / name).read_bytes()[start + HEADER_BYTES + ENTRY.size : 3000]
+    else:
+        value = b"x" * SECTOR_BYTES + path.read_bytes()[:start]
+    wal.write([wal.encode(None, [Entry(1, 4, EntryKind.NORMAL, value)])])
+    wal.close()
+    with path.open("r+b") as file:
+        file.seek(start)
+        file.write(bytes(SECTOR_BYTES - start % SECTOR_BYTES))
+    entries, _, repaired = read(directory)
+    assert (entries, bool(repaired)) == (replay(before), True)
+
+
+def test_a_later_group_is_found_after_a_long_run_of_zeros(tmp_path: Path) -> None:
+    wal = Wal.create(OsDisk(), str(tmp_path), b"identity", 8 * WINDOW_BYTES)
+    (path,) = tmp_path.glob("*.wal")
+    start = contents_end(path)
+    wal.write([wal.encode((1, 0, 0), [Entry(1, 1, EntryKind.NORMAL, b"a" * 5 * WINDOW_BYTES)])])
+    end = contents_end(path)
+    wal.write([wal.encode((1, 0, 1), [])])
+    wal.close()
+    with path.open("r+b") as file:
+        file.seek(start)
+        file.write(bytes(end - start))
+    with pytest.raises(CorruptLog, match="a record is damaged"):
+        Wal.open(OsDisk(), str(tmp_path))
+
+
+def test_opening_needs_little_more_memory_than_the_entries(tmp_path: Path) -> None:
+    wal = Wal.create(OsDisk(), str(tmp_path), b"identity", 16 << 20)
+    made = [[Entry(1, index, EntryKind.NORMAL, bytes([index]) * 100_000)] for index in range(1, 21)]
+    for group in made:
+        wal.write([wal.encode((1, 0, 0), group)])
+    wal.close()
+    tracemalloc.start()
+    try:
+        entries, _, _ = read(tmp_path)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert entries == replay(made)
+    assert peak < 3_000_000
+
+
 def contents_end(path: Path) -> int:
-    return len(path.read_bytes().rstrip(b"\0"))
+    """Return the end of the last record, whose random checksum may end with zeros."""
+    return -(-len(path.read_bytes().rstrip(b"\0")) // 8) * 8
 
 
 class FailingDisk(WrappedDisk):
@@ -262,19 +320,20 @@ class FailingFile:
         self._file.close()  # type: ignore[attr-defined]
 
 
-def test_nothing_is_acknowledged_after_a_failed_fsync(tmp_path: Path) -> None:
-    wal = Wal.create(FailingDisk(fail_at=2), str(tmp_path), b"identity", SEGMENT)
+@pytest.mark.parametrize("fail_at", [4, 5, 6], ids=["first copy of the vote", "second copy", "segment"])
+def test_nothing_is_acknowledged_after_a_failed_fsync(tmp_path: Path, fail_at: int) -> None:
+    wal = Wal.create(FailingDisk(fail_at), str(tmp_path), b"identity", SEGMENT)
     with pytest.raises(WalError, match="Input/output error"):
-        wal.write([wal.encode(None, [Entry(1, 1, EntryKind.NORMAL, b"a")])])
+        wal.write([wal.encode((1, 0, 0), [Entry(1, 1, EntryKind.NORMAL, b"a")])])
     with pytest.raises(WalError, match="failed earlier"):
-        wal.write([wal.encode(None, [Entry(1, 2, EntryKind.NORMAL, b"b")])])
+        wal.write([wal.encode((1, 0, 0), [Entry(1, 2, EntryKind.NORMAL, b"b")])])
     wal.close()
 
 
 def test_a_missing_segment_is_refused(tmp_path: Path) -> None:
     wal = Wal.create(OsDisk(), str(tmp_path), b"identity", SEGMENT)
     for index in range(1, 12):
-        wal.write([wal.encode(None, [Entry(1, index, EntryKind.NORMAL, b"x" * 3000)])])
+        wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"x" * 3000)])])
     wal.close()
     segments = sorted(tmp_path.glob("*.wal"))
     assert len(segments) > 3
@@ -304,7 +363,7 @@ def test_an_entry_larger_than_the_rest_of_its_segment_is_read_back(tmp_path: Pat
     wal = Wal.create(OsDisk(), str(tmp_path), b"identity", SEGMENT)
     sizes = (SEGMENT - 1000, 900, SEGMENT * 5, 10)
     for index, size in enumerate(sizes, 1):
-        wal.write([wal.encode(None, [Entry(1, index, EntryKind.NORMAL, bytes([index]) * size)])])
+        wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, bytes([index]) * size)])])
     wal.close()
     wal, contents = Wal.open(OsDisk(), str(tmp_path), SEGMENT)
     wal.repair()
@@ -328,11 +387,11 @@ def test_segments_are_smaller_on_a_nearly_full_disk(tmp_path: Path) -> None:
     wal = Wal.create(disk, str(tmp_path), b"identity", SEGMENT)
     disk.left = SEGMENT // 2
     for index in range(1, 12):
-        wal.write([wal.encode(None, [Entry(1, index, EntryKind.NORMAL, b"x" * 1000)])])
+        wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"x" * 1000)])])
     disk.left, last = 0, 11
     try:
         while last < 30:
-            wal.write([wal.encode(None, [Entry(1, last + 1, EntryKind.NORMAL, b"x" * 1000)])])
+            wal.write([wal.encode((1, 0, 0), [Entry(1, last + 1, EntryKind.NORMAL, b"x" * 1000)])])
             last += 1
     except WalError as error:
         assert "No space left" in str(error)
@@ -350,9 +409,10 @@ def test_a_torn_group_with_zeros_ahead_is_removed(lost: int, tmp_path: Path) -> 
     made = [[Entry(1, index, EntryKind.NORMAL, b"\xa5" * size)] for index, size in enumerate(sizes, 1)]
     wal = Wal.create(disk, str(tmp_path), b"identity", 3 * ZERO_AHEAD_BYTES)
     for group in made:
-        wal.write([wal.encode(None, group)])
+        wal.write([wal.encode((1, 0, 0), group)])
     wal.close()
-    assert disk.times.written_bytes == 2 * ZERO_AHEAD_BYTES
+    # Each copy of the vote was written twice.
+    assert disk.times.written_bytes == 2 * ZERO_AHEAD_BYTES + 4 * (tmp_path / "vote.0").stat().st_size
     with next(tmp_path.glob("*.wal")).open("r+b") as file:
         file.seek(ZERO_AHEAD_BYTES + lost * SECTOR_BYTES)
         file.write(bytes(SECTOR_BYTES))

@@ -3,7 +3,7 @@
 import contextlib
 import errno
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -23,7 +23,7 @@ from raftkv.wal import CorruptLog, Wal, WalContents, WalError
 SEGMENT = 2 << 10
 DIRECTORY = "data/wal"
 SIZES = (0, 1, 30, 200, 450, 512, 700, 3000)
-CUTS = st.sampled_from((None, None, None, 0, 1, 1, 2))
+CUTS = st.sampled_from((None, None, None, None, None, 0, 1, 1, 2, 3, 4, 5))
 """Number of disk operations until the power fails; None: it does not."""
 
 
@@ -50,7 +50,7 @@ class WalMachine(RuleBasedStateMachine):
     """Writes, faults and restarts in any order.
 
     `possible` are the contents that the next start may find: those after the last acknowledged write, and those after
-    an interrupted one.
+    an interrupted one, of which only the term and vote may have become durable.
     """
 
     @initialize(seed=st.integers(0, 2**32))
@@ -83,7 +83,8 @@ class WalMachine(RuleBasedStateMachine):
                 Entry(self.term, last + 1 + place, EntryKind.NORMAL, self.disk.rng.randbytes(size))
                 for place, size in enumerate(group_sizes)
             ]
-            state = (self.term, 7, len(log.entries)) if data.draw(st.booleans()) else None
+            needed = self.term != log.hard_state[0]
+            state = (self.term, 7, len(log.entries)) if needed or data.draw(st.booleans()) else None
             log = log.with_group(state, entries)
             assert self.wal is not None
             groups.append(self.wal.encode(state, entries))
@@ -121,7 +122,8 @@ class WalMachine(RuleBasedStateMachine):
 
     def _write(self, groups: list[object], log: Log) -> None:
         assert self.wal is not None
-        self.possible = [self.log, log]
+        voted = replace(self.log, hard_state=(*log.hard_state[:2], self.log.hard_state[2]))
+        self.possible = [self.log, voted, log]
         try:
             self.wal.write(groups)  # type: ignore[arg-type]
         except WalError:
@@ -242,7 +244,7 @@ def written(seed: int, sizes: Sequence[int]) -> tuple[FaultyDisk, Wal]:
     disk = FaultyDisk(seed)
     wal = Wal.create(disk, DIRECTORY, b"identity", SEGMENT)
     for index, size in enumerate(sizes, 1):
-        wal.write([wal.encode(None, [Entry(1, index, EntryKind.NORMAL, b"x" * size)])])
+        wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"x" * size)])])
     return disk, wal
 
 
@@ -265,7 +267,7 @@ def test_segment_headers_keep_the_snapshot_of_removed_segments() -> None:
     not_written = wal.encode(None, (), snapshot=(4, 1, b"later"))
     wal.write(groups)
     wal.release(3)
-    assert len(disk.list(DIRECTORY)) == 1
+    assert sum(name.endswith(".wal") for name in disk.list(DIRECTORY)) == 1
     disk.kill()
     wal, contents = Wal.open(disk, DIRECTORY, SEGMENT)
     assert contents.snapshot == (3, 1, b"members")

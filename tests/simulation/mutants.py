@@ -41,6 +41,7 @@ from raftkv.simulation.command import main
 from raftkv.wal import Wal
 from raftkv.wal import format as wal_format
 from raftkv.wal import log as wal_log
+from raftkv.wal.votes import VoteFiles
 from raftkv.watch import Hub
 
 MUTANTS: dict[str, Callable[[], None]] = {}
@@ -104,6 +105,17 @@ def does_not_persist_votes(original: Any) -> Any:
     return without_vote
 
 
+@_replaces(VoteFiles, "save")
+def keeps_one_copy_of_votes(original: Any) -> Any:
+    """A new term or vote is written to only one of its two files."""
+
+    def save(self: Any, term: int, voted_for: int) -> None:
+        self._found = self._found[:1]
+        original(self, term, voted_for)
+
+    return save
+
+
 @_replaces(Wal, "_write")
 def retries_failed_fsync(original: Any) -> Any:
     """A failed fsync is retried and succeeds, although the data may be lost (PostgreSQL's fsyncgate)."""
@@ -124,8 +136,8 @@ def retries_failed_fsync(original: Any) -> Any:
 def truncates_damaged_records(original: Any) -> Any:
     """An acknowledged record that is damaged is taken for a torn write (NATS 2.12.1)."""
 
-    def end_of_log(path: str, data: bytes, group_start: int, damage: int) -> str | None:
-        return "cut" if data[group_start:].strip(b"\0") else None
+    def end_of_log(path: str, tail: bytes, group_start: int, damage: int, salt: int) -> str | None:
+        return "cut" if tail else None
 
     return end_of_log
 
@@ -134,8 +146,8 @@ def truncates_damaged_records(original: Any) -> Any:
 def refuses_torn_writes(original: Any) -> Any:
     """A write that was cut short by a power failure is taken for damage (etcd #15069)."""
 
-    def end_of_log(path: str, data: bytes, group_start: int, damage: int) -> str | None:
-        if original(path, data, group_start, damage) is not None:
+    def end_of_log(path: str, tail: bytes, group_start: int, damage: int, salt: int) -> str | None:
+        if original(path, tail, group_start, damage, salt) is not None:
             raise wal_format.CorruptLog(path, damage, "a record is damaged")
         return None
 

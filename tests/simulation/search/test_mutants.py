@@ -16,6 +16,7 @@ CHANGES = (
 GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partition,slow-disk"
 QUICKLY_FOUND = [
     ("does-not-persist-votes", 40, "crash-after-vote", ("I6",)),
+    ("keeps-one-copy-of-votes", 20, "vote-damage", ("I6", "I24")),
     ("proposes-twice", 40, None, ("I21",)),
     ("leases-expire-early", 40, None, ("I16",)),
     ("renews-expired-leases", 120, None, ("I16",)),

@@ -32,7 +32,7 @@ def shown(path: Path) -> tuple[list[str], str | None]:
 def test_each_record_is_printed_on_one_line(log: Path) -> None:
     lines, problem = shown(log)
     assert problem is None
-    assert [line[:10].strip().isdigit() for line in lines[1:]] == [True] * 6
+    assert [line[:10].strip().isdigit() for line in lines[1:-2]] == [True] * 6
     assert lines[0].startswith("0000000000000000.wal segment 0 ")
     assert lines[1].endswith("state term=3 vote=ab commit=0")
     assert "entry term=3 index=1 kind=normal bytes=5" in lines[2]
@@ -42,6 +42,17 @@ def test_each_record_is_printed_on_one_line(log: Path) -> None:
     assert lines[4].endswith("…")
     assert max(map(len, lines)) < 200
     assert "end of segment" in lines[6]
+    assert lines[7:] == [f"vote.{copy} term=3 vote=ab sequence=1 identity=6964" for copy in (0, 1)]
+
+
+def test_only_the_loss_of_both_copies_of_the_vote_is_a_problem(log: Path) -> None:
+    (log.parent / "vote.0").unlink()
+    lines, problem = shown(log)
+    assert (lines[-2], problem) == ("vote.0 missing", None)
+    (log.parent / "vote.1").write_bytes(b"damaged")
+    lines, problem = shown(log)
+    assert lines[-1] == "vote.1 damaged"
+    assert "vote.0 is missing and" in str(problem)
 
 
 def test_a_torn_write_is_reported_but_is_not_damage(log: Path) -> None:
@@ -50,7 +61,7 @@ def test_a_torn_write_is_reported_but_is_not_damage(log: Path) -> None:
     log.write_bytes(image)
     lines, problem = shown(log)
     assert problem is None
-    assert "torn tail" in lines[-2]
+    assert "torn tail" in lines[-4]
     assert "index=1 " in "\n".join(lines)
     assert "index=2 " not in "\n".join(lines)
 
@@ -63,7 +74,7 @@ def test_damage_is_reported_with_its_offset(log: Path) -> None:
     lines, problem = shown(log)
     assert problem is not None
     assert log.name in problem
-    assert lines[-1].endswith("damaged")
+    assert lines[-3].endswith("damaged")
 
 
 def test_a_damaged_segment_does_not_hide_the_next(log: Path) -> None:
