@@ -455,10 +455,10 @@ class RaftNode:
 
         Members with faster disks then campaign first. If all disks are slow, an election has time for its two writes:
         the candidate's vote, and then those of the voters. One tick does not count, because it may fall into any write.
-        A vote takes three syncs, so the limit is three times as high while the election that we voted in is undecided.
+        A vote takes three syncs, so the timeout may be three times as long while our vote's election is undecided.
         """
         voting = self.leader == NOBODY and self.voted_for != NOBODY and self.role is not Role.PRE_CANDIDATE
-        limit = (9 if voting else 3) * self.config.election_ticks
+        limit = (12 if voting else 3) * self.config.election_ticks
         return self._randomized_timeout + min(2 * max(0, self.disk.ticks - 1), limit)
 
     def _promotable(self) -> bool:

@@ -151,9 +151,9 @@ def test_the_last_tick_of_the_election_timeout_is_announced_however_slow_the_dis
 
 @pytest.mark.parametrize("role", ["candidate", "voter", "follower"])
 def test_an_election_has_time_for_two_votes_on_slow_disks(role: str) -> None:
-    """A sync takes 1.5 election timeouts, and a vote three syncs. A follower of a leader does not wait that long."""
+    """A sync takes two election timeouts, and a vote three syncs. A follower of a leader does not wait that long."""
     core = node([1])
-    core.report_disk(DiskStatus(45))
+    core.report_disk(DiskStatus(60))
     if role == "candidate":
         core.campaign()
         core.step(RequestVoteResponse(2, 1, 2, granted=True, pre_vote=True))
@@ -161,7 +161,7 @@ def test_an_election_has_time_for_two_votes_on_slow_disks(role: str) -> None:
         assert votes(core, RequestVote(2, 1, 2, 1, 1, False, False))
     if role == "follower":
         core.step(AppendEntries(2, 1, 2, 1, 1, [], 0))
-    for _ in range(2 * 45):
+    for _ in range(2 * 60):
         core.tick()
     assert core.role is {"candidate": Role.CANDIDATE, "voter": Role.FOLLOWER, "follower": Role.PRE_CANDIDATE}[role]
 
