@@ -1,0 +1,42 @@
+"""The storage engine: the history of all keys in immutable files, and a few small tables (docs/decisions/0025).
+
+It does not know etcd's semantics or the event loop. Blocking work is returned to the caller, which runs it in a thread.
+
+    segment       consecutive records: their columns in memory, their values on disk
+    history       all segments; appends, finds and reads records
+    files         the directory and its open files
+    segment_file  writes and loads a segment
+    manifest      the root of a store, which names its segments and holds the tables
+    backend       flushes and rewrites
+    reclaim       chooses the segments to rewrite
+    view          the store at one moment, for threads
+    archive       a store as one stream of bytes, for other members
+"""
+
+from raftkv.storage.archive import Archive, Unpacker
+from raftkv.storage.backend import Backend, Flush, Rewrite, TableChange
+from raftkv.storage.files import MANIFEST, RECEIVED, StoreDamaged
+from raftkv.storage.history import History
+from raftkv.storage.manifest import UnsupportedFormat, read_tables
+from raftkv.storage.view import AUTH, LEASES, META, Record, Tables, View
+
+__all__ = [
+    "AUTH",
+    "LEASES",
+    "MANIFEST",
+    "META",
+    "RECEIVED",
+    "Archive",
+    "Backend",
+    "Flush",
+    "History",
+    "Record",
+    "Rewrite",
+    "StoreDamaged",
+    "TableChange",
+    "Tables",
+    "Unpacker",
+    "UnsupportedFormat",
+    "View",
+    "read_tables",
+]

@@ -1,0 +1,188 @@
+"""The directory of a store, and its open files.
+
+A segment file stays open for as long as anything refers to it, so readers need no locks and outlive its removal.
+"""
+
+import contextlib
+import logging
+import os
+import re
+import threading
+from collections import deque
+from collections.abc import Callable, Collection
+
+from raftkv.disk import Disk, File
+from raftkv.status import Code, StatusError
+
+logger = logging.getLogger(__name__)
+
+MANIFEST = "manifest"
+RECEIVED = "manifest.received"
+"""The manifest of a store that another member has sent, until it replaces `MANIFEST`."""
+_OF_GENERATION = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{12}\.seg|\.tmp)")
+
+
+class StoreDamaged(StatusError):
+    """A file of the store is missing, cannot be read, or fails its checksum. Clients get DATA_LOSS."""
+
+    def __init__(self, path: str, problem: str) -> None:
+        self.path = path
+        self.problem = f"the store is damaged: {path} {problem}"
+        super().__init__(
+            Code.DATA_LOSS,
+            f"raftkv: {self.problem}. Check the disk, then remove this member (`raftctl member remove`), delete its "
+            "data directory, and add it again. Restore a cluster of one from a backup (`raftctl snapshot restore`)",
+        )
+
+
+class SegmentFile:
+    """An open segment: `values_bytes` of values, followed by their index."""
+
+    def __init__(self, path: str, file: File, serial: int, on_unused: Callable[[File], None]) -> None:
+        self.path = path
+        self.file = file
+        self.serial = serial
+        self.values_bytes = self.index_bytes = self.index_checksum = 0
+        self.is_damaged = False
+        """Whether a read has failed."""
+        self._on_unused = on_unused
+
+    def __del__(self) -> None:
+        self._on_unused(self.file)
+
+    def read(self, offset: int, length: int) -> bytes:
+        """Read bytes, which the caller verifies. Blocks.
+
+        Raises:
+            StoreDamaged: the disk fails, or the file is too short.
+        """
+        try:
+            data = self.file.read(offset, length)
+        except OSError as error:
+            raise self.damaged(f"cannot be read at byte {offset}: {error.strerror or error}") from error
+        if len(data) < length:
+            raise self.damaged(f"is truncated: it ends before byte {offset + length}")
+        return data
+
+    def damaged(self, problem: str) -> StoreDamaged:
+        """Return the error for damage in this file, and log the first one."""
+        error = StoreDamaged(self.path, problem)
+        if not self.is_damaged:
+            self.is_damaged = True
+            logger.error("%s", error.message)
+        return error
+
+
+class Files:
+    """The files of one generation of a store. All methods block and raise OSError. Several threads may call them.
+
+    A store that is received from another member is written to the same directory, as the next generation. Renaming its
+    manifest then replaces the whole store at once.
+    """
+
+    def __init__(self, disk: Disk, directory: str, generation: int) -> None:
+        self.disk = disk
+        self.directory = directory
+        self.generation = generation
+        self._open: set[File] = set()
+        self._unused: deque[File] = deque()
+        self._ended = False
+        self._renaming = threading.Lock()
+        self._replaced = False
+
+    def path(self, name: str) -> str:
+        """Return the path of a file in the directory."""
+        return os.path.join(self.directory, name)
+
+    def segment_path(self, serial: int) -> str:
+        """Return the path of a segment."""
+        return self.path(f"{self.generation:08x}-{serial:012x}.seg")
+
+    def create_segment(self, serial: int, size_bytes: int) -> SegmentFile:
+        """Create a segment file, with its space allocated."""
+        path = self.segment_path(serial)
+        return self._opened(path, self.disk.create(path, size_bytes), serial)
+
+    def open_segment(self, serial: int) -> SegmentFile:
+        """Open a segment file for reading.
+
+        Raises:
+            StoreDamaged: it is missing.
+        """
+        path = self.segment_path(serial)
+        try:
+            return self._opened(path, self.disk.open(path, writable=False), serial)
+        except FileNotFoundError:
+            raise StoreDamaged(path, "is missing") from None
+
+    def _opened(self, path: str, file: File, serial: int) -> SegmentFile:
+        self._open.add(file)
+        return SegmentFile(path, file, serial, self._release)
+
+    def _release(self, file: File) -> None:
+        # Closing a removed file frees its blocks, which may wait for the disk. So the next flush does it.
+        self._unused.append(file)
+        if self._ended:
+            self.close_unused()
+
+    def close_unused(self) -> None:
+        """Close the files that nothing refers to."""
+        while True:
+            try:
+                file = self._unused.popleft()
+            except IndexError:
+                return
+            if file in self._open:
+                self._open.remove(file)
+                file.close()
+
+    def commit(self, manifest: bytes, name: str = MANIFEST) -> None:
+        """Replace a manifest durably, unless a later generation has been installed. Its segments must be synced."""
+        temporary = self._write_temporary(manifest)
+        # The names of new segments must be durable before a manifest refers to them.
+        self.disk.sync_directory(self.directory)
+        with self._renaming:
+            if not self._replaced:
+                self.disk.rename(temporary, self.path(name))
+        self.disk.sync_directory(self.directory)
+
+    def probe(self) -> None:
+        """Write and sync a small file, which takes long if the disk is stalled."""
+        self.disk.remove(self._write_temporary(b"\0"))
+
+    def _write_temporary(self, data: bytes) -> str:
+        path = self.path(f"{self.generation:08x}.tmp")
+        with contextlib.closing(self.disk.create(path, len(data))) as file:
+            file.write(0, data)
+            file.sync()
+        return path
+
+    def give_way(self) -> None:
+        """Never replace the manifest again, because a later generation is about to."""
+        with self._renaming:
+            self._replaced = True
+
+    def remove(self, path: str) -> None:
+        """Remove a file, if it exists. This need not be durable, because a start removes it again."""
+        with contextlib.suppress(FileNotFoundError):
+            self.disk.remove(path)
+
+    def remove_others(self, serials: Collection[int]) -> None:
+        """Remove the files of all generations, except the manifest and these segments."""
+        kept = set(map(self.segment_path, serials))
+        for name in self.disk.list(self.directory):
+            if (name == RECEIVED or _OF_GENERATION.fullmatch(name)) and self.path(name) not in kept:
+                self.remove(self.path(name))
+
+    def remove_all(self) -> None:
+        """Remove the files of this generation. Each is closed as soon as nothing refers to it."""
+        for name in self.disk.list(self.directory):
+            if (found := _OF_GENERATION.fullmatch(name)) and int(found[1], 16) == self.generation:
+                self.remove(self.path(name))
+        self._ended = True
+        self.close_unused()
+
+    def close(self) -> None:
+        """Close all files. No thread may be using one."""
+        while self._open:
+            self._open.pop().close()
