@@ -114,8 +114,6 @@ $(SIMULATOR_TREE)/made: $(SOURCES) | $(READY)
 ifdef COMPILED
 sim: $(SIMULATOR_TREE)/made
 sim: export PYTHONPATH := $(CURDIR)/$(SIMULATOR_TREE)
-# LMDB allocates 2 MB of zeros for each store. Above this threshold, glibc gets them from the kernel instead of writing them.
-sim: export MALLOC_MMAP_THRESHOLD_ := 131072
 run cluster test test-slow test-all soak partition: $(COMPILED_TREE)/made
 run cluster test test-slow test-all soak partition: export PYTHONPATH := $(CURDIR)/$(COMPILED_TREE):$(CURDIR)
 # Otherwise `python -m` and pytest would put the sources in this directory first.

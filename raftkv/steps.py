@@ -4,19 +4,24 @@ The generator does a small step, yields what that step cost, and finally returns
 loop: its caller adds up the costs and decides when to pause. The same code therefore serves a small request at
 once and a large one over many iterations (docs/decisions/0003).
 
+A step that needs the disk yields a job instead. Its caller runs the job in a thread, and continues when it is done.
+
 Costs are counted, not measured, so that tests and simulations are deterministic. One unit is the work for one small
 key, about a microsecond.
 """
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Sequence
+from itertools import islice
 from typing import Any, Final, Generic, TypeVar
 
 from sortedcontainers import SortedList
 
 T = TypeVar("T")
 
-Steps = Generator[int, None, T]
-"""Yields the cost of each step, and returns the result. Steps that are not run to their end must be closed."""
+Job = Callable[[], None]
+"""Blocking work that the next step needs."""
+Steps = Generator[int | Job, None, T]
+"""Yields the cost of each step, or a job, and returns the result. Unfinished steps must be closed."""
 
 LARGE: Final = -1
 """Yielded instead of a cost before a large result is collected. Only a few such results may be in progress."""
@@ -31,13 +36,29 @@ BYTES_PER_UNIT: Final = 4096
 
 
 def finish(steps: Steps[T]) -> T:
-    """Run all steps now, and return the result."""
+    """Run all steps and their jobs now, and return the result."""
     try:
         while True:
-            next(steps)
+            step = next(steps)
+            if not isinstance(step, int):
+                step()
     except StopIteration as end:
         result: T = end.value
         return result
+
+
+def advance(steps: Steps[object], budget: int) -> tuple[int | None, Job | None]:
+    """Run steps until they end, need a job, or have spent the budget.
+
+    Return what is left of the budget, which is None unless they have ended, and the job, if any.
+    """
+    for step in steps:
+        if not isinstance(step, int):
+            return None, step
+        budget -= step
+        if budget <= 0:
+            return None, None
+    return budget, None
 
 
 def slices(items: Sequence[T]) -> Iterator[Sequence[T]]:
@@ -79,3 +100,17 @@ class Ranking(Generic[T]):
         """Remove and return the first slice of items; empty if none are left."""
         kept = self._items
         return [kept.pop(self._first) for _ in range(min(max_items, len(kept)))]
+
+
+def in_order(items: Collection[bytes], max_items: int) -> Iterator[tuple[list[bytes], int]]:
+    """Sort items in steps. Yield the next slice of the result, which is empty at first, and the cost of the step."""
+    if len(items) <= max_items:
+        yield sorted(items), len(items)
+        return
+    ranking: Ranking[bytes] = Ranking()
+    unsorted = iter(items)
+    while some := list(islice(unsorted, max_items)):
+        ranking.add(some)
+        yield [], SORT_COST * len(some)
+    while some := ranking.take(max_items):
+        yield some, len(some)

@@ -11,8 +11,9 @@ import signal
 import socket
 import struct
 import sys
+import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -58,6 +59,9 @@ def require_unix(what: str) -> None:
 _F_PREALLOCATE, _F_ALLOCATEALL, _F_PEOFPOSMODE = 42, 4, 3
 _FSTORE = struct.Struct("=Iiqqq")
 """`fstore_t` of macOS: flags, position mode, offset, length and bytes allocated (fcntl(2))."""
+_RWF_NOWAIT = 8
+_CACHED_READ_BYTES = 2 << 20
+_this_thread = threading.local()
 
 
 def sync(fd: int) -> None:
@@ -128,6 +132,44 @@ def read_at(fd: int, length: int, offset: int) -> bytes:
         return os.pread(fd, length, offset)
 
 
+def read_cached(fd: int, length: int, offset: int) -> bytes | None:
+    """Read exactly `length` bytes at `offset` from the page cache. Return None if they are not there, or on any error.
+
+    Only Linux can tell (RWF_NOWAIT), and not on overlayfs and tmpfs. Elsewhere the result is always None.
+    """
+    read = getattr(_this_thread, "read_cached", None)
+    if read is None:
+        read = _this_thread.read_cached = _cached_reader()
+    data: bytes | None = read(fd, length, offset)
+    return data
+
+
+def _cached_reader() -> Callable[[int, int, int], bytes | None]:
+    """Return a `read_cached` with a buffer of its own.
+
+    `os.preadv` would release the interpreter lock. While another thread runs Python code, getting it back takes a whole
+    switch interval, a hundred times as long as the read. `ctypes.PyDLL` keeps the lock.
+    """
+    if sys.platform == "linux":
+        import ctypes
+        import mmap
+
+        # Where a C `long` has 64 bits, it also holds pointers and file offsets.
+        if ctypes.sizeof(ctypes.c_long) == 8 and (preadv2 := getattr(ctypes.PyDLL(None), "preadv2", None)):
+            buffer = mmap.mmap(-1, _CACHED_READ_BYTES, mmap.MAP_PRIVATE)
+            vector = (ctypes.c_long * 2)(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), 0)
+            position = ctypes.c_long()
+
+            def read(fd: int, length: int, offset: int) -> bytes | None:
+                if length > _CACHED_READ_BYTES:
+                    return None
+                vector[1], position.value = length, offset
+                return buffer[:length] if preadv2(fd, vector, 1, position, _RWF_NOWAIT) == length else None
+
+            return read
+    return lambda fd, length, offset: None
+
+
 def write_at(fd: int, data: memoryview, offset: int) -> int:
     """Write at `offset`, and return the number of bytes written."""
     if sys.platform == "win32":
@@ -169,17 +211,23 @@ def lock_holder(fd: int) -> int | None:
     return None
 
 
-def copy_owner(source: str, target: str) -> None:
-    """Give a file of this user the owner and the mode of another file."""
-    original = os.stat(source)
-    if sys.platform != "win32" and original.st_uid != os.geteuid():
-        os.chown(target, original.st_uid, original.st_gid)
-    os.chmod(target, original.st_mode)
-
-
-def memory_directory() -> str | None:
-    """Return a directory whose files are kept in memory, or None if there is none."""
-    return "/dev/shm" if os.path.isdir("/dev/shm") else None
+@contextlib.contextmanager
+def acting_as_owner(path: str) -> Iterator[None]:
+    """Let root act as the owner of a file, so that the owner can use the files that are created meanwhile."""
+    if sys.platform == "win32":
+        raise UnsupportedSystem
+    else:
+        owner, group = os.stat(path), os.getegid()
+        if os.geteuid() or not owner.st_uid:
+            yield
+            return
+        os.setegid(owner.st_gid)
+        os.seteuid(owner.st_uid)
+        try:
+            yield
+        finally:
+            os.seteuid(0)
+            os.setegid(group)
 
 
 # Resources of this process
@@ -223,26 +271,6 @@ def address_space_limit() -> int | None:
 def descriptors() -> list[int]:
     """Return the open file descriptors. One of them, which was used to list the others, is closed again."""
     return [int(name) for name in os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd")]
-
-
-def plain_descriptors(directory: str) -> list[int]:
-    """Return the descriptors of files below a directory that are open for reading only, or for buffered writing only.
-
-    macOS may not report files that have been deleted.
-    """
-    if sys.platform == "win32":
-        raise UnsupportedSystem
-    else:
-        below, found = os.path.realpath(directory) + "/", []
-        for fd in descriptors():
-            with contextlib.suppress(OSError):
-                if sys.platform == "darwin":
-                    path = os.fsdecode(fcntl.fcntl(fd, fcntl.F_GETPATH, bytes(1024)))
-                else:
-                    path = os.readlink(f"/proc/self/fd/{fd}")
-                if path.startswith(below) and not fcntl.fcntl(fd, fcntl.F_GETFL) & (os.O_RDWR | os.O_DSYNC):
-                    found.append(fd)
-        return found
 
 
 # The terminal
@@ -491,20 +519,6 @@ def outlive(pid: int) -> None:
     if sys.platform == "linux":
         with contextlib.suppress(ChildProcessError):
             os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
-
-
-def remove_semaphores(lock_file: str) -> None:
-    """Remove the semaphores that LMDB has named in the lock file of a killed process, if that file exists.
-
-    LMDB uses named semaphores on macOS. They outlive the process and its files, and their number is limited.
-    """
-    if sys.platform == "darwin":
-        import ctypes
-        import re
-
-        with contextlib.suppress(OSError), open(lock_file, "rb") as file:
-            for name in re.findall(rb"/MDB[rw][^\0]+", file.read(256)):
-                ctypes.CDLL(None).sem_unlink(name)
 
 
 def process_exists(pid: int) -> bool:

@@ -24,17 +24,18 @@ ROOT = Path(__file__).resolve().parent.parent
 MODULES = (
     "api/call_checks api/kv api/messages chunked observe/histogram wire",
     "http/connection http/frames http/hpack http/http2 http/limits http/requests http/stream",
-    "mvcc/encoding mvcc/interval mvcc/keyspace mvcc/lmdb_backend mvcc/ranges mvcc/store mvcc/table mvcc/validate",
-    "mvcc/duplicates mvcc/txn mvcc/view mvcc/writer",
+    "mvcc/encoding mvcc/interval mvcc/keyspace mvcc/index mvcc/ranges mvcc/store mvcc/validate",
+    "mvcc/duplicates mvcc/events mvcc/responses mvcc/txn mvcc/view mvcc/writer",
+    "storage/history storage/segment",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "rpc/app rpc/framing rpc/cancellation rpc/counters rpc/method rpc/multiplexer rpc/requests",
     "rpc/stream_responses rpc/unary_call",
     "replica/alarms replica/applier replica/background replica/conf_changes replica/consensus replica/disk_monitor",
     "replica/headers replica/inbox replica/key_reader replica/leadership replica/lifecycle replica/log_writer",
     "replica/proposals replica/pump replica/quota replica/reads replica/state replica/status replica/ticker",
-    "replica/timings replica/wakeup",
+    "replica/timings replica/wakeup replica/watches",
     "peer/codec peer/connection peer/transport",
-    "wal/disk wal/format wal/log wal/reader",
+    "disk wal/format wal/log wal/reader",
     "watch/event watch/history watch/hub watch/index watch/queue",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute

@@ -83,7 +83,7 @@ class KVService:
     ) -> Awaitable[Response]:
         if summary.read_only:
             return self._reader.read(proposal.request, context.caller, summary.serializable)
-        return self._submit(proposal, request_bytes, summary.put_cost, summary.long_checks)
+        return self._submit(proposal, request_bytes, summary.put_cost)
 
     async def compact(self, request: bytes, context: Context) -> list[bytes]:
         """Compact the history. With `physical`, respond after this member has removed the old versions."""
@@ -93,18 +93,14 @@ class KVService:
             await self._replica.maintenance.wait_for_compaction()
         return response
 
-    def _submit(
-        self, proposal: Proposal, request_bytes: int, cost_bytes: int = 0, long_checks: bool = False
-    ) -> Awaitable[list[bytes]]:
+    def _submit(self, proposal: Proposal, request_bytes: int, cost_bytes: int = 0) -> Awaitable[list[bytes]]:
         """Check the quota and the size of a write, in etcd's order, and propose it."""
         if not self._quota.admits(cost_bytes):
-            return self._submit_if_admitted(proposal, request_bytes, cost_bytes, long_checks)
+            return self._submit_if_admitted(proposal, request_bytes, cost_bytes)
         if request_bytes > self._max_request_bytes:
             raise errors.RequestTooLarge
-        return self._consensus.submit(proposal, long_checks)
+        return self._consensus.submit(proposal)
 
-    async def _submit_if_admitted(
-        self, proposal: Proposal, request_bytes: int, cost_bytes: int, long_checks: bool
-    ) -> list[bytes]:
+    async def _submit_if_admitted(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> list[bytes]:
         await self._quota.admit(cost_bytes)
-        return await self._submit(proposal, request_bytes, 0, long_checks)
+        return await self._submit(proposal, request_bytes)

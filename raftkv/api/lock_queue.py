@@ -28,6 +28,7 @@ from raftkv.auth import MEMBER
 from raftkv.mvcc import Store, validate
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.interval import Interval, interval
+from raftkv.mvcc.responses import without_value
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.prefix import prefix_end
 from raftkv.replica.api import ReplicaApi
@@ -239,9 +240,10 @@ async def run_txn(replica: ReplicaApi, request: rpc_pb2.TxnRequest, context: Con
 
 
 def read_key(replica: ReplicaApi, key: bytes) -> kv_pb2.KeyValue | None:
-    """Read a key from the local store."""
-    encoded_kv = replica.state.store.newest(key)
-    return None if encoded_kv is None else enc.decode_kv(encoded_kv)
+    """Read a key from the local store, without its value."""
+    store = replica.state.store
+    number = store.newest(key)
+    return enc.decode_kv(without_value(store.history, number)) if number else None
 
 
 def _below(prefix: bytes) -> Interval:

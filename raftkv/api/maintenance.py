@@ -8,9 +8,6 @@ import time
 from collections.abc import AsyncIterator
 from functools import partial
 
-import google_crc32c
-import lmdb
-
 from raftkv import ETCD_API_VERSION, errors
 from raftkv.api.messages import decode, encode
 from raftkv.backup.etcd_writer import back_up
@@ -69,7 +66,7 @@ class MaintenanceService:
         """Release unused space of the store to the file system. As in etcd, the response has no header."""
         try:
             await self._replica.maintenance.defragment()
-        except (OSError, lmdb.Error) as error:
+        except OSError as error:
             raise StatusError(Code.UNKNOWN, f"raftkv: cannot defragment the store: {error}") from error
         return b""
 
@@ -83,11 +80,9 @@ class MaintenanceService:
         raise errors.InvalidDowngradeTargetVersion
 
     async def hash(self, request: bytes, context: Context) -> list[bytes]:
-        """Return the hash of the whole history. As in etcd, it covers the name of the table, so it is not 0 for an
-        empty store."""
-        _, crc = await self._replica.maintenance.hash(0)
-        crc = google_crc32c.extend(crc, b"key")
-        return encode(self._replica, rpc_pb2.HashResponse(hash=crc))
+        """Return the hash of the whole history."""
+        found = await self._replica.maintenance.hash(0)
+        return encode(self._replica, rpc_pb2.HashResponse(hash=found.hash))
 
     async def hash_kv(self, request: bytes, context: Context) -> list[bytes]:
         """Return the hash of the history up to a revision, as etcd computes it."""
@@ -122,7 +117,7 @@ class MaintenanceService:
         view = await maintenance.settled_view()
         try:
             file = await maintenance.in_thread(partial(back_up, view, maintenance.scratch_dir))
-        except (OSError, lmdb.Error) as error:
+        except OSError as error:
             raise StatusError(Code.UNKNOWN, f"raftkv: cannot copy the store: {error}") from error
         digest = hashlib.sha256()
 

@@ -35,8 +35,8 @@ def peer_methods(cluster_id: int, member_id: int, replica: Callable[[], ReplicaA
 
     async def hash_kv(request: bytes, context: Context) -> bytes:
         revision = decode(rpc_pb2.HashKVRequest, request).revision
-        hashed, crc = await authenticated(context).maintenance.hash_once_applied(revision)
-        return rpc_pb2.HashKVResponse(hash=crc, compact_revision=hashed.compacted_revision).SerializeToString()
+        found = await authenticated(context).maintenance.hash_once_applied(revision)
+        return rpc_pb2.HashKVResponse(hash=found.hash, compact_revision=found.compacted_revision).SerializeToString()
 
     async def change_members(request: bytes, context: Context) -> bytes:
         changes = authenticated(context).member_changes

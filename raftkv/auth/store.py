@@ -8,28 +8,22 @@ keys fail with `AuthOldRevision`, because the caller's permissions may have chan
 root fail this way only if the calling user itself has changed.
 """
 
-import hashlib
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from raftkv import errors
 from raftkv.auth.permissions import READWRITE, ROOT, Caller, Permissions, is_valid
-from raftkv.mvcc import AUTH, Backend, Store, Tables
+from raftkv.mvcc import Store
 from raftkv.mvcc.interval import Interval
 from raftkv.pb import auth_pb2, rpc_pb2
+from raftkv.storage import AUTH, Backend, Tables
 
 _ENABLED = b"enabled"
 _REVISION = b"revision"
 _USER = b"user/"
 _ROLE = b"role/"
 _NUMBER = struct.Struct(">Q")
-_MAX_NAME_BYTES = 400
-"""Names up to this length are part of the backend's key, longer ones are hashed. LMDB limits keys to 511 bytes."""
-
-
-def _key(kind: bytes, name: bytes) -> bytes:
-    return kind + (name if len(name) <= _MAX_NAME_BYTES else b"\xff" + hashlib.sha256(name).digest())
 
 
 def import_auth(
@@ -37,9 +31,9 @@ def import_auth(
 ) -> None:
     """Write imported users and roles to a new backend before it is opened. Names are UTF-8."""
     for user in users:
-        backend.put(AUTH, _key(_USER, user.name), _NUMBER.pack(revision) + user.SerializeToString(deterministic=True))
+        backend.put(AUTH, _USER + user.name, _NUMBER.pack(revision) + user.SerializeToString(deterministic=True))
     for role in roles:
-        backend.put(AUTH, _key(_ROLE, role.name), role.SerializeToString(deterministic=True))
+        backend.put(AUTH, _ROLE + role.name, role.SerializeToString(deterministic=True))
     backend.put(AUTH, _REVISION, _NUMBER.pack(revision))
     backend.put(AUTH, _ENABLED, b"\1" if enabled else b"\0")
 
@@ -308,7 +302,7 @@ class AuthStore:
             raise errors.InvalidAuthMgmt
         self._user(name)
         del self._users[name], self._changed[name]
-        self._store.backend.delete(AUTH, _key(_USER, name.encode()))
+        self._store.backend.delete(AUTH, _USER + name.encode())
         self._revoke_tokens(name)
         self._commit()
 
@@ -383,7 +377,7 @@ class AuthStore:
             raise errors.InvalidAuthMgmt
         self._role(name)
         del self._roles[name]
-        self._store.backend.delete(AUTH, _key(_ROLE, name.encode()))
+        self._store.backend.delete(AUTH, _ROLE + name.encode())
         for user in self._users.values():
             if name in user.roles:
                 user.roles.remove(name)
@@ -430,11 +424,11 @@ class AuthStore:
         self._users[name] = user
         changed = self._changed[name] = self.revision + 1
         record = _NUMBER.pack(changed) + user.SerializeToString(deterministic=True)
-        self._store.backend.put(AUTH, _key(_USER, user.name), record)
+        self._store.backend.put(AUTH, _USER + user.name, record)
 
     def _save_role(self, role: auth_pb2.Role) -> None:
         self._roles[role.name.decode()] = role
-        self._store.backend.put(AUTH, _key(_ROLE, role.name), role.SerializeToString(deterministic=True))
+        self._store.backend.put(AUTH, _ROLE + role.name, role.SerializeToString(deterministic=True))
 
     def _commit(self) -> None:
         self.revision += 1

@@ -6,16 +6,16 @@ they belong to the cluster that was backed up.
 
 from raftkv.auth import import_auth
 from raftkv.backup.etcd_file import EtcdFile
-from raftkv.backup.memory import MemoryBackend
 from raftkv.backup.snapshot_file import OfflineError, Progress, Summary, no_progress
 from raftkv.lease import load_leases
-from raftkv.mvcc import Backend, Store, load_bump, load_revision, load_tombstone, load_version
+from raftkv.mvcc import Importer, Store, load_bump, load_revision
 from raftkv.mvcc.interval import Interval, contains, interval
 from raftkv.pb import rpc_pb2
 from raftkv.status import StatusError
+from raftkv.storage import Backend
 
 ALL_KEYS: Interval = (b"", None)
-FLUSH_BYTES = 16 << 20
+FLUSH_BYTES = 24 << 20
 _TELL_RECORDS = 1000
 
 
@@ -24,10 +24,10 @@ def convert(file: EtcdFile, backend: Backend, span: Interval = ALL_KEYS, progres
 
     Raises:
         OfflineError: the file is damaged. The store is incomplete then.
-        OSError, lmdb.Error: the store cannot be written, and is incomplete.
+        OSError: the store cannot be written, and is incomplete.
     """
     revision = max(file.compacted_revision, 1)
-    done = 0
+    importer, done = Importer(backend), 0
     for number, (main, sub, deleted, kv) in enumerate(file.records()):
         revision = max(revision, main)
         done += len(kv.key) + len(kv.value)
@@ -38,25 +38,17 @@ def convert(file: EtcdFile, backend: Backend, span: Interval = ALL_KEYS, progres
         if not kv.key or not contains(span, kv.key):
             continue
         if deleted:
-            load_tombstone(backend, main, sub, kv.key)
+            importer.deletion(main, sub, kv.key)
         else:
-            load_version(backend, main, sub, kv)
+            importer.version(main, sub, kv)
         if backend.pending_bytes >= FLUSH_BYTES:
-            flush(backend)
+            backend.flush()
     load_leases(backend, file.leases)
     if file.auth_enabled or file.users or file.roles:
         import_auth(backend, enabled=file.auth_enabled, revision=file.auth_revision, users=file.users, roles=file.roles)
     load_revision(backend, revision, file.compacted_revision)
-    flush(backend)
+    backend.flush()
     progress(file.size_bytes, file.size_bytes)
-
-
-def flush(backend: Backend) -> None:
-    """Make pending changes durable."""
-    changes = backend.begin_flush()
-    if changes is not None:
-        changes.write()
-        backend.end_flush(changes)
 
 
 def range_of_file(file: EtcdFile, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
@@ -66,7 +58,7 @@ def range_of_file(file: EtcdFile, request: rpc_pb2.RangeRequest) -> rpc_pb2.Rang
     Raises:
         OfflineError: the file is damaged, or the revision is compacted or in the future.
     """
-    backend = MemoryBackend()
+    backend = Backend()
     convert(file, backend, interval(request.key, request.range_end))
     store = Store(backend)
     try:

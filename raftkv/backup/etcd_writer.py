@@ -12,7 +12,6 @@ describes the buckets for keys, leases and authentication, and reads them. The o
 
 import contextlib
 import json
-import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
@@ -22,12 +21,13 @@ from raftkv.auth import stored_auth
 from raftkv.backup.bbolt import Writer
 from raftkv.backup.etcd_file import LEASE_ID, LEASE_REMAINING_TTL, LEASE_TTL
 from raftkv.lease import stored_leases
-from raftkv.mvcc import Tables, View, etcd_history, stored_compaction
+from raftkv.mvcc import etcd_history, stored_compaction
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState
 from raftkv.replica.alarms import stored_alarms
 from raftkv.replica.membership import stored_conf_state, stored_members
 from raftkv.replica.state import applied_position
+from raftkv.storage import Tables, View
 from raftkv.wire import VARINT, int_field, tag
 
 Items = Iterator[tuple[bytes, bytes]]
@@ -42,10 +42,9 @@ def back_up(view: View, directory: str) -> BinaryIO:
 
     Raises:
         OSError: the file cannot be written.
-        lmdb.Error: the store cannot be read.
+        StoreDamaged: a value cannot be read, or fails its checksum.
     """
     with closing(view), contextlib.ExitStack() as failing:
-        os.makedirs(directory, mode=0o700, exist_ok=True)
         file = cast(BinaryIO, failing.enter_context(tempfile.TemporaryFile(dir=directory)))
         write_etcd_file(view, file)
         file.seek(0)
@@ -53,7 +52,7 @@ def back_up(view: View, directory: str) -> BinaryIO:
         return file
 
 
-def write_etcd_file(tables: Tables, file: BinaryIO) -> None:
+def write_etcd_file(tables: View, file: BinaryIO) -> None:
     """Write a store to an empty file that can seek. Blocks, and does not sync.
 
     Raises:

@@ -21,7 +21,7 @@ Raises:
     StatusError: the check fails. The message says why.
 """
 
-_FIRST_KEY = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", limit=1, keys_only=True, serializable=True)
+_ONE_KEY = rpc_pb2.RangeRequest(key=b"\0", keys_only=True, serializable=True)
 
 
 class HealthChecks:
@@ -100,7 +100,7 @@ class HealthChecks:
     async def serializable_read(self) -> None:
         """Read from the local store, if there is one."""
         if self._started() is not None:
-            self._replica.state.store.range(_FIRST_KEY)
+            self._replica.state.store.range(_ONE_KEY)
 
     async def linearizable_read(self) -> None:
         """Read from the local store after confirming that it is up to date. Without a leader, this fails after the read
@@ -108,7 +108,7 @@ class HealthChecks:
         if self._replica.status.disk_problem:
             raise StatusError(Code.UNAVAILABLE, f"raftkv: {self._replica.status.disk_problem}")
         await self._replica.consensus.linearizable()
-        self._replica.state.store.range(_FIRST_KEY)
+        self._replica.state.store.range(_ONE_KEY)
 
     async def non_learner(self) -> None:
         """Fail while this member is a learner, because learners do not serve clients."""

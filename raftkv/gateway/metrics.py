@@ -19,6 +19,7 @@ from prometheus_client.utils import floatToGoString
 from raftkv import ETCD_API_VERSION, system
 from raftkv.config import Config
 from raftkv.config.etcd_flags import ENABLED_GATES, FEATURE_GATES
+from raftkv.disk import DiskTimes
 from raftkv.gateway.health import HealthChecks
 from raftkv.http import ServerLoad
 from raftkv.observe.enum_names import enum_name
@@ -32,7 +33,6 @@ from raftkv.replica.wiring import Parts
 from raftkv.rpc import ClientVersionCounter, Method
 from raftkv.rpc.counters import MethodCounters
 from raftkv.status import GO_NAMES
-from raftkv.wal.disk import DiskTimes
 
 Labels = Mapping[str, str]
 Samples = Iterable[tuple[Labels, float]]
@@ -160,7 +160,7 @@ class Metrics:
         yield histogram("etcd_disk_backend_snapshot_duration_seconds", "Snapshots for clients.", timings.backup)
         yield histogram("etcd_mvcc_hash_duration_seconds", "Hashes of the whole history.", timings.hash)
         yield histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes up to a revision.", timings.hash_kv)
-        yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", parts.flusher.defragmenting)
+        yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", parts.reclaimer.defragmenting)
         installing = parts.node.installing
         yield gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a snapshot is installed.", installing)
         for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):

@@ -9,7 +9,9 @@ from raftkv import system
 
 UNLIMITED = 1 << 62
 RESERVED_FILES = 128
-"""Open files reserved for the log, the store and connections between members."""
+STORE_FILES = 2048
+"""Open files reserved for the log, the store and connections between members: a quarter of the limit, within these
+bounds. A large store has several hundred files."""
 SLICE_WORK = 32
 """Work units of one slice, as `Connection` counts them; about a millisecond."""
 SEND_WORK = 16
@@ -202,4 +204,5 @@ def peer_closed(transport: asyncio.BaseTransport) -> bool:
 
 def connections_allowed() -> int:
     """Return how many client connections the process's limit on open files allows."""
-    return max(system.file_limit() - RESERVED_FILES, 16)
+    limit = system.file_limit()
+    return max(limit - max(RESERVED_FILES, min(limit // 4, STORE_FILES)), 16)

@@ -13,11 +13,13 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from raftkv import errors
-from raftkv.mvcc import LEASES, META, Backend, Store, Tables
-from raftkv.mvcc import encoding as enc
+from raftkv.mvcc import Store
 from raftkv.mvcc.attachments import AttachedKeys
 from raftkv.mvcc.interval import Interval
+from raftkv.mvcc.loading import leased_keys
 from raftkv.pb import rpc_pb2
+from raftkv.steps import OPERATION_COST, SLICE_ITEMS, Steps
+from raftkv.storage import LEASES, META, Backend, Tables
 
 MAX_TTL_SECONDS = 9_000_000_000
 """The same limit as etcd's."""
@@ -94,12 +96,14 @@ class LeaseStore:
         """Operations that this member applied since it started."""
         for lease in self.leases.values():
             store.leases.add(lease.id, lease)
-        if self.leases:
-            for encoded_kv in store.select((b"", None)):
-                kv = enc.decode_kv(encoded_kv)
-                # A restored etcd snapshot may have keys whose lease is gone. etcd ignores that as well.
-                if kv.lease in self.leases:
-                    store.leases.attach(kv.lease, kv.key)
+        self.orphans = 0
+        """Number of keys whose lease did not exist at the start. A snapshot of etcd may have some, which etcd ignores
+        as well."""
+        for lease_id, key in leased_keys(store.history, store.index):
+            if lease_id in self.leases:
+                store.leases.attach(lease_id, key)
+            else:
+                self.orphans += 1
 
     def replace(self, other: "LeaseStore") -> None:
         """Take over the leases of another store, which must not be used afterwards, together with its keyspace.
@@ -124,6 +128,12 @@ class LeaseStore:
         """Return the keys attached to a lease, unordered; empty if the lease does not exist."""
         lease = self.leases.get(lease_id)
         return () if lease is None or lease.keys is None else lease.keys
+
+    def settled_keys_of(self, lease_id: int) -> Steps[list[bytes]]:
+        """Like `keys_of`, but wait for the end of a write in progress, which may have attached or detached some."""
+        while self._store.writing:
+            yield 8 * SLICE_ITEMS
+        return list(self.keys_of(lease_id))
 
     def span_of(self, lease_id: int) -> Interval:
         """Return an interval that contains all keys attached to a lease, and possibly more."""
@@ -159,24 +169,25 @@ class LeaseStore:
             self._observer.granted(lease)
         return lease
 
-    def revoke(self, lease_id: int) -> None:
-        """Remove a lease and delete its keys, in key order and at one revision.
+    def revoke(self, lease_id: int) -> Steps[None]:
+        """Remove a lease and delete its keys, in key order and at one revision. Both become visible in the last step.
 
         Raises:
             LeaseNotFound: the lease does not exist.
         """
-        lease = self.leases.pop(lease_id, None)
+        lease = self.leases.get(lease_id)
         if lease is None:
             raise errors.LeaseNotFound
+        if lease.keys:
+            yield from self._store.delete_attached(lease.keys)
+        del self.leases[lease_id]
         self.revoked_here += 1
         self._store.leases.remove(lease_id)
         self._store.backend.delete(LEASES, _ID.pack(lease_id))
-        if lease.keys:
-            self._store.delete_keys(sorted(lease.keys))
         if self._observer is not None:
             self._observer.revoked(lease_id)
 
-    def expire(self, lease_ids: Iterable[int], grants: int) -> None:
+    def expire(self, lease_ids: Iterable[int], grants: int) -> Steps[None]:
         """Revoke those of the leases that still exist, each at its own revision.
 
         `grants` is the number of grants when the leader decided this. A lease that was granted later, with a reused ID,
@@ -186,7 +197,8 @@ class LeaseStore:
             lease = self.leases.get(lease_id)
             if lease is not None and lease.serial <= grants:
                 self.expired_here += 1
-                self.revoke(lease_id)
+                yield from self.revoke(lease_id)
+                yield OPERATION_COST
 
     def checkpoint(self, checkpoints: Iterable[rpc_pb2.LeaseCheckpoint], grants: int) -> None:
         """Store the remaining time of leases (0: their full TTL). `grants` is as for `expire`."""

@@ -9,14 +9,13 @@ leaves the disk unchanged: everything this process created is removed again, unl
 
 import contextlib
 import errno
-import glob
 import os
 import shutil
 import tempfile
 
 from raftkv import system
 from raftkv.config import StartError
-from raftkv.wal.disk import OsDisk
+from raftkv.disk import OsDisk
 
 MEMBER = "member"
 _FIXTURES = "fixtures"
@@ -29,12 +28,8 @@ other error."""
 
 
 def member_directory(data_dir: str) -> str:
-    """Return the directory of the log and the store for a --data-dir. Older versions kept them in --data-dir itself,
-    where they stay."""
-    # etcd's --wal-dir may also be `wal`, but the names of its segments have two numbers.
-    patterns = ("store/data.mdb", f"wal/{'[0-9a-f]' * 16}.wal")
-    flat = any(glob.glob(os.path.join(glob.escape(data_dir), pattern)) for pattern in patterns)
-    return data_dir if flat else os.path.join(data_dir, MEMBER)
+    """Return the directory of the log and the store for a --data-dir."""
+    return os.path.join(data_dir, MEMBER)
 
 
 class DataDir:
@@ -66,11 +61,6 @@ class DataDir:
 
     def warnings(self) -> list[str]:
         """Return what is unusual about the locked directory, one line each."""
-        if self.path == self.root:
-            return [
-                f"{self.root} has the layout of an older version, so scripts that move or delete `{MEMBER}` have no "
-                f"effect: stop this member, and move wal, store and heard into {os.path.join(self.root, MEMBER)}"
-            ]
         return [f"ignoring other files in {self.root}: {', '.join(self.other_files)}"] if self.other_files else []
 
     def lock(self) -> None:
@@ -82,6 +72,7 @@ class DataDir:
         """
         try:
             system.require_unix("a command that uses a data directory")
+            self.check_format()
             self._make()
             self._fd = system.open_directory(self.path)
             self._flock(self._fd)
@@ -97,6 +88,17 @@ class DataDir:
         except StartError:
             self.close()
             raise
+
+    def check_format(self) -> None:
+        """Raise StartError if a version of raftkv whose store was an LMDB file has written the directory."""
+        # The earliest versions had no subdirectory.
+        for directory in (self.path, self.root):
+            if os.path.lexists(path := os.path.join(directory, "store", "data.mdb")):
+                raise StartError(
+                    f"{path} has the format of an earlier version of raftkv, and was left untouched. Start that "
+                    "version, and run `raftctl snapshot save FILE`. Then run `raftctl snapshot restore FILE` of this "
+                    "version, with a new --data-dir"
+                )
 
     def close(self) -> None:
         """Release the directory, and remove what this process created if there is no log. Safe to call twice."""
@@ -141,8 +143,7 @@ class DataDir:
 
     def _check_contents(self) -> None:
         names = set(os.listdir(self.path)) - _IGNORED
-        if self.path != self.root:
-            self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
+        self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
         self.was_empty = not names
         # etcd has this directory whatever its --wal-dir is.
         if os.path.lexists(os.path.join(self.root, MEMBER, "snap")):
@@ -173,7 +174,6 @@ class DataDir:
         try:
             with tempfile.TemporaryFile(dir=self.path) as file:
                 if self.was_empty:
-                    # On a full disk, mapping a new file, as LMDB does with its lock, ends the process with SIGBUS.
                     # Later starts do not need this space, and a member may have to start in order to free some.
                     system.allocate(file.fileno(), _FIRST_BYTES)
         except OSError as error:

@@ -9,19 +9,20 @@ import os
 import shlex
 from collections.abc import Sequence
 
-import lmdb
-
 from raftkv.config import Config, StartError
 from raftkv.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN
+from raftkv.disk import Disk
 from raftkv.member.data_dir import DataDir, disk_error
 from raftkv.member.identity import Identity
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
 from raftkv.replica.membership import Membership
+from raftkv.replica.snapshot_files import open_backend
 from raftkv.replica.state import applied_position
+from raftkv.steps import SLICE_ITEMS
+from raftkv.storage import MANIFEST, StoreDamaged, UnsupportedFormat
 from raftkv.wal import RefusedLog, Wal, WalContents
-from raftkv.wal.disk import Disk
 from raftkv.wal.log import SEGMENT_BYTES
 
 logger = logging.getLogger(__name__)
@@ -51,27 +52,32 @@ def bootstrap(
         )
     Membership(store).bootstrap(members, introduced)
     try:
-        flush = store.begin_flush()
-        assert flush is not None
-        flush.write()
-        store.backend.end_flush(flush)
+        store.backend.tidy()
+        store.flush()
         return Wal.create(disk, data_dir.wal, identity.encode(), segment_bytes)
     except RefusedLog as error:
         raise StartError(str(error)) from error
     except OSError as error:
         raise disk_error(error, data_dir.path) from error
-    except lmdb.Error as error:
-        raise StartError(f"cannot write {data_dir.store}: {error}: free some space") from error
 
 
-def store_error(error: lmdb.Error | OSError, data_dir: DataDir) -> StartError:
-    """Return what to report, in one line, when the store cannot be opened."""
-    if isinstance(error, (lmdb.CorruptedError, lmdb.InvalidError)):
-        return StartError(
-            f"{error}: remove this member (`raftctl member remove`), delete {data_dir.path} and add it as a new one; a "
-            "cluster of one member is restored from a backup (`raftctl snapshot restore`)"
-        )
-    return StartError(f"the store in {data_dir.store} cannot be opened: {error}. Check its owner and the free space")
+def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, slice_keys: int = SLICE_ITEMS) -> Store:
+    """Open the store without changing it. `contents` are those of the log; None if there is none yet. Blocks.
+
+    Raises:
+        StartError: the store is damaged or has another format, cannot be read, or is missing although there is a log.
+    """
+    try:
+        if contents is not None:
+            check_store_exists(disk, data_dir)
+        backend = open_backend(disk, data_dir.store, 0 if contents is None else contents.snapshot[0])
+    except StoreDamaged as error:
+        raise StartError(error.message.removeprefix("raftkv: ")) from error
+    except UnsupportedFormat as error:
+        raise StartError(str(error)) from error
+    except OSError as error:
+        raise disk_error(error, data_dir.store) from error
+    return Store(backend, slice_keys=slice_keys)
 
 
 def etcd_import_command(config: Config) -> str:
@@ -97,21 +103,13 @@ def etcd_import_command(config: Config) -> str:
     return shlex.join(words)
 
 
-def check_store_exists(data_dir: DataDir) -> None:
-    """Raise StartError if a log has no store. LMDB would create a missing one, and accept an empty file."""
-    found = "empty"
-    try:
-        if os.stat(os.path.join(data_dir.store, "data.mdb")).st_size:
-            return
-    except FileNotFoundError:
-        found = "missing"
-    except OSError as error:
-        error.filename = data_dir.store
-        raise disk_error(error, data_dir.path) from error
-    raise StartError(
-        f"{data_dir.path} contains a log, but its store is {found}: restore {data_dir.store}, or remove the member "
-        "and add it as a new one"
-    )
+def check_store_exists(disk: Disk, data_dir: DataDir) -> None:
+    """Raise StartError if a log has no store. Opening it would begin an empty one."""
+    if MANIFEST not in disk.list(data_dir.store):
+        raise StartError(
+            f"{data_dir.path} contains a log, but its store is missing ({os.path.join(data_dir.store, MANIFEST)}): "
+            f"restore {data_dir.store}, or remove the member and add it as a new one"
+        )
 
 
 def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) -> None:

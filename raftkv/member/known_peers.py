@@ -10,8 +10,8 @@ import os
 from collections.abc import Iterable
 
 from raftkv.config import StartError
+from raftkv.disk import Disk
 from raftkv.raft import NodeId
-from raftkv.wal.disk import Disk
 
 FILE = "heard"
 

@@ -18,8 +18,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-import lmdb
-
 from raftkv import errors
 from raftkv.api.audit_log import AuditLog, RotatingFile
 from raftkv.api.peer_calls import peer_methods
@@ -28,6 +26,7 @@ from raftkv.api.services import client_methods
 from raftkv.auth.tokens import parse_auth_token
 from raftkv.config import Config, StartError
 from raftkv.config.tls import check_files, dial_tls, make_files
+from raftkv.disk import OsDisk, free_bytes
 from raftkv.gateway import (
     Gateway,
     HealthChecks,
@@ -53,17 +52,16 @@ from raftkv.member.data_dir import DataDir, disk_error, member_directory
 from raftkv.member.first_election import hold_first_election
 from raftkv.member.first_start import (
     bootstrap,
-    check_store_exists,
     check_store_follows,
     etcd_import_command,
     force_new_cluster,
-    store_error,
+    open_store,
 )
 from raftkv.member.host_names import with_listed_urls
 from raftkv.member.identity import Identity, check_settings, first_members
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.listeners import Listeners
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.observe.histogram import Histogram
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.peer import MESSAGES, SNAPSHOT, PeerAuthenticator, PeerClient, PeerTransport
@@ -78,11 +76,10 @@ from raftkv.replica.corruption import CorruptionCheck
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
 from raftkv.replica.replica import Replica
-from raftkv.replica.snapshot_files import StoreCopy, settle_at_start
+from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.rpc import App, ClientVersionCounter, Context, Method, Multiplexer, Requests
 from raftkv.status import Code, StatusError
 from raftkv.wal import RefusedLog, Wal, WalContents
-from raftkv.wal.disk import OsDisk, free_bytes
 
 logger = logging.getLogger(__name__)
 
@@ -94,6 +91,7 @@ PEER_INFLIGHT_BYTES = 64 << 20
 PEER_STREAMS = 4096
 """Maximum number of incomplete requests on the peer port; the streams of members do not count."""
 PASSWORD_THREADS = 4
+READ_THREADS = 4
 
 
 class Member:
@@ -183,6 +181,7 @@ class Member:
         wal, contents, store = await self._open(data_dir)
         # Not earlier, because a refused start must not change anything.
         wal.repair()
+        store.backend.tidy()
         membership = Membership(store)
         if config.force_new_cluster and contents is not None:
             force_new_cluster(config, wal, contents, membership, self.identity.member_id)
@@ -286,13 +285,8 @@ class Member:
             logger.warning("%s", contents.repaired)
         return wal, contents, self._later_start(data_dir, contents)
 
-    def _open_store(self, data_dir: DataDir) -> Store:
-        try:
-            backend = LmdbBackend(data_dir.store)
-        except (lmdb.Error, OSError) as error:
-            raise store_error(error, data_dir) from error
-        self._exit.callback(backend.close)
-        store = Store(backend)
+    def _open_store(self, data_dir: DataDir, contents: WalContents | None) -> Store:
+        store = open_store(OsDisk("store"), data_dir, contents)
         # An installed snapshot replaces the backend.
         self._exit.callback(lambda: store.backend.close())
         return store
@@ -312,22 +306,14 @@ class Member:
             voters = founders
         await self._serve_peers()
         await rejoin_check.check_rejoin(config, self._identity, voters, self._dialer)
-        store = self._open_store(data_dir)
+        store = self._open_store(data_dir, None)
         wal = bootstrap(self._disk, data_dir, store, self._identity, founders, introduced=members)
         self._exit.callback(wal.close)
         return wal, store
 
     def _later_start(self, data_dir: DataDir, contents: WalContents) -> Store:
         self._identity = Identity.decode(contents.identity)
-        check_store_exists(data_dir)
-        try:
-            if settle_at_start(data_dir.path, contents.snapshot[0]):
-                logger.info("completed the installation of a snapshot of index %d", contents.snapshot[0])
-        except lmdb.CorruptedError as error:
-            raise store_error(error, data_dir) from error
-        except (OSError, lmdb.Error) as error:
-            raise StartError(f"cannot complete the installation of a snapshot in {data_dir.path}: {error}") from error
-        store = self._open_store(data_dir)
+        store = self._open_store(data_dir, contents)
         check_store_follows(data_dir, store, contents)
         membership = Membership(store)
         join.check_not_removed(self.config, membership, self._identity.member_id)
@@ -415,6 +401,8 @@ class Member:
             wal_thread=self._thread("wal"),
             flush_thread=self._thread("flush", self._flush_seconds),
             background_thread=self._thread("background"),
+            reclaim_thread=self._thread("reclaim"),
+            read_threads=self._threads("read", READ_THREADS),
             auth_threads=self._threads("auth", min(PASSWORD_THREADS, os.cpu_count() or 1)),
             rng=self._rng,
             clock=self._clock,

@@ -16,30 +16,26 @@ import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-import lmdb
-
-from raftkv import system
 from raftkv.backup.conversion import ALL_KEYS, convert
 from raftkv.backup.etcd_file import EtcdFile
-from raftkv.backup.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress, unreadable
+from raftkv.backup.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress
 from raftkv.config import Config, StartError
 from raftkv.config.flags import parse
+from raftkv.disk import OsDisk
 from raftkv.lease import LeaseStore
 from raftkv.member.data_dir import DataDir
 from raftkv.member.host_names import with_listed_urls
 from raftkv.member.identity import Identity, first_members
 from raftkv.member.known_peers import FILE as KNOWN_PEERS
 from raftkv.member.known_peers import note_heard
-from raftkv.mvcc import LmdbBackend, Store, load_bump
-from raftkv.mvcc import encoding as enc
-from raftkv.mvcc.lmdb_file import check_length
+from raftkv.mvcc import Store, load_bump
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, NodeId
 from raftkv.replica.alarms import Alarms
 from raftkv.replica.membership import Membership, encode_conf_state
 from raftkv.replica.state import set_applied_position
+from raftkv.storage import MANIFEST, Archive, Backend, StoreDamaged, Unpacker, UnsupportedFormat
 from raftkv.wal import Wal, WalError
-from raftkv.wal.disk import OsDisk
 
 RESTORING = "restoring"
 INDEX, TERM = 1, 1
@@ -81,7 +77,7 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
             config = asyncio.run(with_listed_urls(parse(plan.flags, {})))
             identity, members = first_members(config)
             source = None
-            if not (plan.skip_hash_check and _is_store(plan.path)):
+            if not _is_store(plan.path):
                 source = EtcdFile(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking)
                 stack.callback(source.close)
             data_dir = DataDir(config.data_dir)
@@ -104,20 +100,15 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
             return _write(plan, config, identity, members, scratch, source, writing)
         except OSError as error:
             raise OfflineError(f"cannot write {data_dir.path}: {(error.strerror or str(error)).lower()}") from error
-        except lmdb.Error as error:
-            raise OfflineError(f"cannot write {data_dir.path}: {error}") from error
-        except WalError as error:
+        except StoreDamaged as error:
+            raise OfflineError(f"{error.problem}: use the store of another member, or a backup") from error
+        except (WalError, UnsupportedFormat) as error:
             raise OfflineError(str(error)) from error
 
 
 def _is_store(path: str) -> bool:
-    """Return whether a file is the store of a member, our counterpart of etcd's `member/snap/db`."""
-    try:
-        return check_length(path)
-    except lmdb.CorruptedError as error:
-        raise OfflineError(f"{error}: copy it again, or use the store of another member") from error
-    except OSError as error:
-        raise unreadable(path, error) from error
+    """Return whether a path is the store of a member, our counterpart of etcd's `member/snap/db`."""
+    return os.path.isfile(os.path.join(path, MANIFEST))
 
 
 def _write(
@@ -133,9 +124,7 @@ def _write(
     restored = Restored(config.data_dir, identity.cluster_id, identity.member_id)
     disk = OsDisk()
     directory = os.path.join(scratch, "store")
-    if source is None:
-        _copy(plan.path, os.path.join(directory, "data.mdb"), writing)
-    backend = LmdbBackend(directory)
+    backend = _copy(plan.path, directory, writing) if source is None else Backend(directory)
     try:
         if source is not None:
             convert(source, backend, progress=writing)
@@ -159,16 +148,20 @@ def _write(
     return restored
 
 
-def _copy(path: str, target: str, writing: Progress) -> None:
-    size = os.stat(path).st_size
-    with open(path, "rb") as file, open(target, "xb") as copy:
-        while data := file.read(READ_BYTES):
-            copy.write(data)
-            writing(copy.tell(), size)
-        if copy.tell() != size:
-            raise OfflineError(f"{path} changed while it was being copied: stop its member first")
-        copy.flush()
-        system.sync(copy.fileno())
+def _copy(path: str, directory: str, writing: Progress) -> Backend:
+    """Copy the store in `path`, verifying every value, and return the open copy."""
+    unpacker = Unpacker(OsDisk("store"), directory, 1)
+    with contextlib.closing(Backend(path)) as original, contextlib.ExitStack() as failing:
+        failing.callback(unpacker.discard)
+        archive, done = Archive(original), 0
+        while data := archive.read(READ_BYTES):
+            unpacker.write(data)
+            done += len(data)
+            writing(done, archive.size_bytes)
+        copy = unpacker.finish()
+        failing.pop_all()
+    copy.install()
+    return copy
 
 
 def _take_over(
@@ -192,13 +185,8 @@ def _take_over(
             raise OfflineError(f"--bump-revision {bump_revision} is too large")
         store.compact(store.revision)
         load_bump(store.backend, store.revision)
-    attached = (enc.decode_kv(encoded_kv).lease for encoded_kv in store.select(ALL_KEYS))
-    lost = sum(1 for lease in attached if lease and not leases.exists(lease))
-    if lost:
+    if lost := leases.orphans:
         restored.notes.append(f"{lost} keys refer to leases that are not in the snapshot: they will not expire")
     restored.revision, restored.keys = store.revision, store.count(ALL_KEYS)
-    changes = store.begin_flush()
-    assert changes is not None
-    changes.write()
-    store.backend.end_flush(changes)
+    store.flush()
     return membership.conf_state

@@ -1,59 +1,36 @@
-"""The multi-version keyspace: newest versions in memory, history in the backend.
+"""The multi-version keyspace: an index of the keys in memory, over the history of their versions.
 
 A revision is (main, sub): every request that writes takes the next main revision, and numbers its changes from sub 0.
-The newest version of every live key is kept in key order as an encoded KeyValue, so that a range response is a join of
-stored bytes, and a count is the difference of two positions. `_history` lists the retained revisions of keys that have
-more than one live version: older versions or a tombstone. The values of older versions are only in the backend's
-revision table, from which everything in memory can be rebuilt.
+Each change is a record of the history, whose value is the encoded KeyValue, so a range response is a join of stored
+bytes. The index leads to a key's newest record, and each record to the one before it.
+
+A *position* is the number of a record. A read before a position sees all earlier records, and no others. Readers never
+go beyond `Keyspace.position`, so a large write can append its records over many event loop iterations.
 """
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
-from itertools import accumulate, islice
+from itertools import compress
 from typing import Final
 
 from raftkv import errors
-from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.attachments import LeaseAttachments
-from raftkv.mvcc.backend import META, REVISIONS, Backend, Flush
 from raftkv.mvcc.interval import Interval
-from raftkv.mvcc.records import COMPACTED, CURRENT, DELETED, NUMBER, REVISION, stored_compaction, stored_revision
-from raftkv.mvcc.table import KeyLifetimes, Position, ShardedDict, SortedTable
-from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, SLICE_ITEMS
-from raftkv.wire import bytes_field, field_tag, varint
+from raftkv.mvcc.loading import load_index
+from raftkv.mvcc.records import COMPACTED, CURRENT, NUMBER, stored_compaction, stored_revision
+from raftkv.pb import rpc_pb2
+from raftkv.steps import OPERATION_COST, SLICE_ITEMS
+from raftkv.storage import META, Backend, Flush, View
 
-_WATCH_EVENTS: Final = field_tag(rpc_pb2.WatchResponse, "events")
-_EVENT_DELETE: Final = field_tag(kv_pb2.Event, "type") + varint(kv_pb2.Event.DELETE)
-_EVENT_PREV_KV: Final = field_tag(kv_pb2.Event, "prev_kv")
+HOP_COST: Final = 2
+"""Cost of following a link from one record to an earlier one."""
+_SCANNED_PER_UNIT: Final = 16
+"""Number of records that cost one unit to scan."""
+KEPT_PREVIOUS_BYTES = 256 << 10
+KEPT_PREVIOUS_CHANGES: Final = 2048
+"""Limits of a revision with several changes whose previous values survive a compaction at it (docs/decisions/0013)."""
 
-COMPACTION_KEYS = 100
-"""Number of keys that compaction reads ahead."""
-VERSIONS_PER_STEP = 10
-"""Maximum number of versions removed in one step of compaction."""
-SLICE_BYTES: Final = 1 << 20
-"""Size after which a slice ends."""
-BACKEND_READ_COST: Final = 64
-"""Cost of reading an old version from the backend, which may have to decode a block of many."""
-SUPERSEDED_BYTES: Final = 64 << 20
-"""Maximum size of the versions cached for reads in progress. Each counts as at least a kibibyte."""
-
-Slice = tuple[list[bytes], int, Interval | None, int]
-"""Encoded keys, their size, the rest of their interval (None if nothing is left), and the cost of reading them."""
-Version = tuple[int, int, bool]
-"""One retained version of a key: main revision, sub revision, whether it is a tombstone."""
-Versions = tuple[Version, ...] | list[Version]
-"""The versions of one key, oldest first.
-
-Up to `FEW_VERSIONS` are a tuple, because the garbage collector stops tracking tuples that hold only numbers, and tuples
-of these. Otherwise a million deleted keys would be three million more objects for a collection, which stops the event
-loop.
-"""
-FEW_VERSIONS = 8
-Previous = bytes | Callable[[], bytes | None] | None
-"""The encoded version that a change replaced, or a function that reads it when it is needed."""
+Slice = tuple[list[int], Interval | None, int]
+"""Numbers of records, the rest of their interval (None if nothing is left), and the cost of finding them."""
 
 
 class RevisionRegression(Exception):
@@ -83,133 +60,67 @@ class StoreCounters:
         return self.puts + self.delete_ranges + self.ranges
 
 
-class Event:
-    """One change of one key. Its encoded forms are shared by all watchers."""
-
-    __slots__ = ("_plain", "_with_previous", "deleted", "encoded_kv", "key", "previous", "revision")
-
-    def __init__(self, revision: int, deleted: bool, key: bytes, encoded_kv: bytes, previous: Previous) -> None:
-        self.revision = revision
-        self.deleted = deleted
-        self.key = key
-        self.encoded_kv = encoded_kv
-        """The new version; for a deletion, only key and mod revision."""
-        self.previous = previous
-        self._plain = self._with_previous = b""
-
-    def encoded(self, with_previous: bool) -> bytes:
-        """Return the event as an element of `WatchResponse.events`."""
-        if not with_previous:
-            self._plain = self._plain or self._encode(None)
-            return self._plain
-        if not self._with_previous:
-            self._with_previous = self._encode(self.previous() if callable(self.previous) else self.previous)
-        return self._with_previous
-
-    def _encode(self, previous: bytes | None) -> bytes:
-        body = _EVENT_DELETE + self.encoded_kv if self.deleted else self.encoded_kv
-        return bytes_field(_WATCH_EVENTS, body if previous is None else body + _EVENT_PREV_KV + previous[1:])
-
-
-CommitListener = Callable[[Sequence[Event]], None]
-"""Receives the changes of each new revision."""
-
-
 class Keyspace:
     """All retained versions of all keys of one member.
 
     Invariants:
     1. `revision` never decreases, not even after a crash or a compaction.
-    2. `_history` lists all retained versions of its keys, oldest first, including the newest.
+    2. The records from `position` on belong to the write in progress, whose revision is `revision + 1`.
     3. Reads at or above `compacted_revision` return the same before, during and after physical compaction.
-    4. Physical compaction pauses while a read is in progress that started before the compaction.
+    4. Physical compaction removes nothing that a read in progress may need.
     """
 
     def __init__(self, backend: Backend, *, slice_keys: int = SLICE_ITEMS) -> None:
-        """Load the newest versions and the revisions of older ones from the backend."""
+        """Build the index from the backend."""
         self.backend = backend
+        self.history = backend.history
+        self.index = load_index(self.history)
         self.counts = StoreCounters()
         self.leases = LeaseAttachments()
-        self._listeners: list[CommitListener] = []
-        self._newest: SortedTable[bytes] = SortedTable()
-        self._history: SortedTable[Versions] = SortedTable()
-        self._subs: ShardedDict[int] = ShardedDict()
-        """Sub revision, unless 0, of live keys that are not in `_history`."""
-        self.lifetimes = KeyLifetimes()
-        self._compaction: Iterator[None] | None = None
-        self._readers: dict[int, int] = {}
-        """Number of reads in progress, by the compacted revision at their start."""
-        self._superseded: dict[Position, bytes] = {}
-        """Cache of the versions replaced during those reads, by their position."""
-        self._superseded_bytes = 0
         self.slice_keys = slice_keys
         """Maximum number of keys per slice."""
         self.generation = 0
         """Number of times that another store has replaced this one."""
         self.revision = stored_revision(backend)
+        self.position = self.history.end
+        """The position after `revision`."""
         self.compacted_revision = stored_compaction(backend)
-        self._load()
-
-    def _load(self) -> None:
-        newest: dict[bytes, bytes] = {}
-        history: dict[bytes, Versions] = {}
-        for packed, record in self.backend.scan(REVISIONS):
-            main, sub = REVISION.unpack(packed)
-            deleted = record.startswith(DELETED)
-            key = record[1:] if deleted else enc.kv_key(record)
-            if main > self.compacted_revision and (deleted or key not in newest):
-                self.lifetimes.add(main, sub, key, created=not deleted)
-            versions = history.get(key)
-            if versions is not None:
-                history[key] = _append(versions, (main, sub, deleted))
-            elif key in newest:
-                first = (enc.kv_mod_revision(newest[key]), self._subs.pop(key, 0), False)
-                history[key] = (first, (main, sub, deleted))
-            elif deleted:
-                history[key] = ((main, sub, True),)
-            elif sub:
-                self._subs[key] = sub
-            if deleted:
-                newest.pop(key, None)
-            else:
-                newest[key] = record
-        self._newest.update(newest)
-        self._history.update(history)
-        if self.compacted_revision > 0:
-            self._compaction = self._compact_history()
+        self._floor = self._after = self._trimmed = 0
+        """The positions before and after `compacted_revision`, and that of its first change whose previous value is yet
+        to be removed."""
+        self._locate_compaction()
+        self._readers: dict[int, int] = {}
+        """Number of reads in progress, by the oldest position that they may read."""
 
     def replace(self, other: "Keyspace") -> None:
         """Take over the state of a newer store of the same cluster, which must not be used afterwards.
 
-        The caller closes the previous backend.
+        A write in progress must not continue. The caller removes the previous backend.
 
         Raises:
             RevisionRegression: the other store is at a lower revision.
         """
         if other.revision < self.revision:
             raise RevisionRegression(f"a store at revision {other.revision} replaces one at {self.revision}")
-        self.backend = other.backend
-        self.revision, self.compacted_revision = other.revision, other.compacted_revision
-        self._newest, self._history, self._subs = other._newest, other._history, other._subs
-        self.lifetimes, self.leases = other.lifetimes, other.leases
+        self.backend, self.history, self.index, self.leases = other.backend, other.history, other.index, other.leases
+        self.revision, self.position = other.revision, other.position
+        self.compacted_revision = other.compacted_revision
+        self._locate_compaction()
+        self._readers = {}
         self.generation += 1
-        self._compaction = self._compact_history() if self.compacted_revision > 0 else None
 
     # New revisions
 
-    def subscribe(self, listener: CommitListener) -> None:
-        """Call `listener` with the changes of each later revision."""
-        self._listeners.append(listener)
+    @property
+    def writing(self) -> bool:
+        """Whether a write has appended records that are not visible yet."""
+        return self.position < self.history.end
 
-    def unsubscribe(self, listener: CommitListener) -> None:
-        """Stop calling a listener."""
-        self._listeners.remove(listener)
-
-    def commit(self, revision: int, events: Sequence[Event]) -> None:
-        """Make a revision current, after its changes have been recorded."""
-        self.revision = revision
-        for listener in self._listeners:
-            listener(events)
+    def commit(self) -> None:
+        """Make the appended records visible, as the next revision. Without any, the revision stays the same."""
+        if self.writing:
+            self.revision += 1
+            self.position = self.history.end
 
     def skip_revisions(self, count: int) -> None:
         """Advance the revision without a change, as a restore does with `--bump-revision`."""
@@ -225,12 +136,31 @@ class Keyspace:
         """Store a value, which is flushed together with the current state of the keys."""
         self.backend.put(META, name, value)
 
-    def begin_flush(self) -> Flush | None:
-        """Freeze all pending changes together with the current revision."""
+    def save_revision(self) -> None:
+        """Store the current revision in the metadata. No write may be in progress."""
+        assert not self.writing, "a revision is incomplete"
         self.set_meta(CURRENT, NUMBER.pack(self.revision))
+
+    def begin_flush(self) -> Flush:
+        """Freeze all pending changes together with the current revision. No write may be in progress."""
+        self.save_revision()
         return self.backend.begin_flush()
 
-    # Reads
+    def flush(self) -> None:
+        """Make all pending changes durable. Blocks.
+
+        Raises:
+            OSError: the disk fails.
+        """
+        self.save_revision()
+        self.backend.flush()
+
+    def view(self) -> View:
+        """Return the current contents, for a thread. No write may be in progress."""
+        self.save_revision()
+        return self.backend.view()
+
+    # Checks
 
     def check_put(self, request: rpc_pb2.PutRequest) -> None:
         """Check that a put can be applied, in the same order as etcd.
@@ -243,7 +173,7 @@ class Keyspace:
             raise errors.LeaseNotFound
         needs_key = request.ignore_value or request.ignore_lease
         self.counts.ranges += needs_key or request.prev_kv
-        if needs_key and request.key not in self._newest:
+        if needs_key and self.index.get(request.key) <= 0:
             raise errors.KeyNotFound
 
     def check_revision(self, revision: int) -> None:
@@ -258,156 +188,72 @@ class Keyspace:
         if 0 < revision < self.compacted_revision:
             raise errors.Compacted
 
-    def newest(self, key: bytes) -> bytes | None:
-        """Return the encoded newest version of a key; None if it does not exist."""
-        return self._newest.get(key)
+    # Finding versions. None of this reads the disk.
 
     def count(self, span: Interval) -> int:
-        """Return the number of live keys in the interval."""
-        low, high = self._newest.positions(span)
-        return high - low
+        """Return the number of keys in an interval, with the changes of a write in progress."""
+        return self.index.count(span)
 
-    def keys(self, span: Interval) -> list[bytes]:
-        """Return the live keys of the interval, in order."""
-        low, high = self._newest.positions(span)
-        return list(self._newest.islice(low, high))
+    def newest(self, key: bytes) -> int:
+        """Return the number of a key's current version; 0 if the key does not exist."""
+        return self.version_at(key, self.position)[0]
 
-    def select(self, span: Interval) -> list[bytes]:
-        """Return the encoded live keys of the interval, in key order. Not for requests: it blocks."""
-        return self._newest.values(self._newest.keys(span))
+    def version_at(self, key: bytes, position: int) -> tuple[int, int]:
+        """Return the number of a key's version before a position, or 0, and the cost of finding it."""
+        return self._follow(self.index.get(key), position)
 
-    # Reads of any revision, for `ReadView`
+    def _follow(self, head: int, position: int) -> tuple[int, int]:
+        cost = 1
+        while abs(head) >= position:
+            segment, row = self.history.find(abs(head))
+            skip: int = segment.skip[row]
+            head = skip if skip >= position else segment.previous[row]
+            cost += HOP_COST
+        return max(head, 0), cost
 
-    def retain_history(self) -> int:
-        """Keep all history that is readable now until `release_history`, and return the argument for that call."""
-        compacted = self.compacted_revision
-        self._readers[compacted] = self._readers.get(compacted, 0) + 1
-        return compacted
+    def slice_at(self, span: Interval, position: int, max_keys: int, reverse: bool) -> Slice:
+        """Return up to `max_keys` versions from the start of an interval, or from its end, before a position.
 
-    def release_history(self, compacted: int) -> None:
-        """Undo one call of `retain_history`."""
-        self._readers[compacted] -= 1
-        if not self._readers[compacted]:
-            del self._readers[compacted]
-            if self._superseded and not self._readers:
-                self._superseded, self._superseded_bytes = {}, 0
-
-    def changed_since(self, position: Position) -> bool:
-        """Return whether there may be changes at or after a position."""
-        return position[0] <= self.revision
-
-    def version_at(self, key: bytes, position: Position) -> tuple[bytes | None, int]:
-        """Return the encoded version of a key before a position, or None, and the cost of reading it."""
-        if not self.changed_since(position):
-            return self._newest.get(key), 1
-        versions = self._history.get(key)
-        if versions is None:
-            # A key with a single version had the same value then, unless it was created later.
-            newest = self._newest.get(key)
-            if newest is None or (enc.kv_mod_revision(newest), self._subs.get(key, 0)) >= position:
-                return None, 1
-            return newest, 1
-        earlier = bisect_left(versions, position)
-        if not earlier or versions[earlier - 1][2]:
-            return None, 1
-        if earlier == len(versions):
-            return self._newest.get(key), 1
-        main, sub, _ = versions[earlier - 1]
-        cached = self._superseded.get((main, sub))
-        if cached is not None:
-            return cached, 1
-        return self.backend.get(REVISIONS, REVISION.pack(main, sub)), BACKEND_READ_COST
-
-    def slice_at(self, span: Interval, position: Position, max_keys: int, reverse: bool) -> Slice:
-        """Return up to `max_keys` keys from the start of an interval, or from its end, as they were before a position.
-
-        The work is bounded, so the slice may have fewer keys, or none, although more follow.
+        The work is bounded, so the slice may have fewer versions, or none, although more follow.
         """
-        changed = self.changed_since(position)
-        size = self.slice_keys if changed else min(self.slice_keys, max_keys)
-        keys = list(islice(self._newest.keys(span, reverse), size))
-        more = len(keys) == size
-        stale: set[bytes] | None = None
-        if changed:
-            past = list(islice(self._history.keys(span, reverse), size))
-            stale = self._stale_keys(keys, past, position)
-            if deleted := [key for key in past if key not in self._newest]:
-                keys = sorted(keys + deleted, reverse=reverse)
-                stale.update(deleted)
-            more = more or len(past) == size or len(keys) > size
-            del keys[size:]
-        cost = OPERATION_COST + len(keys)
-        if stale:
-            encoded_kvs, examined, reading = self._versions_at(keys, stale, position, max_keys)
-            cost += reading
-        else:
-            encoded_kvs = self._newest.values(keys[:max_keys])
-            examined = len(encoded_kvs)
-        size_bytes = sum(map(len, encoded_kvs))
-        if size_bytes > SLICE_BYTES:
-            sizes = list(accumulate(map(len, encoded_kvs)))
-            del encoded_kvs[bisect_right(sizes, SLICE_BYTES) + 1 :]
-            size_bytes, examined = sizes[len(encoded_kvs) - 1], keys.index(enc.kv_key(encoded_kvs[-1])) + 1
-        rest: Interval | None = None
-        if more or examined < len(keys):
-            last = keys[examined - 1]
-            rest = (span[0], last) if reverse else (last + b"\0", span[1])
-        return encoded_kvs, size_bytes, rest, cost + size_bytes // BYTES_PER_UNIT
+        keys, heads, rest = self.index.slice(span, self.slice_keys, since=position, reverse=reverse)
+        numbers: list[int] = []
+        cost = OPERATION_COST
+        for at, head in enumerate(heads):
+            if len(numbers) == max_keys or cost > 4 * SLICE_ITEMS:
+                return numbers, (span[0], keys[at - 1]) if reverse else (keys[at], span[1]), cost
+            number, hops = self._follow(head, position)
+            cost += hops
+            if number:
+                numbers.append(number)
+        return numbers, rest, cost
 
-    def _stale_keys(self, live: list[bytes], past: list[bytes], position: Position) -> set[bytes]:
-        """Return keys that may have changed at or after a position. `past` are the keys with history."""
-        created = self.lifetimes.created_since(position, 4 * len(live))
-        stale = set(live) if created is None else created.intersection(live)
-        stale.update(
-            [
-                key
-                for key, versions in zip(past, self._history.values(past), strict=True)
-                if versions[-1][0] >= position[0]
-            ]
-        )
-        return stale
-
-    def _versions_at(
-        self, keys: list[bytes], stale: set[bytes], position: Position, max_keys: int
-    ) -> tuple[list[bytes], int, int]:
-        """Return the versions of the first keys before a position, the number of keys examined, and the cost."""
-        encoded_kvs: list[bytes] = []
-        examined = cost = 0
-        for key in keys:
-            examined += 1
-            if key in stale:
-                encoded_kv, reading = self.version_at(key, position)
-                cost += reading
-            else:
-                encoded_kv = self._newest[key]
-            if encoded_kv is not None:
-                encoded_kvs.append(encoded_kv)
-            if len(encoded_kvs) == max_keys or cost > 2 * SLICE_ITEMS:
-                break
-        return encoded_kvs, examined, cost
-
-    # History
-
-    def changes_from(self, first: int) -> Generator[Event]:
-        """Iterate over all changes since revision `first`, in order. The store must not change during the iteration.
-
-        The previous versions must be read before the changes are compacted.
-        """
-        for packed, record in self.backend.revisions(REVISION.pack(first, 0)):
-            main, sub = REVISION.unpack(packed)
-            deleted = record.startswith(DELETED)
-            key = record[1:] if deleted else enc.kv_key(record)
-            encoded_kv = enc.encode_tombstones([key], main)[0] if deleted else record
-            yield Event(main, deleted, key, encoded_kv, partial(self.version_before, key, main, sub))
-
-    def version_before(self, key: bytes, main: int, sub: int) -> bytes | None:
-        """Return the encoded version of a key before a revision; None if the key did not exist then.
-
-        The revision must not be below the compacted one. The key must have been changed since.
-        """
-        return self.version_at(key, (main, sub))[0]
+    def growth(self, span: Interval, first: int, end: int) -> tuple[int, int, int]:
+        """Return by how many keys an interval grew through one slice of the records from `first` to `end`, the
+        position after that slice, and its cost."""
+        segment, low, high = self.history.run(first, min(end, first + 8 * SLICE_ITEMS))
+        changes = segment.growth[low:high]
+        lowest, limit = span
+        growth = counted = 0
+        for key, change in compress(zip(segment.keys[low:high], changes, strict=True), changes):
+            counted += 1
+            if lowest <= key and (limit is None or key < limit):
+                growth += change
+        return growth, first + high - low, 1 + (high - low) // _SCANNED_PER_UNIT + counted // 8
 
     # Compaction
+
+    def retain(self, position: int) -> int:
+        """Keep everything that can be read now, and all from `position` on. Return the argument for `release`."""
+        oldest = min(position, self._after)
+        self._readers[oldest] = self._readers.get(oldest, 0) + 1
+        return oldest
+
+    def release(self, oldest: int) -> None:
+        """Undo one call of `retain`."""
+        self._readers[oldest] -= 1
+        if not self._readers[oldest]:
+            del self._readers[oldest]
 
     def compact(self, revision: int) -> None:
         """Make history below `revision` unreadable. `compaction_step` removes it.
@@ -421,117 +267,58 @@ class Keyspace:
         if revision > self.revision:
             raise errors.FutureRev
         self.compacted_revision = revision
+        self._locate_compaction()
         self.set_meta(COMPACTED, NUMBER.pack(revision))
-        self._compaction = self._compact_history()
+
+    def _locate_compaction(self) -> None:
+        self._floor = self.history.first_at(self.compacted_revision)
+        self._after = self.history.first_at(self.compacted_revision + 1)
+        self._trimmed = self._after if self._keeps_previous_values() else self._floor
+
+    def _keeps_previous_values(self) -> bool:
+        """Return whether the versions that the compacted revision replaced are small enough to stay.
+
+        Otherwise, deleting all keys and compacting at that revision would free nothing.
+        """
+        history, changes = self.history, self._after - self._floor
+        if not 1 < changes <= KEPT_PREVIOUS_CHANGES:
+            return changes <= 1
+        replaced = [number for number in history.column("previous", range(self._floor, self._after)) if number > 0]
+        return all(map(history.holds, replaced)) and sum(history.column("size", replaced)) <= KEPT_PREVIOUS_BYTES
+
+    def replaced_by(self, number: int, previous: int) -> int:
+        """Return the number of the version that a change replaced, given its link; 0 if there is none, or if compaction
+        has removed it."""
+        return previous if previous > 0 and (number >= self._after or self.history.holds(previous)) else 0
 
     @property
     def compacting(self) -> bool:
         """Whether compacted history remains to be removed."""
-        return self._compaction is not None
+        return self.history.swept < self._floor or self._trimmed < self._after
 
-    def compaction_step(self, max_keys: int = 100) -> bool:
-        """Remove the compacted history of up to `max_keys` keys (by default, in 1 ms). Return whether any is left."""
-        if self._compaction is None:
-            return False
-        if self._readers and min(self._readers) < self.compacted_revision:
-            return True
-        for _ in range(max_keys):
-            if next(self._compaction, self) is self:
-                self._compaction = None
-                return False
-        return True
+    def compaction_step(self, max_records: int = SLICE_ITEMS) -> bool:
+        """Visit up to `max_records` changes below the compacted revision. Return whether any are left.
 
-    def _compact_history(self) -> Iterator[None]:
-        """Yield after each key, and after every `VERSIONS_PER_STEP` versions of a key."""
-        self.lifetimes.forget(self.compacted_revision)
-        first: bytes | None = b""
-        while first is not None:
-            # Keys may be added between two steps, but only compaction removes them from `_history`.
-            keys = list(islice(self._history.irange(first), COMPACTION_KEYS))
-            for key in keys:
-                yield from self._compact_key(key)
-                yield
-            first = keys[-1] + b"\0" if keys else None
-
-    def _compact_key(self, key: bytes) -> Iterator[None]:
-        """Keep all changes at or above the compacted revision, and the version before the first of them.
-
-        Reads at the compacted revision may return that version, and watchers that start there receive it as `prev_kv`.
+        Each removes the version that it replaced, and a deletion also removes itself. All changes at or above the
+        compacted revision remain, and so does the version before the first of them: reads at that revision may return
+        it, and watchers that start there receive it as `prev_kv`. Only a large revision loses these versions.
         """
-        versions = self._history[key]
-        keep = bisect_left(versions, (self.compacted_revision, 0)) - 1
-        if keep >= 0 and versions[keep][2]:
-            keep += 1
-        keep = max(keep, 0)
-        for number, (main, sub, _) in enumerate(islice(versions, keep), 1):
-            self.backend.delete(REVISIONS, REVISION.pack(main, sub))
-            if not number % VERSIONS_PER_STEP:
-                # These versions can no longer be read. If another compaction starts before all are removed, it deletes
-                # them again.
-                yield
-        self.counts.compacted += keep
-        # The key may have new versions since the last yield.
-        kept = self._history[key][keep:]
-        if len(kept) > 1 or (kept and kept[0][2]):
-            self._history[key] = tuple(kept) if len(kept) <= FEW_VERSIONS else kept
-            return
-        self._history.pop(key)
-        if kept and kept[0][1]:
-            self._subs[key] = kept[0][1]
-
-    # Writes, called by `Writer`
-
-    def record_put(self, key: bytes, encoded_kv: bytes, newest: bytes | None, main: int, sub: int) -> None:
-        """Store a new version of a key. `newest` is the version that it replaces, if any."""
-        if newest is None:
-            self.lifetimes.add(main, sub, key, created=True)
-        if newest is not None or key in self._history:
-            self._add_version(key, newest, (main, sub, False))
-        elif sub:
-            self._subs[key] = sub
-        self._newest[key] = encoded_kv
-        self.backend.put(REVISIONS, REVISION.pack(main, sub), encoded_kv)
-
-    def record_deletes(self, keys: Sequence[bytes], main: int, first_sub: int) -> list[bytes]:
-        """Store tombstones of live keys and return their last encoded versions.
-
-        The deletions share a revision, so they block the event loop together: a hundred thousand of them must take less
-        than an election timeout.
-        """
-        encoded_kvs = list(map(self._newest.pop, keys))
-        records = {}
-        for sub, (key, encoded_kv) in enumerate(zip(keys, encoded_kvs, strict=True), first_sub):
-            self._add_version(key, encoded_kv, (main, sub, True))
-            records[REVISION.pack(main, sub)] = DELETED + key
-        self.lifetimes.add_deletions(main, first_sub, keys)
-        self.backend.put_revisions(records)
-        return encoded_kvs
-
-    def _add_version(self, key: bytes, newest: bytes | None, version: Version) -> None:
-        versions = self._history.get(key)
-        if self._readers and newest is not None:
-            self._cache_superseded(key, newest, versions)
-        if versions is None:
-            assert newest is not None, "a key without history has a live version"
-            first = (enc.kv_mod_revision(newest), self._subs.pop(key, 0), False)
-            self._history[key] = (first, version)
-        elif (longer := _append(versions, version)) is not versions:
-            self._history[key] = longer
-
-    def _cache_superseded(self, key: bytes, newest: bytes, versions: Versions | None) -> None:
-        """Keep a version that reads in progress may need. From the backend, they might not keep up with the writes."""
-        size = max(len(newest), 1024)
-        self._superseded_bytes += size
-        if self._superseded_bytes > SUPERSEDED_BYTES:
-            self._superseded, self._superseded_bytes = {}, size
-        self._superseded[
-            enc.kv_mod_revision(newest), self._subs.get(key, 0) if versions is None else versions[-1][1]
-        ] = newest
-
-
-def _append(versions: Versions, version: Version) -> Versions:
-    """Return the versions with a newer one added. A list is changed in place."""
-    if isinstance(versions, list):
-        versions.append(version)
-        return versions
-    return (*versions, version) if len(versions) < FEW_VERSIONS else [*versions, version]
+        history = self.history
+        if history.swept >= self._floor:
+            end = min([self._trimmed + max_records, self._after, *self._readers])
+            for previous in history.column("previous", range(self._trimmed, end)):
+                self.counts.compacted += previous > 0 and history.discard(previous)
+            self._trimmed = max(self._trimmed, end)
+            return self.compacting
+        end = min([history.swept + max_records, self._floor, *self._readers])
+        while history.swept < end:
+            segment, low, high = history.run(history.swept, end)
+            for row in range(low, high):
+                previous = segment.previous[row]
+                if previous > 0:
+                    self.counts.compacted += history.discard(previous)
+                if not segment.size[row]:
+                    self.counts.compacted += history.discard(history.swept)
+                    self.index.forget(segment.keys[row], history.swept)
+                history.swept += 1
+        return self.compacting

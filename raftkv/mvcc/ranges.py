@@ -1,23 +1,24 @@
 """Range responses: selection, filters, order and limit, as in etcd's KV API, encoded without the header.
 
-Ranges are read in steps (`raftkv.steps`), whatever their size. Keys are only decoded for filters, and for orders other
-than by key.
+Ranges are read in steps (`raftkv.steps`), whatever their size. Keys are selected, filtered and sorted in memory. Only
+the values of the response are read, and those by which it is sorted.
 """
 
 import itertools
+from array import array
 from dataclasses import dataclass
-from operator import attrgetter
 from typing import Any, Final
 
 from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.interval import Interval, interval
 from raftkv.mvcc.keyspace import Keyspace
-from raftkv.mvcc.table import Position
+from raftkv.mvcc.responses import append_versions, collect, without_value
 from raftkv.mvcc.validate import has_revision_filter
 from raftkv.mvcc.view import ReadView
 from raftkv.pb import rpc_pb2
-from raftkv.steps import BYTES_PER_UNIT, LARGE, OPERATION_COST, SORT_COST, Ranking, Steps
+from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Steps
+from raftkv.storage import History
 from raftkv.wire import field_tag, int_field, true_field
 
 _SORT_FIELDS: Final[dict[int, str]] = {
@@ -32,15 +33,11 @@ _RANGE_HAS_MORE: Final = true_field(rpc_pb2.RangeResponse, "more")
 _RANGE_COUNT: Final = field_tag(rpc_pb2.RangeResponse, "count")
 COUNT_OF_ONE: Final = int_field(_RANGE_COUNT, 1)
 
-LARGE_KEYS: Final = 2_000
-"""Number of small keys above which a response is large."""
 FIRST_PART_KEYS: Final = 16
 MAX_PART_KEYS: Final = 4096
 
 
-def read_range(
-    view: ReadView, request: rpc_pb2.RangeRequest, position: Position, response: ChunkedMessage
-) -> Steps[None]:
+def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, response: ChunkedMessage) -> Steps[None]:
     """Append the body of the RangeResponse to `response`.
 
     A request without a revision sees the keyspace before `position`.
@@ -51,63 +48,66 @@ def read_range(
     """
     if request.revision > 0:
         view.check_revision(request.revision)
-        position = (request.revision + 1, 0)
+        position = view.history.first_at(request.revision + 1)
     span = interval(request.key, request.range_end)
     count = yield from view.count(span, position)
-    limit, filtered, keys_only = request.limit, has_revision_filter(request), request.keys_only
+    limit, filtered = request.limit, has_revision_filter(request)
     field, descending = _SORT_FIELDS.get(request.sort_target), request.sort_order == _DESCEND
     unread = 0 if request.count_only else count
     if 0 < limit < unread and not filtered and (field is None or not request.sort_order):
         # Without an order or filters, etcd sorts only as many keys as it needs to set `more`.
         unread = limit + 1
-    ranking: Ranking[tuple[Any, int, bytes]] | None = None
+    ranking: Ranking[tuple[Any, int, int]] | None = None
     if field is not None:
         ranking = Ranking(limit=max(limit, 0), descending=descending)
+    selected = array("q")
     found = 0
     rest: Interval | None = span
     while unread and not (field is None and 0 < limit < found):
         if rest is None:
-            raise RuntimeError(f"{unread} of {count} keys are missing before revision {position}")
-        encoded_kvs, size, rest, cost = view.slice(rest, position, unread, descending and field is None)
-        unread -= len(encoded_kvs)
+            raise RuntimeError(f"{unread} of {count} keys are missing before position {position}")
+        numbers, rest, cost = view.keyspace.slice_at(rest, position, unread, descending and field is None)
+        unread -= len(numbers)
         if filtered:
-            cost += len(encoded_kvs)
-            encoded_kvs = _filter(encoded_kvs, request)
-            size = sum(map(len, encoded_kvs))
-        before, found = found, found + len(encoded_kvs)
+            cost += len(numbers)
+            numbers = _filter(view.history, numbers, request)
+        before, found = found, found + len(numbers)
+        kept = len(numbers)
         if ranking is not None and field is not None:
-            cost += SORT_COST * len(encoded_kvs)
-            kept = ranking.add(_sort_items(encoded_kvs, field, before, descending))
+            values = yield from read_field(view, numbers, field)
+            cost += SORT_COST * len(numbers)
+            # Ties keep key order, in both directions.
+            sign = -1 if descending else 1
+            kept = ranking.add(list(zip(values, itertools.count(sign * before, sign), numbers, strict=False)))
+            if field == "value":
+                kept += kept * sum(map(len, values)) // max(1, len(values)) // BYTES_PER_UNIT
         else:
-            while 0 < limit < before + len(encoded_kvs):
-                size -= len(encoded_kvs.pop())
-            kept = len(encoded_kvs)
-            cost += _append(response, encoded_kvs, size, keys_only)
+            selected.extend(numbers)
         yield cost
-        if kept and view.collected <= LARGE_KEYS:
-            view.collected += kept + size // BYTES_PER_UNIT
-            if view.collected > LARGE_KEYS:
-                yield LARGE
+        yield from collect(view, kept)
     while ranking is not None and (items := ranking.take(view.keyspace.slice_keys)):
-        yield len(items) + _append(response, [item[2] for item in items], -1, keys_only)
+        selected.extend([item[2] for item in items])
+        yield len(items)
+    if limit > 0:
+        del selected[limit:]
+    yield from append_versions(view, selected, response, keys_only=request.keys_only)
     tail = _tail(count, more=0 < limit < found)
     response.add([tail], len(tail))
 
 
-def _sort_items(encoded_kvs: list[bytes], field: str, before: int, descending: bool) -> list[tuple[Any, int, bytes]]:
-    """Return the items to sort for keys that follow `before` others. Ties keep key order, in both directions."""
-    sign = -1 if descending else 1
-    values = map(attrgetter(field), enc.decode_kvs(encoded_kvs))
-    return list(zip(values, itertools.count(sign * before, sign), encoded_kvs, strict=False))
+def read_field(view: ReadView, numbers: list[int], field: str) -> Steps[list[Any]]:
+    """Return a field of `mvccpb.KeyValue` for a slice of versions. Only `value` is read from the disk.
 
-
-def _append(response: ChunkedMessage, encoded_kvs: list[bytes], size: int, keys_only: bool) -> int:
-    """Append keys to a response, with their size if it is known (otherwise -1), and return the cost."""
-    if not keys_only:
-        response.add(encoded_kvs, size)
-        return 0
-    response.add([enc.without_value(encoded_kv) for encoded_kv in encoded_kvs])
-    return 2 * len(encoded_kvs)
+    Raises:
+        StoreDamaged: a value cannot be read, or fails its checksum.
+    """
+    if field != "value":
+        return view.history.column(field, numbers)
+    values: list[Any] = []
+    while len(values) < len(numbers):
+        some = yield from view.history.read_some(numbers, len(values))
+        values += [kv.value for kv in enc.decode_kvs(some)]
+    return values
 
 
 @dataclass(slots=True)
@@ -158,27 +158,31 @@ class RangeStream:
             view.close()
 
     def _read(self, view: ReadView) -> Steps[RangePart]:
-        request, rest, count, position = self._request, self._rest, self._count, (self._revision + 1, 0)
+        request, rest, count = self._request, self._rest, self._count
+        position = view.history.first_at(self._revision + 1)
         if count is None:
             count = yield from view.count(interval(request.key, request.range_end), position)
             self._count = count
         total = 0 if request.count_only else min(count, request.limit) if request.limit > 0 else count
         wanted = min(total - self._sent, self._part_keys)
-        body: list[bytes] = []
+        selected: list[int] = []
         size = 0
-        while len(body) < wanted:
+        while len(selected) < wanted:
             if rest is None:
                 raise RuntimeError(f"some of {count} keys are missing at revision {self._revision}")
             end = rest[1]
-            encoded_kvs, _, rest, cost = view.slice(rest, position, wanted - len(body))
-            for encoded_kv in encoded_kvs:
-                piece = enc.without_value(encoded_kv) if request.keys_only else encoded_kv
-                size += len(piece)
-                if body and size > self._max_bytes:
-                    rest, wanted = (enc.kv_key(piece), end), len(body)
+            numbers, rest, cost = view.keyspace.slice_at(rest, position, wanted - len(selected), False)
+            for number in numbers:
+                segment, row = view.history.find(number)
+                size += len(without_value(view.history, number)) if request.keys_only else segment.size[row]
+                if selected and size > self._max_bytes:
+                    rest, wanted = (segment.keys[row], end), len(selected)
                     break
-                body.append(piece)
-            yield cost + len(encoded_kvs)
+                selected.append(number)
+            yield cost + len(numbers)
+        response = ChunkedMessage()
+        yield from append_versions(view, selected, response, keys_only=request.keys_only)
+        body = list(response)
         self._rest, self._sent = rest, self._sent + len(body)
         self._part_keys = len(body) if size > self._max_bytes // 2 else min(2 * len(body), MAX_PART_KEYS)
         last = self._sent == total
@@ -191,12 +195,13 @@ def _tail(count: int, *, more: bool) -> bytes:
     return (_RANGE_HAS_MORE if more else b"") + int_field(_RANGE_COUNT, count)
 
 
-def _filter(encoded_kvs: list[bytes], request: rpc_pb2.RangeRequest) -> list[bytes]:
-    """Return the keys that pass the revision filters."""
+def _filter(history: History, numbers: list[int], request: rpc_pb2.RangeRequest) -> list[int]:
+    """Return the versions that pass the revision filters."""
     min_mod, max_mod = request.min_mod_revision, request.max_mod_revision or _NO_MAXIMUM
     min_create, max_create = request.min_create_revision, request.max_create_revision or _NO_MAXIMUM
-    return [
-        encoded_kv
-        for encoded_kv, kv in zip(encoded_kvs, enc.decode_kvs(encoded_kvs), strict=True)
-        if min_mod <= kv.mod_revision <= max_mod and min_create <= kv.create_revision <= max_create
-    ]
+    passed = []
+    for number in numbers:
+        segment, row = history.find(number)
+        if min_mod <= segment.mod_revision[row] <= max_mod and min_create <= segment.create_revision[row] <= max_create:
+            passed.append(number)
+    return passed

@@ -1,33 +1,13 @@
-"""How the keyspace is stored in the backend: one record for each version of a key, and the revisions of the store."""
+"""The revisions of a store, as they are kept in its metadata."""
 
 import struct
-from typing import Final
 
-from raftkv.mvcc import encoding as enc
-from raftkv.mvcc.backend import META, REVISIONS, Backend, Tables
-from raftkv.pb import kv_pb2
+from raftkv.storage import META, Backend, Tables
 
-REVISION: Final = struct.Struct(">QI")
 NUMBER = struct.Struct(">Q")
 CURRENT = b"revision"
 COMPACTED = b"compacted"
 _BUMPED = b"bumped"
-DELETED: Final = b"d"
-"""First byte of a tombstone's record. The record of a put is its encoded KeyValue, which starts with another byte."""
-
-
-# Bulk load: filling an empty backend with the history of another store, before a `Keyspace` is opened on it.
-
-
-def load_version(backend: Backend, main: int, sub: int, kv: kv_pb2.KeyValue) -> None:
-    """Store a version of a key. Versions and tombstones must be loaded in order of revision."""
-    encoded_kv = enc.encode_kv(kv.key, kv.create_revision, kv.mod_revision, kv.version, kv.value, kv.lease)
-    backend.put(REVISIONS, REVISION.pack(main, sub), encoded_kv)
-
-
-def load_tombstone(backend: Backend, main: int, sub: int, key: bytes) -> None:
-    """Store the deletion of a key."""
-    backend.put(REVISIONS, REVISION.pack(main, sub), DELETED + key)
 
 
 def load_revision(backend: Backend, revision: int, compacted_revision: int) -> None:

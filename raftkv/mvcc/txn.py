@@ -3,7 +3,7 @@
 A transaction has three phases:
 1. Its compares, including those of nested transactions, see the state before the transaction. They select the
    operations that will run, and those are checked. This takes steps (`raftkv.steps`), and changes nothing.
-2. All writes happen in one step.
+2. The writes happen in steps as well, and become visible together.
 3. The response is assembled in steps. Each range reads the history at its place among the writes, so later writes need
    not wait for it, and members that do not respond skip it.
 """
@@ -17,17 +17,16 @@ from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.interval import Interval, interval
 from raftkv.mvcc.keyspace import Keyspace
-from raftkv.mvcc.ranges import COUNT_OF_ONE, read_range
-from raftkv.mvcc.table import Position
+from raftkv.mvcc.ranges import COUNT_OF_ONE, read_field, read_range
+from raftkv.mvcc.responses import append_deletion, append_put, append_versions
 from raftkv.mvcc.validate import is_plain_get
 from raftkv.mvcc.view import ReadView
 from raftkv.mvcc.writer import Writer
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.pb import rpc_pb2
 from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, SLICE_ITEMS, Steps
 from raftkv.wire import field_tag, int_field, true_field, varint
 
 _Compare = rpc_pb2.Compare
-_MISSING = kv_pb2.KeyValue()
 _FIELDS: dict[int, str] = {
     _Compare.VERSION: "version",
     _Compare.CREATE: "create_revision",
@@ -53,9 +52,9 @@ Branch = tuple[bool, list[tuple[bytes, Any]]]
 
 
 class Txn:
-    """Runs one transaction: either `read`, or `prepare` and then `commit`."""
+    """Runs one transaction: either `read`, or `write` and then optionally `respond`."""
 
-    __slots__ = ("_bodies", "_branch", "_done", "_keyspace", "_positions", "_ranges", "_reads", "_writes", "brief")
+    __slots__ = ("_branch", "_done", "_keyspace", "_positions", "_ranges", "_reads", "_revision", "_writes")
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
@@ -64,15 +63,12 @@ class Txn:
         """Number of reads in the first phase, for the metrics."""
         self._ranges = 0
         self._writes: list[tuple[bytes, Any]] = []
-        self._bodies: list[bytes] = []
-        """The response of each write."""
-        self._positions: list[Position] = []
+        self._revision = keyspace.revision
+        """The revision before the writes."""
+        self._positions = [keyspace.position]
         """The position before the writes, and after each of them."""
         self._done = 0
         """Number of writes that are in the response."""
-        self.brief = True
-        """Whether the response takes no longer than decoding the request did, because it has no other ranges than
-        plain gets."""
 
     def read(
         self, request: rpc_pb2.TxnRequest, response: ChunkedMessage, checks: Steps[None] | None = None
@@ -91,34 +87,40 @@ class Txn:
             self._branch = yield from self._decide(view, request)
             self._keyspace.counts.ranges += self._ranges
             self._keyspace.counts.txns += self._reads + self._ranges > 1
-            self._positions.append(view.now)
             yield from self._respond(view, self._branch, response)
         finally:
             view.close()
 
-    def prepare(self, request: rpc_pb2.TxnRequest) -> Steps[None]:
-        """Evaluate the compares and check the operations. The store must not change until `commit`.
+    def write(self, request: rpc_pb2.TxnRequest) -> Steps[None]:
+        """Evaluate the compares, check the operations and apply the writes. Nothing else may write meanwhile.
 
         Raises:
             LeaseNotFound, KeyNotFound, Compacted, FutureRev: for the first operation that cannot run, as in etcd.
+                Nothing has changed.
         """
-        view = ReadView(self._keyspace)
+        keyspace = self._keyspace
+        view = ReadView(keyspace)
         try:
             self._branch = yield from self._decide(view, request)
         finally:
             view.close()
-        self._keyspace.counts.txns += self._reads > 1
+        keyspace.counts.txns += self._reads > 1
+        writer = Writer(keyspace)
+        keyspace.counts.ranges += self._ranges
+        for tag, operation in self._writes:
+            if tag == PUT:
+                value = yield from writer.value_for(operation)
+                writer.put(operation, value)
+                yield OPERATION_COST + len(value) // BYTES_PER_UNIT
+            else:
+                yield from writer.delete_range(operation)
+            self._positions.append(keyspace.history.end)
+        writer.commit()
 
-    def commit(self, response: ChunkedMessage) -> Steps[None]:
-        """Apply all writes in the first step. The other steps append the body of the TxnResponse, and are optional."""
-        if not self._ranges:
-            # Writes are slower while a view is open.
-            self._write()
+    def respond(self, response: ChunkedMessage) -> Steps[None]:
+        """Append the body of the TxnResponse. The first step must directly follow the last one of `write`."""
         view = ReadView(self._keyspace)
         try:
-            if self._ranges:
-                self._write()
-            yield 0
             yield from self._respond(view, self._branch, response)
         finally:
             view.close()
@@ -133,48 +135,33 @@ class Txn:
                 succeeded = yield from _holds_for_all(view, compare)
             else:
                 # Faster than an interval, and nearly every transaction compares single keys.
-                encoded_kv, cost = view.get(compare.key, view.now)
-                succeeded = _holds_for(encoded_kv, compare)
-                yield OPERATION_COST + cost + len(encoded_kv or b"") // BYTES_PER_UNIT
+                number, cost = view.keyspace.version_at(compare.key, view.now)
+                succeeded = yield from _all_satisfy(view, [number] if number else [], compare)
+                yield OPERATION_COST + cost
             if not succeeded:
                 break
         operations: list[tuple[bytes, Any]] = []
         for op in request.success if succeeded else request.failure:
             kind = op.WhichOneof("request")
             if kind == "request_range":
-                operations.append((RANGE, self._check_range(view, op.request_range)))
+                view.check_revision(op.request_range.revision)
+                self._ranges += 1
+                operations.append((RANGE, op.request_range))
             elif kind == "request_put":
                 put, before = op.request_put, keyspace.counts.ranges
                 keyspace.check_put(put)
                 self._reads += keyspace.counts.ranges - before
-                operations.append((PUT, None))
+                operations.append((PUT, put))
                 self._writes.append((PUT, put))
             elif kind == "request_delete_range":
-                operations.append((_DELETE, None))
+                operations.append((_DELETE, op.request_delete_range))
                 self._writes.append((_DELETE, op.request_delete_range))
             else:
-                self.brief = False
                 # Not inside the call, where mypyc 2.4 cannot compile it.
                 nested = yield from self._decide(view, op.request_txn)
                 operations.append((_TXN, nested))
             yield OPERATION_COST
         return succeeded, operations
-
-    def _check_range(self, view: ReadView, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeRequest:
-        view.check_revision(request.revision)
-        self._ranges += 1
-        if not is_plain_get(request) or self._ranges > SLICE_ITEMS:
-            self.brief = False
-        return request
-
-    def _write(self) -> None:
-        writer = Writer(self._keyspace)
-        self._keyspace.counts.ranges += self._ranges
-        self._positions.append(writer.position)
-        for tag, request in self._writes:
-            self._bodies.append(writer.put(request) if tag == PUT else writer.delete_range(request))
-            self._positions.append(writer.position)
-        writer.commit()
 
     def _respond(self, view: ReadView, branch: Branch, response: ChunkedMessage) -> Steps[None]:
         succeeded, operations = branch
@@ -184,36 +171,26 @@ class Txn:
         operations.reverse()
         while operations:
             tag, operand = operations.pop()
-            cost = OPERATION_COST
+            body, position = ChunkedMessage(), self._positions[self._done]
             if tag == _TXN:
-                nested = ChunkedMessage()
-                yield from self._respond(view, operand, nested)
-                # As in etcd, the header of a nested transaction is empty.
-                cost += _embed(response, tag, 0, nested)
-            elif tag != RANGE:
-                body = self._bodies[self._done]
+                yield from self._respond(view, operand, body)
+            elif tag == PUT:
                 self._done += 1
-                response.add([op_head(tag, self._revision(), len(body)), body])
-            elif is_plain_get(operand):
-                encoded_kv, reading = view.get(operand.key, self._position())
-                pieces = [] if encoded_kv is None else [encoded_kv, COUNT_OF_ONE]
-                response.add([op_head(tag, self._revision(), sum(map(len, pieces))), *pieces])
-                cost += reading
-            else:
-                keys = ChunkedMessage()
-                yield from read_range(view, operand, self._position(), keys)
-                cost += _embed(response, tag, self._revision(), keys)
-            yield cost
-
-    def _revision(self) -> int:
-        """Return the revision that an operation reports: the new one once something was written."""
-        main, sub = self._positions[self._done]
-        return main if sub else main - 1
-
-    def _position(self) -> Position:
-        """Return the position of a range. After the last write, it is that of the next revision, which reads faster."""
-        position = self._positions[self._done]
-        return (position[0] + 1, 0) if position[1] and position == self._positions[-1] else position
+                yield from append_put(view, operand, position, body)
+            elif tag == _DELETE:
+                self._done += 1
+                yield from append_deletion(view, operand, position, self._positions[self._done], body)
+            elif not is_plain_get(operand):
+                yield from read_range(view, operand, position, body)
+            elif number := view.keyspace.version_at(operand.key, position)[0]:
+                yield from append_versions(view, [number], body)
+                body.add([COUNT_OF_ONE])
+            # An operation reports the new revision once something was written. As in etcd, the header of a nested
+            # transaction is empty.
+            written = self._positions[self._done] > self._positions[0]
+            response.add([op_head(tag, 0 if tag == _TXN else self._revision + written, body.bytes)])
+            response.extend(body)
+            yield OPERATION_COST + len(body.parts)
 
 
 def _holds_for_all(view: ReadView, compare: rpc_pb2.Compare) -> Steps[bool]:
@@ -221,38 +198,29 @@ def _holds_for_all(view: ReadView, compare: rpc_pb2.Compare) -> Steps[bool]:
     rest: Interval | None = interval(compare.key, compare.range_end)
     empty = True
     while rest is not None:
-        encoded_kvs, _, rest, cost = view.slice(rest, view.now, SLICE_ITEMS)
-        holds = _all_satisfy(encoded_kvs, compare)
-        yield cost + len(encoded_kvs)
-        if not holds:
-            return False
-        empty = empty and not encoded_kvs
-    return not empty or _holds_for(None, compare)
+        numbers, rest, cost = view.keyspace.slice_at(rest, view.now, SLICE_ITEMS, False)
+        yield cost + len(numbers)
+        if numbers:
+            empty = False
+            holds = yield from _all_satisfy(view, numbers, compare)
+            if not holds:
+                return False
+    return not empty or (yield from _all_satisfy(view, [], compare))
 
 
-def _holds_for(encoded_kv: bytes | None, compare: rpc_pb2.Compare) -> bool:
-    if encoded_kv is not None:
-        return satisfies(enc.decode_kv(encoded_kv), compare)
-    # A missing key has zeros in all fields, except that it has no value to compare.
-    return compare.target != _Compare.VALUE and satisfies(_MISSING, compare)
-
-
-def _all_satisfy(encoded_kvs: list[bytes], compare: rpc_pb2.Compare) -> bool:
+def _all_satisfy(view: ReadView, numbers: list[int], compare: rpc_pb2.Compare) -> Steps[bool]:
+    """Return whether a slice of versions satisfies a compare; for an empty one, whether a missing key does."""
     field, holds = _FIELDS.get(compare.target), _RESULTS.get(compare.result)
-    if field is None or holds is None:
-        return not encoded_kvs or satisfies(_MISSING, compare)
-    found = map(operator.attrgetter(field), enc.decode_kvs(encoded_kvs))
-    return all(map(holds, found, repeat(getattr(compare, field))))
-
-
-def satisfies(kv: kv_pb2.KeyValue, compare: rpc_pb2.Compare) -> bool:
-    """Return whether a key satisfies a compare."""
-    field = _FIELDS.get(compare.target)
-    holds = _RESULTS.get(compare.result)
+    if not numbers and field == "value":
+        return False
     if holds is None:
         return True
-    # For an unknown target, both sides are equal, as in etcd.
-    return holds(0, 0) if field is None else holds(getattr(kv, field), getattr(compare, field))
+    if field is None:
+        # For an unknown target, both sides are equal, as in etcd.
+        return holds(0, 0)
+    found = yield from read_field(view, numbers, field)
+    # A missing key has zeros in all other fields.
+    return all(map(holds, found or [0], repeat(getattr(compare, field))))
 
 
 def op_head(tag: bytes, revision: int, body_bytes: int) -> bytes:
@@ -262,10 +230,3 @@ def op_head(tag: bytes, revision: int, body_bytes: int) -> bytes:
     length = varint(size)
     outer = varint(1 + len(length) + size)
     return b"".join((_TXN_RESPONSES, outer, tag, length, enc.RESPONSE_HEADER, varint(len(header)), header))
-
-
-def _embed(response: ChunkedMessage, tag: bytes, revision: int, body: ChunkedMessage) -> int:
-    """Append an element of `TxnResponse.responses`, and return the cost."""
-    response.add([op_head(tag, revision, body.bytes)])
-    response.extend(body)
-    return len(body.parts)

@@ -16,9 +16,6 @@ _EQUAL: Final = rpc_pb2.Compare.EQUAL
 
 PUT_OVERHEAD_BYTES: Final = 256
 LEASE_BYTES = 64
-MANY_OPERATIONS: Final = 16
-"""Number of compares and operations above which checking a transaction may take more than a millisecond. A compare
-decodes a value of any size."""
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:
@@ -96,7 +93,7 @@ def check_delete_range(request: rpc_pb2.DeleteRangeRequest) -> None:
 class TxnSummary:
     """What the checks of a transaction have found out about it, in all its branches."""
 
-    __slots__ = ("compares_ranges", "operations", "put_cost", "read_only", "serializable")
+    __slots__ = ("put_cost", "read_only", "serializable")
 
     def __init__(self) -> None:
         self.put_cost = 0
@@ -104,14 +101,6 @@ class TxnSummary:
         self.read_only = True
         self.serializable = True
         """Whether all operations are serializable ranges."""
-        self.compares_ranges = False
-        self.operations = 0
-        """Number of compares and operations."""
-
-    @property
-    def long_checks(self) -> bool:
-        """Whether it may take long to evaluate the compares and to check the operations, when they are applied."""
-        return self.compares_ranges or self.operations > MANY_OPERATIONS
 
 
 def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[TxnSummary]:
@@ -201,12 +190,9 @@ def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int, summary: TxnSum
     left = max_ops - max(len(compares), len(success), len(failure))
     if left < 0:
         raise errors.TooManyOps
-    summary.operations += len(compares) + len(success) + len(failure)
     for compare in compares:
         if not compare.key:
             raise errors.EmptyKey
-        if compare.range_end:
-            summary.compares_ranges = True
         yield OPERATION_COST
     branches = Writes(), Writes()
     for ops, writes in ((success, branches[0]), (failure, branches[1])):

@@ -1,14 +1,16 @@
 """Consistent reads that take many event loop iterations, while the keyspace changes between them.
 
-The keyspace has all versions, so a read only has to remember its revision. While a view is open, compaction does not
+The keyspace has all versions, so a read only has to remember its position. While a view is open, compaction does not
 remove what was readable when it was opened.
 """
 
+from collections.abc import Sequence
+
 from raftkv import errors
 from raftkv.mvcc.interval import Interval
-from raftkv.mvcc.keyspace import Keyspace, Slice
-from raftkv.mvcc.table import Position
+from raftkv.mvcc.keyspace import Keyspace
 from raftkv.steps import OPERATION_COST, Steps
+from raftkv.storage import History
 
 
 class StoreReplacedError(Exception):
@@ -22,21 +24,38 @@ class ReadView:
     All reads raise StoreReplacedError.
     """
 
-    __slots__ = ("_compacted", "_generation", "collected", "keyspace", "now", "revision")
+    __slots__ = ("_compacted", "_generation", "_keyspace", "_oldest", "collected", "now", "response_bytes", "revision")
 
-    def __init__(self, keyspace: Keyspace) -> None:
-        self.keyspace = keyspace
+    def __init__(self, keyspace: Keyspace, since: int = 0) -> None:
+        """With `since`, the changes from that position on stay readable too. Compaction must not have visited them."""
+        self._keyspace = keyspace
         self.revision = keyspace.revision
-        self.now: Position = (keyspace.revision + 1, 0)
+        self.now = keyspace.position
         """The position after `revision`."""
         self.collected = 0
         """Cost of the keys that the request has kept for its response."""
+        self.response_bytes = 0
+        """Size of the values in that response."""
         self._generation = keyspace.generation
-        self._compacted = keyspace.retain_history()
+        self._compacted = keyspace.compacted_revision
+        self._oldest = keyspace.retain(since or self.now)
 
     def close(self) -> None:
         """Let compaction continue."""
-        self.keyspace.release_history(self._compacted)
+        if self._keyspace.generation == self._generation:
+            self._keyspace.release(self._oldest)
+
+    @property
+    def keyspace(self) -> Keyspace:
+        """The keyspace. It must be fetched again after each step."""
+        if self._keyspace.generation != self._generation:
+            raise StoreReplacedError
+        return self._keyspace
+
+    @property
+    def history(self) -> History:
+        """Its history, which must also be fetched again."""
+        return self.keyspace.history
 
     def check_revision(self, revision: int) -> None:
         """Check that a revision can be read. A revision of 0 or less means the newest.
@@ -50,26 +69,26 @@ class ReadView:
         if 0 < revision < self._compacted:
             raise errors.Compacted
 
-    def get(self, key: bytes, position: Position) -> tuple[bytes | None, int]:
-        """Return the encoded version of a key before a position, or None, and the cost of reading it."""
-        self._check_store()
-        return self.keyspace.version_at(key, position)
-
-    def count(self, span: Interval, position: Position) -> Steps[int]:
-        """Return the number of keys in an interval before a position."""
+    def count(self, span: Interval, position: int) -> Steps[int]:
+        """Return the number of keys in an interval before a position: the current number minus its growth since."""
         yield OPERATION_COST
-        self._check_store()
-        count = self.keyspace.count(span)
-        if self.keyspace.changed_since(position):
-            growth = yield from self.keyspace.lifetimes.growth_since(position, span)
+        if span[1] == span[0] + b"\0":
+            return 1 if self.keyspace.version_at(span[0], position)[0] else 0
+        count, end = self.keyspace.count(span), self.history.end
+        while position < end:
+            growth, position, cost = self.keyspace.growth(span, position, end)
             count -= growth
+            yield cost
         return count
 
-    def slice(self, span: Interval, position: Position, max_keys: int, reverse: bool = False) -> Slice:
-        """Return the result of `Keyspace.slice_at`."""
-        self._check_store()
-        return self.keyspace.slice_at(span, position, max_keys, reverse)
+    def read(self, numbers: Sequence[int]) -> Steps[list[bytes]]:
+        """Return the encoded versions with these numbers.
 
-    def _check_store(self) -> None:
-        if self.keyspace.generation != self._generation:
-            raise StoreReplacedError
+        Raises:
+            StoreDamaged: one cannot be read, or fails its checksum.
+        """
+        encoded_kvs: list[bytes] = []
+        while len(encoded_kvs) < len(numbers):
+            some = yield from self.history.read_some(numbers, len(encoded_kvs))
+            encoded_kvs += some
+        return encoded_kvs

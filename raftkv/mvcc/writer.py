@@ -1,46 +1,48 @@
-"""Puts and deletions that share one revision."""
+"""Puts and deletions that share one revision. Large deletions take steps, and stay invisible until the commit."""
 
 from collections.abc import Sequence
-from itertools import repeat
 from typing import Final
 
 from raftkv.mvcc import encoding as enc
-from raftkv.mvcc.interval import interval
-from raftkv.mvcc.keyspace import Event, Keyspace
-from raftkv.mvcc.table import Position
+from raftkv.mvcc.interval import Interval, interval
+from raftkv.mvcc.keyspace import Keyspace
 from raftkv.pb import rpc_pb2
-from raftkv.wire import field_tag, int_field
+from raftkv.steps import OPERATION_COST, Steps
 
-_DELETE_DELETED: Final = field_tag(rpc_pb2.DeleteRangeResponse, "deleted")
-_DELETE_PREV_KVS: Final = field_tag(rpc_pb2.DeleteRangeResponse, "prev_kvs")
+DELETE_COST: Final = 2
+"""Cost of deleting one key."""
 
 
 class Writer:
-    """Applies writes that share a main revision, which becomes current with `commit`."""
+    """Applies writes that share a main revision, which becomes current with `commit`. There is one writer at a time."""
 
-    __slots__ = ("_counted", "_events", "_keyspace", "_main")
+    __slots__ = ("_counted", "_keyspace")
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
-        self._main = keyspace.revision + 1
-        self._events: list[Event] = []
         self._counted = keyspace.counts.operations
 
-    @property
-    def position(self) -> Position:
-        """The position of the next change."""
-        return self._main, len(self._events)
+    def value_for(self, request: rpc_pb2.PutRequest) -> Steps[bytes]:
+        """Return the value that a put stores: its own, or with `ignore_value` the current one.
 
-    def put(self, request: rpc_pb2.PutRequest) -> bytes:
-        """Put one key and return the body of the PutResponse."""
+        Raises:
+            StoreDamaged: the current one cannot be read, or fails its checksum.
+        """
+        if not request.ignore_value:
+            return request.value
         keyspace = self._keyspace
-        key, value, lease = request.key, request.value, request.lease
-        previous = keyspace.newest(key)
-        create, version, old_lease = self._main, 0, 0
-        if previous is not None:
-            create, version, old_lease = enc.kv_metadata(previous)
-            if request.ignore_value:
-                value = enc.decode_kv(previous).value
+        found = yield from keyspace.history.read_some([keyspace.index.get(request.key)])
+        return enc.decode_kv(found[0]).value
+
+    def put(self, request: rpc_pb2.PutRequest, value: bytes) -> None:
+        """Put one key, with the result of `value_for`. The request must have passed `Keyspace.check_put`."""
+        keyspace = self._keyspace
+        history, main, lease = keyspace.history, keyspace.revision + 1, request.lease
+        key, previous = keyspace.index.set(request.key, history.end)
+        create, version, old_lease = main, 1, 0
+        if previous > 0:
+            segment, row = history.find(previous)
+            create, version, old_lease = segment.create_revision[row], segment.version[row] + 1, segment.lease[row]
             if lease != old_lease and request.ignore_lease:
                 lease = old_lease
         if lease != old_lease:
@@ -48,45 +50,48 @@ class Writer:
                 keyspace.leases.detach(old_lease, key)
             if lease:
                 keyspace.leases.attach(lease, key)
-        encoded_kv = enc.encode_kv(key, create, self._main, version + 1, value, lease)
-        keyspace.record_put(key, encoded_kv, previous, self._main, len(self._events))
+        history.append(
+            key,
+            enc.encode_kv(key, create, main, version, value, lease),
+            revision=main,
+            sub=history.end - keyspace.position,
+            create_revision=create,
+            version=version,
+            lease=lease,
+            previous=previous,
+        )
         keyspace.counts.puts += 1
         keyspace.counts.put_bytes += len(key) + len(value)
-        self._events.append(Event(self._main, False, key, encoded_kv, previous))
-        return previous if request.prev_kv and previous is not None else b""
 
-    def delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> bytes:
-        """Delete an interval and return the body of the DeleteRangeResponse."""
-        self._keyspace.counts.delete_ranges += 1
-        self._keyspace.counts.ranges += request.prev_kv
-        key, range_end = request.key, request.range_end
-        if range_end:
-            keys = self._keyspace.keys(interval(key, range_end))
-        else:
-            # Faster than an interval, and a transaction may delete thousands of single keys.
-            keys = [] if self._keyspace.newest(key) is None else [key]
-        deleted = self.delete(keys) if keys else []
-        body = int_field(_DELETE_DELETED, len(deleted))
-        if request.prev_kv:
-            body += b"".join(_DELETE_PREV_KVS + encoded_kv[1:] for encoded_kv in deleted)
-        return body
-
-    def delete(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Delete live keys and return their last encoded versions."""
+    def delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> Steps[None]:
+        """Delete an interval."""
         keyspace = self._keyspace
-        encoded_kvs = keyspace.record_deletes(keys, self._main, len(self._events))
-        if keyspace.leases:
-            for key, encoded_kv in zip(keys, encoded_kvs, strict=True):
-                if lease := enc.kv_metadata(encoded_kv)[2]:
-                    keyspace.leases.detach(lease, key)
+        keyspace.counts.delete_ranges += 1
+        keyspace.counts.ranges += request.prev_kv
+        rest: Interval | None = interval(request.key, request.range_end)
+        while rest is not None:
+            keys, previous, rest = keyspace.index.delete_some(rest, keyspace.slice_keys, keyspace.history.end)
+            if keys:
+                if keyspace.leases:
+                    for key, lease in zip(keys, keyspace.history.column("lease", previous), strict=True):
+                        keyspace.leases.detach(lease, key)
+                self._append_deletions(keys, previous)
+            yield OPERATION_COST + DELETE_COST * (len(keys) if rest is None else keyspace.slice_keys)
+
+    def delete_attached(self, keys: Sequence[bytes]) -> None:
+        """Delete a slice of the keys of a lease that ends. They stay attached to it."""
+        index, first = self._keyspace.index, self._keyspace.history.end
+        self._keyspace.counts.delete_ranges += len(keys)
+        self._append_deletions(list(keys), [index.set(key, -number)[1] for number, key in enumerate(keys, first)])
+
+    def _append_deletions(self, keys: list[bytes], previous: list[int]) -> None:
+        keyspace = self._keyspace
+        sub = keyspace.history.end - keyspace.position
+        keyspace.history.append_deletions(keys, previous, revision=keyspace.revision + 1, first_sub=sub)
         keyspace.counts.deletes += len(keys)
-        tombstones = enc.encode_tombstones(keys, self._main)
-        self._events += map(Event, repeat(self._main), repeat(True), keys, tombstones, encoded_kvs)
-        return encoded_kvs
 
     def commit(self) -> None:
         """Make the new revision current if anything was written."""
         counts = self._keyspace.counts
         counts.txns += counts.operations > self._counted + 1
-        if self._events:
-            self._keyspace.commit(self._main, self._events)
+        self._keyspace.commit()

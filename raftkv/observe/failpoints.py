@@ -50,6 +50,11 @@ def armed() -> list[tuple[str, str]]:
         return []
 
 
+def is_armed(name: str) -> bool:
+    """Return whether a failpoint has an action."""
+    return any(point == name for point, _ in armed())
+
+
 on_reached: Callable[[str], None] | None = None
 """Called with the name of every failpoint that is reached; set by the simulation."""
 

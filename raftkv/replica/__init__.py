@@ -19,13 +19,14 @@ The path of a write:
     applier             applies committed entries, a few milliseconds at a time
     state               `ReplicatedState`: keys, leases, users, members and alarms; apply, snapshot and restore
     alarms, membership  the two parts of that state without a package of their own
+    changes             the hash of that state, and the changes of each entry
     headers             the header of a response
 
 Reads:
     reads               ReadIndex rounds
     key_reader          waits, authorizes, reads and times a range or a read-only transaction
     read_scheduler      runs large reads in steps
-    watches             lets watchers catch up
+    watches             notifies watchers, and lets them catch up
     status              a read-only view of this member
 
 Other requests:
@@ -38,7 +39,8 @@ Other requests:
     maintenance         hashes, backups and defragmentation
 
 The disk:
-    flush               writes snapshots of the state to the store's file
+    flush               writes snapshots of the state to the store's files
+    reclaimer           rewrites those files without compacted history
     log_retention       decides how much of the log stays
     compaction          removes compacted history, and compacts automatically
     snapshot_transfer   sends and receives the store; `snapshot_files` has the steps on disk

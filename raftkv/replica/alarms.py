@@ -11,12 +11,13 @@ from collections.abc import Container, Sequence
 
 from raftkv import errors
 from raftkv.auth import MEMBER
-from raftkv.mvcc import META, Store, Tables
+from raftkv.mvcc import Store
 from raftkv.mvcc.validate import has_put
 from raftkv.observe.enum_names import enum_name
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.protocols import Proposer
 from raftkv.steps import Steps, finish
+from raftkv.storage import META, Tables
 
 logger = logging.getLogger(__name__)
 

@@ -1,31 +1,37 @@
-"""Applies committed entries: as many as fit into one event loop iteration, and the rest in later ones.
+"""Applies committed entries: as many steps as fit into one event loop iteration, and the rest in later ones.
 
-Ticks and messages are processed in between. A leader briefly delays entries that take long to apply, until the
-followers know that they are committed. All members then apply them at the same time, instead of missing each other's
-heartbeats one after the other.
+Ticks and messages are processed in between, so neither a large entry nor a cold disk delays heartbeats.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
 
-from raftkv.raft import Entry, RaftNode, Role
+from raftkv.raft import Entry, RaftNode
 from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.proposals import Proposals
+from raftkv.replica.protocols import RunJob
 from raftkv.replica.quota import Quota
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.state import ReplicatedState
 from raftkv.replica.timings import SlowRequestLog
 from raftkv.replica.wakeup import Wakeup
-from raftkv.watch import Hub
+from raftkv.replica.watches import Watches
+from raftkv.steps import OPERATION_COST, Job, Steps, advance
 
-LONG_PAUSE_SECONDS = 0.02
-"""Long enough for a message to leave this member."""
 OVERLOADED_SECONDS = 0.5
 """Time that committed entries may wait to be applied before watchers lose their share for catching up."""
+HELD_SECONDS = 0.02
+"""Pause before applying is tried again while it is held back."""
 
 
 class Applier:
-    """Decides when committed entries are applied, and informs the parts that wait for them."""
+    """Decides when committed entries are applied, and informs the parts that wait for them.
+
+    Invariants:
+    1. `_steps` belongs to the first entry of `_committed`.
+    2. No step runs while `watches` is busy.
+    """
 
     def __init__(
         self,
@@ -33,11 +39,13 @@ class Applier:
         state: ReplicatedState,
         *,
         budget: int,
-        hub: Hub,
+        watches: Watches,
         reads: LinearizableReads,
         proposals: Proposals,
         quota: Quota,
         slow_requests: SlowRequestLog,
+        run_job: RunJob,
+        held_back: Callable[[], bool],
         start_compaction: Callable[[], None],
         on_puts: Callable[[int], None],
         on_term: Callable[[int], None],
@@ -45,29 +53,32 @@ class Applier:
         wakeup: Wakeup,
         clock: Callable[[], float],
     ) -> None:
-        """`budget` is the work of one event loop iteration (see `ReplicatedState.apply`).
+        """`budget` is the number of small operations in one event loop iteration. Nothing is applied while `held_back`.
 
         `on_puts` gets the number of puts that were just applied. `on_term` gets the term of the last applied entry.
-        `node`, `hub` and `reads` learn how far entries are applied. `quota` proposes its alarm if they have filled the
-        store. `proposals` only reports to `slow_requests` here, because `state` answers the calls.
+        `node`, `watches` and `reads` learn how far entries are applied. `quota` proposes its alarm if they have filled
+        the store. `proposals` only reports to `slow_requests` here, because `state` answers the calls.
         """
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._state = state
-        self._budget = budget
-        self._hub = hub
+        self._budget = budget * OPERATION_COST
+        self._watches = watches
         self._reads = reads
         self._proposals = proposals
         self._quota = quota
         self._slow_requests = slow_requests
+        self._run_job = run_job
+        self._held_back = held_back
         self._start_compaction = start_compaction
         self._on_puts = on_puts
         self._on_term = on_term
         self._lifecycle = lifecycle
         self._wakeup = wakeup
         self._clock = clock
-        self._committed: list[Entry] = []
+        self._committed: deque[Entry] = deque()
         """Committed entries that are not applied yet."""
+        self._steps: Steps[None] | None = None
         self._backlog = (0, 0.0)
         """Index of the last entry that waited to be applied at some time, and that time (seconds)."""
         self._continuing = False
@@ -77,12 +88,16 @@ class Applier:
     def add(self, committed: Sequence[Entry]) -> None:
         """Take the committed entries of a Ready, which may be none, and start to apply them."""
         if committed:
-            self._committed += committed
-            self._apply()
+            self._committed.extend(committed)
+            if not self._continuing:
+                self._apply()
         self._on_term(self._state.term)
 
     def discard(self) -> None:
-        """Drop the entries that wait, because a snapshot contains them."""
+        """Drop the entries that wait, and the one in progress, because a snapshot contains them."""
+        if self._steps is not None:
+            self._steps.close()
+            self._steps = None
         self._committed.clear()
 
     def suspend(self) -> None:
@@ -94,43 +109,51 @@ class Applier:
         self._suspended = False
 
     def _apply(self) -> None:
-        if self._continuing:
-            return
-        followed = self._node.role is Role.LEADER and len(self._node.conf_state.voters) > 1
-        applied = self._apply_now(self._committed, until_long=followed)
-        if not self._committed:
-            return
         self._continuing = True
-        if applied or self._state.paused:
-            self._loop.call_soon(self._lifecycle.run, self._continue, False)
+        if self._watches.busy:
+            self._watches.when_idle(self._continue)
+        elif self._suspended or self._held_back():
+            self._loop.call_later(HELD_SECONDS, self._lifecycle.run, self._continue)
+        elif (job := self._apply_now()) is not None:
+            self._run_job(job, lambda: self._lifecycle.run(self._continue))
+        elif self._committed:
+            self._loop.call_soon(self._lifecycle.run, self._continue)
         else:
-            self._loop.call_later(LONG_PAUSE_SECONDS, self._lifecycle.run, self._continue, True)
+            self._continuing = False
 
-    def _continue(self, long: bool) -> None:
-        self._continuing = False
-        if long:
-            self._apply_now(self._committed[:1], until_long=False)
+    def _continue(self) -> None:
         self._apply()
         self._on_term(self._state.term)
         self._wakeup.run()
 
-    def _apply_now(self, entries: Sequence[Entry], *, until_long: bool) -> int:
-        """Apply the first committed entries, and return how many."""
+    def _apply_now(self) -> Job | None:
+        """Run steps until the budget is spent. Return the job that the next one needs, if any."""
         started = self._clock()
         state = self._state
         counts, leases = state.store.counts, state.leases
         puts, additions = counts.puts, counts.puts + leases.granted_here
-        applied = state.apply(entries, work=0 if self._suspended else self._budget, until_long=until_long)
-        del self._committed[:applied]
+        job = self._run_steps()
         if self._quota.used_up and counts.puts + leases.granted_here > additions:
             self._quota.raise_alarm()
+        self._watches.notify(overloaded=self._overloaded(started))
         self._start_compaction()
-        self._hub.notify(overloaded=self._overloaded(started))
         self._on_puts(counts.puts - puts)
         self._node.applied_to(state.index)
         self._reads.applied(state.index)
         self._proposals.report(self._slow_requests, started)
-        return applied
+        return job
+
+    def _run_steps(self) -> Job | None:
+        budget = self._budget
+        while self._committed and budget > 0:
+            steps = self._steps = self._steps or self._state.apply(self._committed[0])
+            left, job = advance(steps, budget)
+            if left is None:
+                return job
+            self._steps = None
+            self._committed.popleft()
+            budget = left - OPERATION_COST
+        return None
 
     def _overloaded(self, now: float) -> bool:
         """Return whether applying falls behind. The other members keep committing, so its own writes would wait."""

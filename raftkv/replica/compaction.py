@@ -27,11 +27,10 @@ PAUSE = 3
 same time."""
 PAUSE_SECONDS_MAX = 0.02
 """Longest pause, so that a compaction also finishes on a slow machine."""
-STEP_KEYS = 100
-"""Keys per step on a member without writes: about a millisecond."""
-KEYS_PER_PUT = 3
-"""Additional keys in a step for each put since the previous one. A compaction visits the keys that changed in the last
-two periods between compactions, and must end before the next one begins."""
+STEP_RECORDS = 500
+"""Changes visited per step on a member without writes: about a millisecond."""
+RECORDS_PER_PUT = 3
+"""Additional changes in a step for each put since the previous one, so that a compaction ends before the next."""
 
 
 class CompactionTask:
@@ -69,7 +68,7 @@ class CompactionTask:
         # Another compaction may start during a pause, and belongs to this task as well.
         while store.compacting:
             began = clock()
-            store.compaction_step(STEP_KEYS + KEYS_PER_PUT * (store.counts.puts - puts))
+            store.compaction_step(STEP_RECORDS + RECORDS_PER_PUT * (store.counts.puts - puts))
             puts = store.counts.puts
             took = clock() - began
             times.compaction_pause_ms.observe(took * 1000)

@@ -56,11 +56,11 @@ class Consensus:
         """
         return self._proposals.prepare(operation, request, caller)
 
-    def submit(self, proposal: Proposal, long_checks: bool = False) -> asyncio.Future[list[bytes]]:
-        """Replicate a prepared request, like `propose`. `long_checks` is as for `Proposals.add`."""
+    def submit(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
+        """Replicate a prepared request, like `propose`."""
         if self._lifecycle.stopped:
             raise errors.Stopped
-        future = self._proposals.add(proposal, long_checks)
+        future = self._proposals.add(proposal)
         self._wakeup.set()
         return future
 

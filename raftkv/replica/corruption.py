@@ -52,7 +52,7 @@ class CorruptionCheck:
         node: RaftView,
         alarms: Alarms,
         *,
-        hash_history: Callable[[int], Awaitable[tuple[HistoryHash, int]]],
+        hash_history: Callable[[int], Awaitable[HistoryHash]],
         wait_for_leader: Callable[[], Awaitable[None]],
         call_peer: CallPeer,
         propose: Proposer,
@@ -107,11 +107,11 @@ class CorruptionCheck:
         Raises:
             StatusError: this member could not compute its hash.
         """
-        own, crc = await self._hash_history(0)
+        own = await self._hash_history(0)
         request = rpc_pb2.HashKVRequest(revision=own.revision).SerializeToString()
         others = [member for member in self._node.conf_state.members() if member != self._node.id]
         answers = await asyncio.gather(*(self._ask(member, request) for member in others))
-        hashes = {self._node.id: crc}
+        hashes = {self._node.id: own.hash}
         for member, answer in zip(others, answers, strict=True):
             if answer is not None and answer.compact_revision == own.compacted_revision:
                 hashes[member] = answer.hash

@@ -5,10 +5,9 @@ snapshots of virtual machines and restores can break both assumptions. The membe
 the cause and the remedy instead of a traceback. Every other error is a bug, and keeps its traceback.
 """
 
-import lmdb
-
 from raftkv.mvcc import RevisionRegression
 from raftkv.raft import ConflictingHistories, LostEntries, NodeId
+from raftkv.storage import StoreDamaged
 from raftkv.wal import WalError
 
 
@@ -51,9 +50,9 @@ def explain(error: BaseException, member: NodeId) -> str | None:
             f"the log holds {error} that this version of raftkv does not know. A newer version has written it: "
             "upgrade this member, and start it with the same data directory"
         )
-    if isinstance(error, lmdb.CorruptedError | lmdb.InvalidError | lmdb.PageNotFoundError):
-        return f"the store is damaged: {error}. Check the disk, then {replacement(member)}"
-    if isinstance(error, WalError | OSError | lmdb.DiskError | lmdb.MapFullError) or type(error) is lmdb.Error:
+    if isinstance(error, StoreDamaged):
+        return f"{error.problem}. Check the disk, then {replacement(member)}"
+    if isinstance(error, WalError | OSError):
         return (
             f"{error}. Check the disk, its free space and the permissions of the data directory, and start the member "
             f"again. If files were deleted or lost, {replacement(member)}"

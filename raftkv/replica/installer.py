@@ -1,7 +1,7 @@
 """Switches a member to a store that the leader has sent.
 
-Raft accepts the snapshot, the log records it, and its file replaces the store's. Then keys, leases, users, members and
-the applied index all change in one event loop iteration. `snapshot_files` explains the steps on disk.
+Raft accepts the snapshot, the log records it, and its manifest replaces the store's. Then keys, leases, users, members
+and the applied index all change in one event loop iteration. `snapshot_files` explains the steps on disk.
 """
 
 import asyncio
@@ -10,11 +10,11 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv import errors
-from raftkv.mvcc import Backend
 from raftkv.raft import InstallSnapshot
 from raftkv.replica.log_writer import LogWriter
 from raftkv.replica.snapshot_files import LoadedStore
 from raftkv.replica.state import ReplicatedState
+from raftkv.storage import Backend
 
 logger = logging.getLogger(__name__)
 
@@ -52,7 +52,8 @@ class SnapshotInstaller:
         if not self._offer(message):
             return False
         installed = self._installed = asyncio.get_running_loop().create_future()
-        self._writer.expect_snapshot(loaded.move_into_place, partial(self._switch, message, loaded, installed))
+        move = partial(loaded.move_into_place, self._state.store.backend)
+        self._writer.expect_snapshot(move, partial(self._switch, message, loaded, installed))
         await installed
         return True
 

@@ -11,6 +11,7 @@ from raftkv.auth import Caller
 from raftkv.auth.permissions import NOBODY
 from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import Txn
+from raftkv.mvcc.validate import is_plain_get
 from raftkv.pb import rpc_pb2
 from raftkv.replica.consensus import Consensus
 from raftkv.replica.read_scheduler import ReadScheduler
@@ -60,48 +61,55 @@ class KeyReader:
         """
         requested = self._clock()
         ready = self._consensus.current if serializable else self._consensus.linearizable()
-        if isinstance(request, rpc_pb2.RangeRequest) and not (request.range_end or request.revision):
-            # The newest version of one key takes a single step, so it need not pay for the scheduler.
+        if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
+            # The newest version of one key is usually cached, and then need not pay for the scheduler.
             return Deferred(ready, partial(self._at_once, request, caller, requested))
         return self._scheduler.run(partial(self._in_steps, request, caller, requested), after=ready)
 
-    def _at_once(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> list[bytes]:
-        response = [self._status.header()]
-        for _ in self._read(request, caller, requested, response):
-            pass
+    def _at_once(
+        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
+    ) -> Response | asyncio.Future[Response]:
+        started = self._clock()
+        try:
+            if self._auth.enabled:
+                self._authorizer.check_range(caller or NOBODY, request)
+            body = self._store.cached_get(request.key)
+        except Exception:
+            self._record(request, requested, started, None)
+            raise
+        if body is None:
+            return self._scheduler.run(partial(self._in_steps, request, caller, requested))
+        response = [self._status.header(), *body]
+        self._record(request, requested, started, response)
         return response
 
     def _in_steps(self, request: Read, caller: Caller | None, requested: float) -> Steps[Response]:
         response = ChunkedMessage(self._status.header())
-        yield from self._read(request, caller, requested, response)
-        return response
-
-    def _read(
-        self, request: Read, caller: Caller | None, requested: float, response: list[bytes] | ChunkedMessage
-    ) -> Steps[None]:
-        """Authorize, read and record the time. The body is appended to `response`, which is a list for one key."""
         started, ok = self._clock(), False
         user = (caller or NOBODY) if self._auth.enabled else None
         try:
             if isinstance(request, rpc_pb2.RangeRequest):
                 if user is not None:
                     self._authorizer.check_range(user, request)
-                if isinstance(response, list):
-                    response += self._store.range(request)
-                else:
-                    yield from self._store.read_range(request, response)
+                yield from self._store.read_range(request, response)
             else:
-                assert isinstance(response, ChunkedMessage)
                 permitted = None if user is None else self._authorizer.check_txn(user, request)
                 yield from Txn(self._store).read(request, response, permitted)
             ok = True
         finally:
-            ended = self._clock()
-            took = ended - started
-            if isinstance(request, rpc_pb2.RangeRequest):
-                self._timings.ranges[ok].observe(took)
-                self._timings.requests["range", ok].observe(ended - requested)
-                if ok and took > self._slow_requests.threshold_seconds:
-                    self._slow_requests.ranged(request, took, response)
-            else:
-                self._timings.requests["readonly_txn", ok].observe(took)
+            self._record(request, requested, started, response if ok else None)
+        return response
+
+    def _record(
+        self, request: Read, requested: float, started: float, response: list[bytes] | ChunkedMessage | None
+    ) -> None:
+        """Record the time of a read. `response` is None if it has failed."""
+        ended, ok = self._clock(), response is not None
+        took = ended - started
+        if isinstance(request, rpc_pb2.RangeRequest):
+            self._timings.ranges[ok].observe(took)
+            self._timings.requests["range", ok].observe(ended - requested)
+            if response is not None and took > self._slow_requests.threshold_seconds:
+                self._slow_requests.ranged(request, took, response)
+        else:
+            self._timings.requests["readonly_txn", ok].observe(took)

@@ -24,7 +24,7 @@ from raftkv.raft import NodeId, Role
 from raftkv.replica.protocols import CallPeer, Linearizable, Proposer, RaftView
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.status import StatusError
-from raftkv.steps import SORT_COST, Ranking, Steps, slices
+from raftkv.steps import SLICE_ITEMS, Ranking, Steps, in_order
 from raftkv.wire import bytes_field, field_tag
 
 _TIME_TO_LIVE_KEYS: Final = field_tag(rpc_pb2.LeaseTimeToLiveResponse, "keys")
@@ -199,7 +199,7 @@ class LeaseManager:
             response.grantedTTL = lease.ttl
         if lease is None or not request.keys:
             return response.SerializeToString()
-        return await self._scheduler.run(partial(_with_keys, response, list(lease.keys or ())))
+        return await self._scheduler.run(partial(_with_keys, response, self._store))
 
     async def _primary_term(self) -> int:
         if not self._lessor.term and self._node.role is Role.LEADER:
@@ -349,14 +349,13 @@ class LeaseManager:
         return self._propose("lease_checkpoints", message.SerializeToString())
 
 
-def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, keys: list[bytes]) -> Steps[bytes]:
+def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> Steps[bytes]:
     """Encode a response with the keys of its lease, in key order."""
-    ranking = Ranking[bytes]()
-    for some in slices(keys):
-        yield SORT_COST * len(some)
-        ranking.add(some)
+    keys = yield from store.settled_keys_of(response.ID)
+    if not store.exists(response.ID):
+        return rpc_pb2.LeaseTimeToLiveResponse(ID=response.ID, TTL=-1).SerializeToString()
     pieces = [response.SerializeToString()]
-    while some := ranking.take():
+    for some, cost in in_order(keys, SLICE_ITEMS):
         pieces.append(b"".join([bytes_field(_TIME_TO_LIVE_KEYS, key) for key in some]))
-        yield 2 * len(some)
+        yield cost + len(some)
     return b"".join(pieces)

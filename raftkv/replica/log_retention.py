@@ -2,9 +2,11 @@
 
 from raftkv.raft import RaftNode, SnapshotMetadata
 
-LOG_BYTES = 128 << 20
-"""Growth of the log after which it is compacted, however few entries it holds."""
+LOG_BYTES = 16 << 20
+"""Growth of the log after which it is compacted, however few entries it holds. Raft keeps the entries in memory."""
 KEPT_BYTES = 32 << 20
+KEPT_ALONE_BYTES = 4 << 20
+"""Maximum size of the entries that stay for followers, and of those that stay in a cluster of one."""
 HELD_BYTES = 512 << 20
 
 
@@ -41,7 +43,8 @@ class LogRetention:
             return None
         if sending and self._grown_bytes < HELD_BYTES:
             return None
-        point = node.snapshot_point(durable_index, max_entries=self._catch_up_entries, max_bytes=KEPT_BYTES)
+        kept_bytes = KEPT_BYTES if len(node.conf_state.members()) > 1 else KEPT_ALONE_BYTES
+        point = node.snapshot_point(durable_index, max_entries=self._catch_up_entries, max_bytes=kept_bytes)
         if point.index <= node.log.snapshot_index:
             return None
         self._grown_bytes = 0

@@ -1,16 +1,20 @@
 """Long work on the store for operators and for other members: hashes, backups and defragmentation."""
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from functools import partial
 from typing import TypeVar
 
-from raftkv.mvcc import EtcdHash, HistoryHash, Store, View, hash_as_etcd, hash_history
+from raftkv import errors
+from raftkv.mvcc import EtcdHash, HistoryHash, hash_as_etcd, hash_history
 from raftkv.replica.background import BackgroundJobs, Blocking
-from raftkv.replica.flush import Flusher
-from raftkv.replica.snapshot_files import SENDING
+from raftkv.replica.changes import StateHash, hash_state
+from raftkv.replica.lifecycle import Lifecycle
+from raftkv.replica.reclaimer import Reclaimer
+from raftkv.replica.state import ReplicatedState, applied_position
 from raftkv.replica.timings import Timings
+from raftkv.storage import View
 
 T = TypeVar("T")
 
@@ -24,26 +28,29 @@ class Maintenance:
 
     def __init__(
         self,
-        store: Store,
-        flusher: Flusher,
+        state: ReplicatedState,
+        reclaimer: Reclaimer,
         *,
         wait_for_compaction: Callable[[], Awaitable[None]],
         jobs: BackgroundJobs,
         thread: Blocking,
+        lifecycle: Lifecycle,
         timings: Timings,
         clock: Callable[[], float],
         data_dir: str,
     ) -> None:
-        """`store` is only read. `flusher` is asked to flush it, and to defragment its file."""
-        self._store = store
-        self._flusher = flusher
+        """`state` is only read."""
+        self._state = state
+        self._store = state.store
+        self._reclaimer = reclaimer
+        self._lifecycle = lifecycle
         self._wait_for_compaction = wait_for_compaction
         self._jobs = jobs
         self._thread = thread
         self._timings = timings
         self._clock = clock
-        self.scratch_dir = os.path.join(data_dir, SENDING)
-        """Directory for temporary copies of the store, which is emptied at each start."""
+        self.scratch_dir = data_dir
+        """Directory for temporary files, which have no names."""
 
     def in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run blocking work in the background thread, as `BackgroundJobs.in_thread` does."""
@@ -54,52 +61,72 @@ class Maintenance:
         await self._wait_for_compaction()
 
     async def defragment(self) -> tuple[int, int]:
-        """Defragment the store, as `Flusher.defragment` does."""
-        return await self._flusher.defragment()
+        """Defragment the store, as `Reclaimer.defragment` does."""
+        await self._wait_for_compaction()
+        return await self._reclaimer.defragment()
 
     async def settled_view(self) -> View:
-        """Return a view of the store once everything applied so far is flushed and no compaction is in progress.
+        """Return a view of the store between two entries, at a moment when no compaction is in progress.
 
         The caller closes it.
 
         Raises:
             Stopped: this member has failed or is closed.
-            NoSpace: the disk is full.
         """
         store = self._store
+
+        def take(taken: asyncio.Future[View | None]) -> None:
+            if not taken.done():
+                taken.set_result(None if store.compacting else store.view())
+
         while True:
-            while store.compacting:
-                await self._wait_for_compaction()
-            compacted = store.compacted_revision
-            await self._flusher.flushed()
-            if store.compacted_revision == compacted:
-                return store.backend.view()
+            await self._wait_for_compaction()
+            taken: asyncio.Future[View | None] = asyncio.get_running_loop().create_future()
+            self._state.between_entries(partial(take, taken))
+            while not taken.done() and not self._lifecycle.stopped:
+                await asyncio.wait([taken], timeout=BEHIND_SECONDS)
+            if self._lifecycle.stopped:
+                raise errors.Stopped
+            if (view := taken.result()) is not None:
+                return view
+            await asyncio.sleep(0)
+
+    async def _read_view(self, read: Callable[[View], T]) -> T:
+        view = await self.settled_view()
+
+        def work() -> T:
+            with closing(view):
+                return read(view)
+
+        return await self.in_thread(work)
 
     def backed_up(self, seconds: float) -> None:
         """Record how long a complete backup took."""
         self._timings.backup.observe(seconds)
 
-    async def hash(self, revision: int) -> tuple[HistoryHash, int]:
+    async def hash(self, revision: int) -> HistoryHash:
         """Hash the history up to a revision (0: the newest), after any compaction in progress.
-
-        Return what was hashed, and its CRC-32C.
 
         Raises:
             Compacted: the revision is compacted.
             FutureRev: the revision has not been applied here.
             Stopped: this member has failed or is closed.
         """
-        store = self._store
-        store.check_revision(revision)
-        while store.compacting:
-            await self._wait_for_compaction()
+        self._store.check_revision(revision)
         started = self._clock()
-        hashed = hash_history(store, revision)
-        crc = await self.in_thread(hashed.compute)
+        found = await self._read_view(lambda view: hash_history(view, revision))
         (self._timings.hash_kv if revision else self._timings.hash).observe(self._clock() - started)
-        return hashed, crc
+        return found
 
-    async def hash_once_applied(self, revision: int) -> tuple[HistoryHash, int]:
+    async def hash_state(self) -> StateHash:
+        """Hash all replicated state as of the last applied entry, after any compaction in progress.
+
+        Raises:
+            Stopped: this member has failed or is closed.
+        """
+        return await self._read_view(lambda view: hash_state(view, applied_position(view)[0]))
+
+    async def hash_once_applied(self, revision: int) -> HistoryHash:
         """Like `hash`, for a revision that another member has applied and this one may be about to apply."""
         deadline = asyncio.get_running_loop().time() + BEHIND_SECONDS
         while self._store.revision < revision and asyncio.get_running_loop().time() < deadline:
@@ -107,15 +134,13 @@ class Maintenance:
         return await self.hash(revision)
 
     async def etcd_hash(self, revision: int) -> EtcdHash:
-        """Hash the history up to a revision as etcd does, with the errors of `hash` and `settled_view`."""
+        """Hash the history up to a revision as etcd does, with the errors of `hash`.
+
+        Raises:
+            StoreDamaged: a value cannot be read, or fails its checksum.
+        """
         self._store.check_revision(revision)
         started = self._clock()
-        view = await self.settled_view()
-
-        def compute() -> EtcdHash:
-            with closing(view):
-                return hash_as_etcd(view, revision)
-
-        found = await self.in_thread(compute)
+        found = await self._read_view(lambda view: hash_as_etcd(view, revision))
         self._timings.hash_kv.observe(self._clock() - started)
         return found

@@ -8,11 +8,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 
 from raftkv import errors
-from raftkv.mvcc import META, Store, Tables
+from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.peer.addresses import AddressBook, Announcement
 from raftkv.raft import ChangeRefused, ConfState, Entry, EntryKind, NodeId
 from raftkv.replica.failures import UnknownEntry
+from raftkv.storage import META, Tables
 
 _MEMBERS = b"members"
 _CONF_STATE = b"conf_state"
@@ -37,6 +38,17 @@ def stored_members(tables: Tables) -> tuple[Sequence[rpc_pb2.Member], Sequence[N
     """Return the members that a store holds, and the IDs of removed ones, both ordered by ID."""
     members = rpc_pb2.MemberListResponse.FromString(tables.get(META, _MEMBERS) or b"").members
     return members, log_pb2.MemberHistory.FromString(tables.get(META, _HISTORY) or b"").removed
+
+
+def replicated_meta(key: bytes, value: bytes) -> bytes:
+    """Return an item of a store's metadata without the parts that differ between members."""
+    if key != _HISTORY:
+        return value
+    history = log_pb2.MemberHistory.FromString(value)
+    # These depend on when this member joined, and on the start of its log.
+    history.ClearField("introduced")
+    history.ClearField("points")
+    return history.SerializeToString()
 
 
 class Membership:
@@ -69,14 +81,7 @@ class Membership:
         if encoded is None:
             return
         self._members = {member.ID: member for member in rpc_pb2.MemberListResponse.FromString(encoded).members}
-        kept = self._store.get_meta(_HISTORY)
-        if kept is None:
-            # This store was written before members could change, so the current members are the founders.
-            self.founders = _unnamed(self._members.values())
-            self.removed, self._introduced, self.changed_at = set(), (), 0
-            self.points = [(0, stored_conf_state(self._store.backend))]
-            return
-        history = log_pb2.MemberHistory.FromString(kept)
+        history = log_pb2.MemberHistory.FromString(self._store.get_meta(_HISTORY) or b"")
         self.founders = tuple(history.founders)
         self._introduced = tuple(history.introduced)
         self.removed = set(history.removed)

@@ -16,10 +16,11 @@ from raftkv.replica.background import Blocking
 from raftkv.replica.protocols import CallPeer
 from raftkv.replica.read_scheduler import READ_BUDGET
 from raftkv.replica.snapshot_transfer import SendSnapshot
+from raftkv.replica.watches import WATCH_BUDGET
 
 APPLY_BUDGET = 500
-"""Operations and changed keys applied in one event loop iteration: a few milliseconds. A busy follower may find
-thousands of small entries that expire leases with a million keys, and must answer heartbeats in between."""
+"""Small operations applied in one event loop iteration: a few milliseconds. A busy follower may find thousands of small
+entries that expire leases with a million keys, and must answer heartbeats in between."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,7 +33,7 @@ class Ports:
     """Call a unary method of another member: member ID, path, request, timeout (seconds)."""
     send_snapshot: SendSnapshot
     """Send a copy of the store with its message, and return when the follower has installed it. The function reads
-    bytes of the copy at an offset, up to a length.
+    the next bytes of the copy, which begin at an offset, up to a length.
 
     Raises:
         ConnectionError: the transfer fails.
@@ -42,7 +43,11 @@ class Ports:
     flush_thread: Blocking
     """Flushes the store."""
     background_thread: Blocking
-    """Runs long work: copies, hashes, snapshots."""
+    """Runs long work: backups, hashes, snapshots."""
+    reclaim_thread: Blocking
+    """Rewrites segments of the store."""
+    read_threads: Blocking
+    """Read values that are not cached."""
     auth_threads: Blocking
     """Check passwords."""
     rng: random.Random
@@ -85,6 +90,7 @@ class ReplicaOptions:
     """Entries that stay in the log for slow followers."""
     apply_budget: int = APPLY_BUDGET
     read_budget: int = READ_BUDGET
+    watch_budget: int = WATCH_BUDGET
     strict_reconfig_check: bool = True
     """Refuse membership changes that could cost the quorum."""
     max_learners: int = 1

@@ -84,13 +84,10 @@ def decode_proposals(data: bytes) -> list[Proposal]:
 class _Call:
     """A call that waits for its proposal."""
 
-    __slots__ = ("deadline", "future", "handed_over", "long_checks", "proposal", "term")
+    __slots__ = ("deadline", "future", "handed_over", "proposal", "term")
 
-    def __init__(
-        self, proposal: Proposal, future: asyncio.Future[list[bytes]], deadline: float, long_checks: bool
-    ) -> None:
+    def __init__(self, proposal: Proposal, future: asyncio.Future[list[bytes]], deadline: float) -> None:
         self.proposal = proposal
-        self.long_checks = long_checks
         self.future = future
         self.deadline = deadline
         self.term = 0
@@ -155,11 +152,8 @@ class Proposals:
         framed = encode_proposal(self._next_id, operation, request, caller)
         return Proposal(self._next_id, operation, decode(log_pb2.Batch, framed).proposals[0], framed)
 
-    def add(self, proposal: Proposal, long_checks: bool = False) -> asyncio.Future[list[bytes]]:
+    def add(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
         """Queue a prepared proposal. The future returns the pieces of the encoded response once it is applied.
-
-        A proposal with `long_checks` becomes the first of its entry, because only there can `ReplicatedState.apply`
-        pause.
 
         Raises:
             RequestTooManyRequests: `max_pending_bytes` are waiting already.
@@ -169,9 +163,7 @@ class Proposals:
             raise errors.RequestTooManyRequests
         self.pending_bytes = pending_bytes
         future: asyncio.Future[list[bytes]] = self._loop.create_future()
-        call = self._waiting[proposal.id] = _Call(
-            proposal, future, self._loop.time() + self.timeout_seconds, long_checks
-        )
+        call = self._waiting[proposal.id] = _Call(proposal, future, self._loop.time() + self.timeout_seconds)
         self._queued.append(call)
         return future
 
@@ -215,7 +207,7 @@ class Proposals:
                 self._remove(call.proposal.id, answered=False)
             else:
                 size += len(call.proposal.framed)
-                if batch and (size > max_bytes or call.long_checks):
+                if batch and size > max_bytes:
                     break
                 batch.append(call)
             self._queued.popleft()

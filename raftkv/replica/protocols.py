@@ -6,7 +6,10 @@ from typing import Protocol
 
 from raftkv.auth import Caller
 from raftkv.raft import ConfState, NodeId, Role
+from raftkv.steps import Job
 
+RunJob = Callable[[Job, Callable[[], None]], None]
+"""Runs the job of a step in a thread, and then the second function in the event loop."""
 Linearizable = Callable[[], asyncio.Future[None]]
 """`Consensus.linearizable`: the future completes when a read of the local state is linearizable."""
 CallPeer = Callable[[NodeId, str, bytes, float], Awaitable[bytes]]

@@ -30,7 +30,8 @@ MEASURE_SECONDS = 0.5
 class Quota:
     """The space quota of one member, with etcd's rules and costs.
 
-    The size of the store is the backend's `quota_bytes`. A nearly full disk counts as an exceeded quota.
+    The size is that of the data in use, flushed or not, so it falls with each compaction. A nearly full disk counts
+    as an exceeded quota.
     """
 
     def __init__(
@@ -98,13 +99,13 @@ class Quota:
     @property
     def used_up(self) -> bool:
         """Whether the store has reached its maximum size."""
-        return 0 <= self.bytes <= self._store.backend.quota_bytes
+        return 0 <= self.bytes <= self._store.backend.size_in_use_bytes
 
     def admits(self, cost_bytes: int) -> bool:
         """Whether a request of this cost fits. A cost of 0 always fits."""
         if not cost_bytes:
             return True
-        if not (self.bytes < 0 or self._store.backend.quota_bytes + cost_bytes < self.bytes):
+        if not (self.bytes < 0 or self._store.backend.size_in_use_bytes + cost_bytes < self.bytes):
             return False
         if self._fits(cost_bytes):
             return True
@@ -128,7 +129,7 @@ class Quota:
 
     def _has_room(self) -> bool:
         """Whether both the store and the disk are within the thresholds for clearing the alarm."""
-        below = self.bytes < 0 or self._store.backend.quota_bytes * 100 < self.bytes * CLEAR_PERCENT
+        below = self.bytes < 0 or self._store.backend.size_in_use_bytes * 100 < self.bytes * CLEAR_PERCENT
         return below and self._fits(CLEAR_MARGIN_BYTES)
 
     def _fits(self, cost_bytes: int) -> bool:

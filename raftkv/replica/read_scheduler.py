@@ -10,8 +10,9 @@ from functools import partial
 from typing import Any, TypeVar
 
 from raftkv.mvcc import StoreReplacedError
+from raftkv.replica.protocols import RunJob
 from raftkv.status import StatusError
-from raftkv.steps import LARGE, Steps
+from raftkv.steps import LARGE, Job, Steps
 
 T = TypeVar("T")
 
@@ -23,6 +24,11 @@ PUTS_PER_BUDGET = 32
 MAX_EXTRA_BUDGETS = 4
 MAX_LARGE_READS = 2
 """Maximum number of large responses assembled concurrently. They do not count as in flight until they are complete."""
+
+
+def _at_once(job: Job, then: Callable[[], None]) -> None:
+    job()
+    then()
 
 
 class _Read:
@@ -40,12 +46,16 @@ class ReadScheduler:
     New reads have a budget of their own, so a small read does not wait for large ones.
 
     Invariants:
-    1. An unfinished read is either in `_running` or in `_waiting`.
-    2. `_large` holds the running reads that have yielded `LARGE`. `_waiting` is empty unless there are
+    1. An unfinished read is in `_running`, in `_waiting` or in `_reading`.
+    2. `_large` holds the other reads that have yielded `LARGE`. `_waiting` is empty unless there are
        `MAX_LARGE_READS` of them.
     """
 
-    def __init__(self, budget: int = READ_BUDGET) -> None:
+    def __init__(self, budget: int = READ_BUDGET, run_job: RunJob = _at_once) -> None:
+        """By default, jobs block the event loop."""
+        self._run_job = run_job
+        self._reading: dict[_Read, None] = {}
+        """The reads that wait for the disk."""
         self._budget = budget
         self._left_for_new = budget
         self._puts = 0
@@ -92,12 +102,13 @@ class ReadScheduler:
 
     def fail_all(self, error: Callable[[], Exception]) -> None:
         """End every unfinished read when the member stops."""
-        for read in (*self._running, *self._waiting):
+        for read in (*self._running, *self._waiting, *self._reading):
             read.steps.close()
             if not read.future.done():
                 read.future.set_exception(error())
         self._running.clear()
         self._waiting.clear()
+        self._reading.clear()
         self._large.clear()
 
     def _schedule(self) -> None:
@@ -124,6 +135,10 @@ class ReadScheduler:
         try:
             while True:
                 cost = next(read.steps)
+                if not isinstance(cost, int):
+                    self._reading[read] = None
+                    self._run_job(cost, partial(self._resume, read))
+                    return left
                 if cost != LARGE:
                     left -= cost
                 elif read in self._large or len(self._large) < MAX_LARGE_READS:
@@ -145,6 +160,12 @@ class ReadScheduler:
             read.future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
         self._ended(read)
         return left
+
+    def _resume(self, read: _Read) -> None:
+        if read in self._reading:
+            del self._reading[read]
+            self._running.append(read)
+            self._schedule()
 
     def _ended(self, read: _Read) -> None:
         if read in self._large:

@@ -1,28 +1,25 @@
 """Snapshot transfers: sending the store to followers that need entries the log no longer has, and receiving it.
 
-Raft asks for a snapshot with InstallSnapshot. The leader copies its store at that moment, and sends it with the exact
-position in the log that the copy corresponds to. At most one transfer to each peer is in progress, and at most one
+Raft asks for a snapshot with InstallSnapshot. The leader sends the last flush of its store, with the exact position in
+the log that it corresponds to. At most one transfer to each peer is in progress, and at most one
 snapshot is received at a time. The log is not compacted during a transfer, nor until the follower has fetched the
 entries after it.
 """
 
 import asyncio
 import logging
-import os
-import shutil
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TypeVar
 
-import lmdb
-
 from raftkv.mvcc import Store
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.background import Blocking, in_thread
-from raftkv.replica.snapshot_files import ASIDE, LoadedStore, SnapshotReceiver, StoreCopy, copy_store
+from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
 from raftkv.replica.timings import TransferTimings
 from raftkv.status import Code, StatusError
+from raftkv.storage import StoreDamaged, UnsupportedFormat
 
 logger = logging.getLogger(__name__)
 
@@ -50,16 +47,14 @@ class OutgoingSnapshots:
         send: SendSnapshot,
         report: Callable[[NodeId, bool], None],
         thread: Blocking,
-        data_dir: str,
     ) -> None:
-        """`store` is only copied. `match_indexes` is that of the Raft node, and `report` tells it whether a peer has
+        """`store` is only read. `match_indexes` is that of the Raft node, and `report` tells it whether a peer has
         installed its snapshot."""
         self._store = store
         self._match_indexes = match_indexes
         self._send = send
         self._report = report
         self._thread = thread
-        self._data_dir = data_dir
         self._loop = asyncio.get_running_loop()
         self._sending: dict[NodeId, asyncio.Task[None]] = {}
         self._failures: Counter[NodeId] = Counter()
@@ -110,9 +105,9 @@ class OutgoingSnapshots:
         self.sent[peer].began()
         try:
             try:
-                index = await self._copy_and_send(message)
+                index = await self._send_store(message)
                 ok = True
-            except (OSError, lmdb.Error) as error:
+            except (OSError, StoreDamaged) as error:
                 logger.warning("could not send a snapshot to member %x, retrying in %g s: %s", peer, pause, error)
             finally:
                 self.sent[peer].ended(self._loop.time() - started, ok=ok)
@@ -126,34 +121,31 @@ class OutgoingSnapshots:
             del self._sending[peer]
         self._report(peer, ok)
 
-    async def _copy_and_send(self, message: InstallSnapshot) -> int:
+    async def _send_store(self, message: InstallSnapshot) -> int:
         """Send the store and return the index that it corresponds to."""
         peer = message.to
-        copying = self._in_thread(partial(copy_store, self._store.backend, self._data_dir, peer))
+        copy = StoreCopy(self._store.backend)
         try:
-            copy = await asyncio.shield(copying)
-        except asyncio.CancelledError:
-            copying.add_done_callback(_close_copy)
-            raise
-        try:
-            if copy.metadata.index < message.metadata.index:
-                raise OSError(f"the store holds {copy.metadata.index}, less than {message.metadata.index}")
-            message = InstallSnapshot(message.sender, peer, message.term, copy.metadata)
-            logger.info("sending member %x a snapshot of %d bytes: %s", peer, copy.size_bytes, copy.metadata)
+            metadata = await self._in_thread(copy.metadata)
+            if metadata.index < message.metadata.index:
+                raise OSError(f"the store holds {metadata.index}, less than {message.metadata.index}")
+            message = InstallSnapshot(message.sender, peer, message.term, metadata)
+            logger.info("sending member %x a snapshot of %d bytes: %s", peer, copy.size_bytes, metadata)
             await self._send(message, copy, lambda offset, length: self._in_thread(partial(copy.read, offset, length)))
         finally:
             # In the same thread as the reads, because one may be in progress.
             self._in_thread(copy.close)
-        return copy.metadata.index
+        return metadata.index
 
 
 class IncomingSnapshots:
     """The snapshots that one member receives, one at a time."""
 
-    def __init__(self, *, install: Install, thread: Blocking, data_dir: str) -> None:
+    def __init__(self, store: Store, *, install: Install, thread: Blocking) -> None:
+        """A snapshot is written to the directory of `store`."""
+        self._store = store
         self._install = install
         self._thread = thread
-        self._data_dir = data_dir
         self._receiving = False
         """Whether a snapshot is being received or installed."""
         self.received: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
@@ -168,7 +160,7 @@ class IncomingSnapshots:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is already receiving a snapshot")
         logger.info("receiving a snapshot from member %x: %s", message.sender, message.metadata)
         self._receiving = True
-        receiver = SnapshotReceiver(self._data_dir, message)
+        receiver = SnapshotReceiver(self._store.backend, message)
         times = self.received[message.sender]
         return IncomingSnapshot(receiver, times, install=self._install, thread=self._thread, on_end=self._ended)
 
@@ -225,7 +217,7 @@ class IncomingSnapshot:
             # If this raises, the log may have recorded the snapshot already. The next start will complete or undo the
             # installation.
             if not await self._install(self._receiver.message, loaded):
-                await in_thread(self._thread, partial(_drop, loaded))
+                await in_thread(self._thread, loaded.store.backend.remove)
                 raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member does not need the snapshot")
             ok = True
         finally:
@@ -246,16 +238,6 @@ class IncomingSnapshot:
     async def _in_thread(self, work: Callable[[], T]) -> T:
         try:
             return await in_thread(self._thread, work)
-        except (OSError, ValueError, lmdb.Error) as error:
+        except (OSError, ValueError, StoreDamaged, UnsupportedFormat) as error:
             logger.error("cannot install a snapshot: %s", error)
             raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot install the snapshot: {error}") from error
-
-
-def _drop(loaded: LoadedStore) -> None:
-    loaded.store.backend.close()
-    shutil.rmtree(os.path.join(loaded.data_dir, ASIDE), ignore_errors=True)
-
-
-def _close_copy(copying: "asyncio.Future[StoreCopy]") -> None:
-    if not copying.cancelled() and copying.exception() is None:
-        copying.result().close()

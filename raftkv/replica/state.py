@@ -4,11 +4,10 @@ Everything here is a function of the log alone, so all members agree. An operati
 and changes nothing. The applied index is stored in the same flush as the effects of the entry, so a crash can neither
 skip an entry nor apply it twice.
 
-A transaction may compare a million keys. Applying therefore pauses during the checks of an entry's first proposal,
-while nothing of the entry has taken effect. Flushes, snapshots and reads never see part of an entry.
+An entry may delete a million keys, or compare values on a cold disk, so it is applied in steps (`raftkv.steps`). Reads
+see only whole revisions, and flushes and hashes only whole entries.
 """
 
-import math
 import struct
 import time
 from collections.abc import Callable, Sequence
@@ -22,33 +21,27 @@ from raftkv.auth.passwords import decode_hash
 from raftkv.auth.tokens import SimpleTokens
 from raftkv.chunked import ChunkedMessage
 from raftkv.lease.store import LeaseObserver, LeaseStore
-from raftkv.mvcc import META, Backend, Flush, Store, StoreReplacedError, Tables, Txn
-from raftkv.mvcc.interval import interval
+from raftkv.mvcc import Body, Store, StoreReplacedError
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.alarms import Alarms
 from raftkv.replica.authentication import apply_login
+from raftkv.replica.changes import EntryChanges
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.proposals import Proposal, Proposals, decode_proposals
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.timings import Timings
 from raftkv.status import StatusError
-from raftkv.steps import BYTES_PER_UNIT, Steps, finish
+from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, Steps
+from raftkv.storage import META, Backend, Flush, StoreDamaged, Tables
 from raftkv.wire import field_tag, varint
 
 _GRANT_ID: Final = field_tag(rpc_pb2.LeaseGrantResponse, "ID")
 _GRANT_TTL: Final = field_tag(rpc_pb2.LeaseGrantResponse, "TTL")
 
 _APPLIED = b"applied"
-LONG_KEYS = 5000
-"""Number of keys whose deletion in one revision, and so in one event loop iteration, takes tens of milliseconds."""
 _APPLIED_FORMAT = struct.Struct(">QQ")
-COST_PER_OPERATION = 8
-"""Cost of steps (`raftkv.steps`) that takes about as long as applying one operation."""
-
-Checked = Txn | StatusError | None
-"""The result of checking a transaction: it is prepared, or refused. None if it has not been checked."""
 
 
 def applied_position(tables: Tables) -> tuple[int, int]:
@@ -81,9 +74,9 @@ class ReplicatedState:
     It changes only in `apply` and `restore`. `snapshot` freezes it for the disk.
 
     Invariants:
-    1. `index` and `term` are those of the last applied entry, in memory and in what the store will flush.
+    1. `index` and `term` are those of the last entry that is completely applied, in memory and in the store.
     2. Entries are applied in index order without gaps.
-    3. `_checking` belongs to the entry after `index`, and the state has not changed since its first step.
+    3. `_applying` is set from the first step of an entry to its last, and for good if one of them fails.
     """
 
     def __init__(
@@ -97,6 +90,7 @@ class ReplicatedState:
         tokens: SimpleTokens | None = None,
         lease_observer: LeaseObserver | None = None,
         on_conf_change: Callable[[log_pb2.ConfChange, int, StatusError | None], None] = lambda *_: None,
+        on_damage: Callable[[StoreDamaged], None] = lambda _: None,
         timings: Timings | None = None,
         clock: Callable[[], float] = time.perf_counter,
     ) -> None:
@@ -105,7 +99,7 @@ class ReplicatedState:
         The other arguments receive the results of entries. The calls in `proposals` get responses with `headers`;
         `scheduler` reads the ranges for those of transactions. `tokens` follows logins and changes of users, and is
         None if tokens are signed. `on_conf_change` gets each membership change with its index, and with its error if it
-        was refused.
+        was refused. `on_damage` must stop the member: the response to a write could not be read.
         """
         self.store = store
         """The keys and their history."""
@@ -122,22 +116,25 @@ class ReplicatedState:
         self._on_conf_change = on_conf_change
         self._timings = timings or Timings()
         self._clock = clock
-        self._checking: tuple[list[Proposal], Steps[Checked]] | None = None
-        """The proposals of the next entry, and the unfinished checks of the first one."""
-        self.paused = False
-        """Whether the last call of `apply` spent its budget on those checks."""
+        self._on_damage = on_damage
+        self._applying: Entry | None = None
+        self._after_entry: list[Callable[[], None]] = []
+        self._listeners: list[Callable[[EntryChanges], None]] = []
         self._load()
-        self._operations: dict[str, Callable[[Any], bytes | Txn | None]] = {
-            "put": store.put,
-            "delete_range": store.delete_range,
-            "txn": store.start_txn,
-            "compaction": lambda request: store.compact(request.revision),
-            "lease_grant": self._grant_lease,
+        self._writes: dict[str, Callable[[Any], Steps[Any]]] = {
+            "put": store.write_put,
+            "delete_range": store.write_delete_range,
+            "txn": store.write_txn,
             "lease_revoke": lambda request: leases.revoke(request.ID),
             "lease_expiry": self._expire_leases,
+        }
+        """Applies each operation that may take steps. The result is a `Body` or None."""
+        self._operations: dict[str, Callable[[Any], bytes | None]] = {
+            "compaction": lambda request: store.compact(request.revision),
+            "lease_grant": self._grant_lease,
             "lease_checkpoints": self._checkpoint_leases,
             "member_attributes": membership.publish,
-            "log_in": lambda request: apply_login(auth, tokens, request, self.index).encode(),
+            "log_in": lambda request: apply_login(auth, tokens, request, self.index + 1).encode(),
             "auth_enable": lambda _: auth.enable(),
             "auth_disable": lambda _: auth.disable(),
             "user_add": lambda request: auth.user_add(request, decode_hash(request.hashedPassword)),
@@ -154,25 +151,40 @@ class ReplicatedState:
                 request.role, request.key, request.range_end
             ),
         }
-        """Applies each operation except `alarm`, which also needs its caller. The functions return the encoded response
-        without its header, or a prepared transaction."""
+        """Applies each of the others, except `alarm`, which also needs its caller. The functions return the encoded
+        response without its header."""
 
     def _load(self) -> None:
         self.index, self.term = applied_position(self.store.backend)
         self.alarms.load()
         self.auth.load()
 
-    def snapshot(self) -> Snapshot | None:
-        """Freeze the state as of the last applied entry. Return None if the backend holds all of it already.
+    def subscribe(self, listener: Callable[[EntryChanges], None]) -> None:
+        """Call `listener` with the changes of each entry that begins from now on, in log order.
 
-        Only one snapshot may be in progress. Once it is written, the log is no longer needed up to its index, and the
-        backend's file can be sent to another member.
+        `restore` skips entries, which shows as a gap in their indexes.
         """
-        changes = self.store.begin_flush()
-        return None if changes is None else Snapshot(self.index, self.store.backend, changes)
+        self.between_entries(partial(self._listeners.append, listener))
+
+    def between_entries(self, then: Callable[[], None]) -> None:
+        """Call `then` now, or as soon as the entry in progress has been applied."""
+        if self._applying is None:
+            then()
+        else:
+            self._after_entry.append(then)
+
+    def snapshot(self) -> Snapshot:
+        """Freeze the state. This is only possible `between_entries`, and only one snapshot may be in progress.
+
+        Once it is written, the log is no longer needed up to its index, and the backend can be sent to another member.
+        """
+        assert self._applying is None, "an entry is incomplete"
+        return Snapshot(self.index, self.store.backend, self.store.begin_flush())
 
     def restore(self, store: Store, leases: LeaseStore) -> None:
-        """Take over a newer state, loaded from another member's snapshot. The caller closes the previous backend.
+        """Take over a newer state, loaded from another member's snapshot.
+
+        The caller closes the steps of an entry in progress, and removes the previous backend.
 
         Raises:
             RevisionRegression: the two members did not start from the same data.
@@ -180,131 +192,108 @@ class ReplicatedState:
         self.store.replace(store)
         self.leases.replace(leases)
         self.membership.load()
-        if self._checking is not None:
-            self._checking[1].close()
-            self._checking = None
         self._load()
+        self._end_entry()
 
-    def apply(self, entries: Sequence[Entry], *, work: float = math.inf, until_long: bool = False) -> int:
-        """Apply committed entries in order, until the budget `work` is spent. Return how many were applied.
-
-        Work is counted in operations and changed keys. With `until_long`, stop before the first entry that deletes
-        `LONG_KEYS` or more at once. If `paused` is set afterwards, the next call continues with the same entry.
+    def apply(self, entry: Entry) -> Steps[None]:
+        """Apply the next committed entry. After any error, the member must stop.
 
         Raises:
-            RuntimeError, UnknownEntry: an entry is out of order, or holds an unknown operation; the member must stop.
+            RuntimeError, UnknownEntry: the entry is out of order, or holds an unknown operation.
+            StoreDamaged: a value that the entry needs cannot be read. Other members may be able to apply it.
         """
-        applied = operations = 0
-        self.paused = False
-        counts = self.store.counts
-        changed = counts.puts + counts.deletes
-        for entry in entries:
-            if operations + counts.puts + counts.deletes - changed >= work:
-                break
-            if entry.index != self.index + 1:
-                raise RuntimeError(f"entry {entry.index} to apply after {self.index}")
-            changes_members = entry.kind is EntryKind.CONF_CHANGE
-            if self._checking is None:
-                data = b"" if changes_members else entry.data
-                proposals = self._proposals.take_decoded(data) or decode_proposals(data)
-                if until_long and self._are_long(proposals):
-                    break
-                if proposals and proposals[0].operation == "txn" and proposals[0].compare_and_put is None:
-                    self._checking = proposals, self._check_txn(proposals[0].message)
-            checked: Checked = None
-            if self._checking is not None:
-                proposals, steps = self._checking
-                checked, spent = _advance(steps, work - (operations + counts.puts + counts.deletes - changed))
-                operations += spent
-                if checked is None:
-                    self.paused = True
-                    break
-                self._checking = None
-            if entry.term > self.term:
-                self._proposals.term_applied(entry.term)
-            self.index, self.term = entry.index, entry.term
-            if changes_members:
-                self._change_members(entry)
-            else:
-                self._apply_batch(proposals, checked)
-            applied += 1
-            operations += len(proposals)
-        if applied:
-            set_applied_position(self.store, self.index, self.term)
-        return applied
+        if entry.index != self.index + 1 or self._applying is not None:
+            raise RuntimeError(f"entry {entry.index} to apply after {self.index}")
+        store, self._applying = self.store, entry
+        first = store.position
+        store.backend.journal = [] if self._listeners else None
+        if entry.term > self.term:
+            self._proposals.term_applied(entry.term)
+        if entry.kind is EntryKind.CONF_CHANGE:
+            self._change_members(entry)
+        else:
+            proposals = self._proposals.take_decoded(entry.data) or decode_proposals(entry.data)
+            yield from self._apply_batch(proposals, entry.term)
+        self.index, self.term = entry.index, entry.term
+        set_applied_position(store, entry.index, entry.term)
+        if (journal := store.backend.journal) is not None:
+            store.save_revision()
+            store.backend.journal = None
+            changes = EntryChanges(entry.index, entry.term, store.backend.appended_since(first), journal)
+            for listener in self._listeners:
+                listener(changes)
+        self._end_entry()
 
-    def _are_long(self, proposals: Sequence[Proposal]) -> bool:
-        """Whether these proposals delete so many keys that heartbeats would be delayed."""
-        size = 0
+    def _end_entry(self) -> None:
+        self._applying = None
+        while self._after_entry:
+            self._after_entry.pop(0)()
+
+    def _apply_batch(self, proposals: Sequence[Proposal], term: int) -> Steps[None]:
+        store, waiting, clock, times = self.store, self._proposals, self._clock, self._timings.applied
+        cost = 0
         for proposal in proposals:
-            if proposal.operation == "delete_range":
-                size += self.store.count(interval(proposal.request.key, proposal.request.range_end))
-            elif proposal.operation in ("lease_revoke", "lease_expiry"):
-                ended = [proposal.message.lease_revoke.ID, *proposal.message.lease_expiry.ids]
-                size += sum(len(self.leases.keys_of(lease_id)) for lease_id in ended)
-        return size >= LONG_KEYS
-
-    def _check_txn(self, proposal: log_pb2.Proposal) -> Steps[Checked]:
-        """Do everything for a transaction that comes before its writes."""
-        txn = Txn(self.store)
-        try:
-            if self.auth.enabled:
-                yield from self.authorizer.check_proposed_txn(proposal)
-            yield from self.alarms.check_in_steps("txn", proposal)
-            yield from txn.prepare(proposal.txn)
-        except StatusError as error:
-            return error.with_traceback(None)
-        return txn
-
-    def _apply_batch(self, proposals: Sequence[Proposal], checked: Checked) -> None:
-        """Apply the proposals of an entry. `checked` belongs to the first one."""
-        operations, waiting, store, headers = self._operations, self._proposals, self.store, self._headers
-        clock, times = self._clock, self._timings.applied
-        started = clock()
-        for proposal in proposals:
-            name = proposal.operation
-            result: bytes | Txn | StatusError | None = checked
-            checked = None
-            if result is None:
-                try:
+            if cost:
+                yield cost
+            started, ok = clock(), True
+            name, simple = proposal.operation, proposal.compare_and_put
+            body: Body | None = None
+            try:
+                if name == "txn" and simple is None:
+                    yield from self._check_txn(proposal.message)
+                else:
                     if self.auth.enabled:
                         self.authorizer.check_proposal(name, proposal.message)
                     self.alarms.check(name, proposal.message)
-                    simple = proposal.compare_and_put
-                    if name == "alarm":
-                        result = self.alarms.apply_proposal(proposal.message, self.membership.removed)
-                    else:
-                        result = operations[name](proposal.request) if simple is None else store.start_txn(simple)
-                except StatusError as error:
-                    result = error.with_traceback(None)
-            ok = True
-            if result is None or isinstance(result, bytes):
-                if waiting.awaits(proposal.id):
-                    waiting.resolve(proposal.id, [headers.encode(store.revision, self.term), result or b""])
-            elif isinstance(result, Txn):
-                self._commit(result, proposal.id)
-            else:
+                if simple is not None:
+                    body = store.compare_and_put(simple)
+                if name == "alarm":
+                    body = self.alarms.apply_proposal(proposal.message, self.membership.removed)
+                elif body is None and name in self._writes:
+                    body = yield from self._writes[name](proposal.request)
+                elif body is None:
+                    body = self._operations[name](proposal.request)
+            except StoreDamaged:
+                # The other members succeed, so this must not become the result.
+                raise
+            except StatusError as error:
                 ok = False
-                waiting.reject(proposal.id, result)
-            ended = clock()
-            times[name, ok].observe(ended - started)
-            started = ended
+                waiting.reject(proposal.id, error.with_traceback(None))
+            if ok and waiting.awaits(proposal.id):
+                self._respond(proposal.id, self._headers.encode(store.revision, term), body or b"")
+            times[name, ok].observe(clock() - started)
+            cost = OPERATION_COST
 
-    def _commit(self, txn: Txn, proposal_id: int) -> None:
-        """Apply the writes of a transaction. Its ranges are only read if a call waits here, and delay no entry."""
-        response = ChunkedMessage()
-        steps = txn.commit(response)
-        next(steps)
-        future = self._proposals.take_applied(proposal_id)
-        if future is None:
-            steps.close()
-            return
-        header = self._headers.encode(self.store.revision, self.term)
-        if txn.brief:
-            finish(steps)
-            future.set_result([header, *response])
-        else:
-            self._scheduler.start(partial(_response, header, steps, response), future)
+    def _check_txn(self, proposal: log_pb2.Proposal) -> Steps[None]:
+        if self.auth.enabled:
+            yield from self.authorizer.check_proposed_txn(proposal)
+        yield from self.alarms.check_in_steps("txn", proposal)
+
+    def _respond(self, proposal_id: int, header: bytes, body: Body) -> None:
+        """Answer a call. A body that must be read delays no later entry."""
+        if isinstance(body, bytes):
+            self._proposals.resolve(proposal_id, [header, body])
+        elif (future := self._proposals.take_applied(proposal_id)) is not None:
+            self._scheduler.start(partial(self._read_response, header, body), future)
+
+    def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Steps[None]]) -> Steps[list[bytes]]:
+        """Return the pieces of the response to a write that has been applied."""
+        body = ChunkedMessage()
+        try:
+            yield from read(body)
+        except StoreReplacedError:
+            # Unlike a read, it cannot start again.
+            raise errors.Timeout from None
+        except StoreDamaged as error:
+            # DATA_LOSS would suggest that the write has failed.
+            self._on_damage(error)
+            raise errors.Stopped from None
+        pieces = [header]
+        for piece in body.pieces():
+            pieces.append(piece)
+            if len(piece) > BYTES_PER_UNIT:
+                yield len(piece) // (BYTES_PER_UNIT // 16)
+        return pieces
 
     def _change_members(self, entry: Entry) -> None:
         change = log_pb2.ConfChange.FromString(entry.data)
@@ -321,35 +310,14 @@ class ReplicatedState:
         self._timings.lease_ttl.observe(lease.ttl)
         return _GRANT_ID + varint(lease.id) + _GRANT_TTL + varint(lease.ttl)
 
-    def _expire_leases(self, request: log_pb2.LeaseExpiry) -> None:
-        if request.term == self.term:
-            self.leases.expire(request.ids, request.grants)
+    def _expire_leases(self, request: log_pb2.LeaseExpiry) -> Steps[None]:
+        if self._is_current(request.term):
+            yield from self.leases.expire(request.ids, request.grants)
 
     def _checkpoint_leases(self, request: log_pb2.LeaseCheckpoints) -> None:
-        if request.term == self.term:
+        if self._is_current(request.term):
             self.leases.checkpoint(request.checkpoints, request.grants)
 
-
-def _advance(steps: Steps[Checked], work: float) -> tuple[Checked, int]:
-    """Run steps for as long as `work` operations take. Return the result, if any, and the work done."""
-    cost = 0
-    try:
-        while cost < work * COST_PER_OPERATION:
-            cost += next(steps)
-    except StopIteration as end:
-        return end.value, cost // COST_PER_OPERATION
-    return None, cost // COST_PER_OPERATION
-
-
-def _response(header: bytes, steps: Steps[None], body: ChunkedMessage) -> Steps[list[bytes]]:
-    """Return the pieces of the response to a transaction that has been applied."""
-    try:
-        yield from steps
-    except StoreReplacedError:
-        # Unlike a read, it cannot start again.
-        raise errors.Timeout from None
-    pieces = [header]
-    for piece in body.pieces():
-        pieces.append(piece)
-        yield len(piece) // (BYTES_PER_UNIT // 16)
-    return pieces
+    def _is_current(self, term: int) -> bool:
+        """Return whether the leader of a term has appended the entry in progress."""
+        return self._applying is not None and self._applying.term == term

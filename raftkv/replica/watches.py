@@ -1,42 +1,88 @@
-"""Runs a watch hub on the event loop. The hub itself does not know the loop."""
+"""Runs the steps of a watch hub on the event loop. The hub itself does not know the loop."""
 
-import random
+import asyncio
 from collections.abc import Callable
 
-from raftkv.mvcc import Store
 from raftkv.replica.lifecycle import Lifecycle
+from raftkv.replica.protocols import RunJob
 from raftkv.replica.wakeup import Wakeup
+from raftkv.steps import Steps, advance
 from raftkv.watch import Hub
 
+WATCH_BUDGET = 8_000
+"""Cost of the steps in one event loop iteration. This suffices for the events of all writes in one."""
 
-def running_hub(
-    store: Store,
-    header: Callable[[int], bytes],
-    lifecycle: Lifecycle,
-    *,
-    rng: random.Random,
-    clock: Callable[[], float],
-    fragment_bytes: int,
-    max_bytes: int,
-) -> Hub:
-    """Return a hub whose unsynced watchers get a slice of history in each event loop iteration, until the member stops.
 
-    The other arguments are those of `Hub`.
+class Watches:
+    """Notifies synced watchers after writes, and gives unsynced ones a slice of history in each event loop iteration.
+
+    Both may take several iterations, for a large revision or a cold disk. No entry may be applied meanwhile. So the hub
+    is never more than one batch of entries behind, and a watcher that reads history can catch up.
     """
-    unsynced = Wakeup(lifecycle)
-    hub = Hub(
-        store,
-        header,
-        rng=rng,
-        fragment_bytes=fragment_bytes,
-        max_bytes=max_bytes,
-        on_unsynced=unsynced.set,
-        clock=clock,
-    )
 
-    def catch_up() -> None:
-        if hub.sync():
-            unsynced.set()
+    def __init__(
+        self, hub: Hub, unsynced: Wakeup, *, run_job: RunJob, lifecycle: Lifecycle, budget: int = WATCH_BUDGET
+    ) -> None:
+        """The hub sets `unsynced` when it has history to send."""
+        self._loop = asyncio.get_running_loop()
+        self._hub = hub
+        self._unsynced = unsynced
+        self._run_job = run_job
+        self._lifecycle = lifecycle
+        self._budget = budget
+        self._steps: Steps[None] | None = None
+        self._sync_due = False
+        """Whether unsynced watchers wait for the steps in progress."""
+        self._waiting: Callable[[], None] | None = None
+        unsynced.subscribe(self._sync)
 
-    unsynced.subscribe(catch_up)
-    return hub
+    @property
+    def busy(self) -> bool:
+        """Whether steps are in progress."""
+        return self._steps is not None
+
+    def when_idle(self, then: Callable[[], None]) -> None:
+        """Call `then` once, as soon as the steps in progress have ended."""
+        self._waiting = then
+
+    def notify(self, *, overloaded: bool) -> None:
+        """Start `Hub.notify`. No steps may be in progress."""
+        assert self._steps is None
+        steps = self._steps = self._hub.notify(overloaded=overloaded)
+        self._continue(steps, True)
+
+    def store_replaced(self) -> None:
+        """Abandon the steps in progress, and call `Hub.store_replaced`."""
+        if self._steps is not None:
+            self._steps.close()
+        self._hub.store_replaced()
+        self._end()
+
+    def _sync(self) -> None:
+        self._sync_due = self._steps is not None
+        if self._steps is None:
+            steps = self._steps = self._hub.sync()
+            self._continue(steps, False)
+
+    def _continue(self, steps: Steps[None], notifying: bool) -> None:
+        if steps is not self._steps:
+            return
+        left, job = advance(steps, self._budget)
+        if job is not None:
+            self._run_job(job, lambda: self._lifecycle.run(self._continue, steps, notifying))
+        elif left is None:
+            self._loop.call_soon(self._lifecycle.run, self._continue, steps, notifying)
+        elif notifying and self._sync_due:
+            # History and writes alternate, so that neither starves.
+            self._steps = None
+            self._sync()
+        else:
+            self._end()
+
+    def _end(self) -> None:
+        self._steps = None
+        then, self._waiting = self._waiting, None
+        if then is not None:
+            self._loop.call_soon(self._lifecycle.run, then)
+        if self._hub.can_sync:
+            self._unsynced.set()

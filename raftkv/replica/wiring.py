@@ -7,10 +7,11 @@ other direction go through subscriptions, such as that of the pump to the `Wakeu
 import asyncio
 import random
 from dataclasses import dataclass
+from functools import partial
 
 from raftkv.auth.tokens import SimpleTokens
 from raftkv.lease import Lessor
-from raftkv.mvcc import Backend, Store
+from raftkv.mvcc import Store
 from raftkv.raft import RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.applier import Applier
@@ -39,6 +40,7 @@ from raftkv.replica.pump import Pump
 from raftkv.replica.quota import Quota
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.reads import LinearizableReads
+from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import ReplicatedState
@@ -46,8 +48,10 @@ from raftkv.replica.status import MemberStatus
 from raftkv.replica.ticker import Ticker
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.replica.wakeup import Wakeup
-from raftkv.replica.watches import running_hub
+from raftkv.replica.watches import Watches
+from raftkv.storage import Backend
 from raftkv.wal import Log
+from raftkv.watch import Hub
 
 TOKEN_TTL_SECONDS = 300.0
 
@@ -72,7 +76,9 @@ class Parts:
     inbox: Inbox
     compaction: CompactionTask
     applier: Applier
+    watches: Watches
     flusher: Flusher
+    reclaimer: Reclaimer
     installer: SnapshotInstaller
     outgoing: OutgoingSnapshots
     incoming: IncomingSnapshots
@@ -95,6 +101,7 @@ def connect(
     lifecycle = Lifecycle(node.id)
     wakeup = Wakeup(lifecycle)
     jobs = BackgroundJobs(lifecycle)
+    read_job = partial(jobs.run, ports.read_threads)
     timings = Timings()
     slow_requests = SlowRequestLog(clock, options.slow_request_seconds)
     disk = DiskMonitor(election_ticks=options.election_ticks, tick_seconds=options.tick_seconds)
@@ -105,7 +112,7 @@ def connect(
         loop, node.id, rng, timings, timeout_seconds=timeout, max_pending_bytes=options.max_pending_bytes
     )
     reads = LinearizableReads(node, rng, slow_requests, timings, timeout)
-    scheduler = ReadScheduler(options.read_budget)
+    scheduler = ReadScheduler(options.read_budget, read_job)
     conf_changes = ConfChanges(node, membership, set_addresses=ports.set_addresses, on_removed=lifecycle.set_removed)
     inbox = Inbox(node, leadership, lifecycle, wakeup)
 
@@ -122,6 +129,7 @@ def connect(
         tokens=tokens if isinstance(tokens, SimpleTokens) else None,
         lease_observer=lessor,
         on_conf_change=conf_changes.applied,
+        on_damage=lifecycle.fail,
         timings=timings,
         clock=clock,
     )
@@ -131,15 +139,17 @@ def connect(
 
     # Requests
     reader = KeyReader(state, consensus, status, scheduler, timings=timings, slow_requests=slow_requests, clock=clock)
-    hub = running_hub(
+    unsynced = Wakeup(lifecycle)
+    hub = Hub(
         store,
         status.header,
-        lifecycle,
+        on_unsynced=unsynced.set,
         rng=random.Random(rng.getrandbits(64)),
         clock=clock,
         fragment_bytes=options.watch_fragment_bytes,
         max_bytes=options.max_watch_bytes,
     )
+    watches = Watches(hub, unsynced, run_job=read_job, lifecycle=lifecycle, budget=options.watch_budget)
     authenticator = Authenticator(
         state.auth,
         tokens,
@@ -195,7 +205,6 @@ def connect(
         send=ports.send_snapshot,
         report=inbox.snapshot_sent,
         thread=ports.background_thread,
-        data_dir=options.data_dir,
     )
     retention = LogRetention(node, snapshot_count=options.snapshot_count, catch_up_entries=options.catch_up_entries)
     writer = LogWriter(
@@ -214,19 +223,26 @@ def connect(
     )
     flusher = Flusher(
         state,
-        installing=lambda: node.installing,
         on_flushed=lambda index: writer.compact(index, disk_full=quota.disk_full, sending=outgoing.holding),
         jobs=jobs,
-        flush_thread=ports.flush_thread,
-        background_thread=ports.background_thread,
+        thread=ports.flush_thread,
         lifecycle=lifecycle,
         disk=disk,
-        timings=timings,
-        data_dir=options.data_dir,
     )
-    maintenance = Maintenance(
+    reclaimer = Reclaimer(
         store,
         flusher,
+        disk_full=lambda: quota.disk_full,
+        jobs=jobs,
+        thread=ports.reclaim_thread,
+        flush_thread=ports.flush_thread,
+        lifecycle=lifecycle,
+        timings=timings,
+    )
+    maintenance = Maintenance(
+        state,
+        reclaimer,
+        lifecycle=lifecycle,
         wait_for_compaction=compaction.wait,
         jobs=jobs,
         thread=ports.background_thread,
@@ -240,7 +256,9 @@ def connect(
         node,
         state,
         budget=options.apply_budget,
-        hub=hub,
+        watches=watches,
+        run_job=read_job,
+        held_back=flusher.falls_behind,
         reads=reads,
         proposals=proposals,
         quota=quota,
@@ -256,22 +274,22 @@ def connect(
     def restored(previous: Backend) -> None:
         applier.discard()
         conf_changes.refresh()
-        hub.replace_store(store)
+        watches.store_replaced()
         proposals.entries_skipped(leadership.timeout_error)
         reads.applied(state.index)
-        flusher.release(previous)
+        reclaimer.remove(previous)
         compaction.start()
 
     installer = SnapshotInstaller(
         state, writer, offer=inbox.offer_snapshot, on_received=ports.on_snapshot_received, on_restored=restored
     )
-    incoming = IncomingSnapshots(install=installer.install, thread=ports.background_thread, data_dir=options.data_dir)
+    incoming = IncomingSnapshots(store, install=installer.install, thread=ports.background_thread)
 
     # What drives them
     ticker = Ticker(
         node,
         disk,
-        (reads, leadership, leases, quota, flusher),
+        (reads, leadership, leases, quota, flusher, reclaimer),
         stall_handover=StallHandover(node),
         tick_seconds=options.tick_seconds,
         rng=rng,
@@ -325,7 +343,9 @@ def connect(
         inbox=inbox,
         compaction=compaction,
         applier=applier,
+        watches=watches,
         flusher=flusher,
+        reclaimer=reclaimer,
         installer=installer,
         outgoing=outgoing,
         incoming=incoming,

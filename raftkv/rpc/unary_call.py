@@ -23,23 +23,29 @@ _TRAILERS: Final = header_block(OK)
 
 Outcome = bytes | ChunkedMessage | StatusError
 """The framed response of a call, or its error."""
+Create = Callable[[], Response | asyncio.Future[Response]]
 
 
 class Deferred:
     """A response that is created when a future is done. An exception of the future ends the call.
 
-    It replaces a coroutine that awaits the future and then creates the response, and is cheaper.
+    It replaces a coroutine that awaits the future and then creates the response, and is cheaper. If the response cannot
+    be created at once, `create` returns another future for it.
     """
 
     __slots__ = ("create", "future")
 
-    def __init__(self, future: asyncio.Future[None], create: Callable[[], Response]) -> None:
+    def __init__(self, future: asyncio.Future[None], create: Create) -> None:
         self.future = future
         self.create = create
 
     def __await__(self) -> Generator[Any, None, Response]:
         yield from self.future.__await__()
-        return self.create()
+        created = self.create()
+        if isinstance(created, asyncio.Future):
+            response: Response = yield from created.__await__()
+            return response
+        return created
 
 
 class UnaryCall(CancelScope):
@@ -56,7 +62,7 @@ class UnaryCall(CancelScope):
         self._method = method
         self._stream = stream
         self._max_send_bytes = max_send_bytes
-        self._create: Callable[[], Response] | None = None
+        self._create: Create | None = None
         self._unsent: asyncio.Future[Outcome | None] | None = None
         """Future for the outcome that `serve` must send; None if the request has no task."""
 
@@ -81,11 +87,14 @@ class UnaryCall(CancelScope):
             return
         self._reserved = size
         self._load.bytes += size
+        if context.deadline is not None:
+            deadlines.add(context.deadline, self)
+        self._wait(future)
+
+    def _wait(self, future: "asyncio.Future[Any]") -> None:
         if self._stream is not None and self._unsent is None:
             self._stream.cancel_on_disconnect(future)
         self._future = future
-        if context.deadline is not None:
-            deadlines.add(context.deadline, self)
         future.add_done_callback(self._done)
 
     async def serve(self, message: bytes, context: Context, deadlines: Deadlines, send: Send) -> None:
@@ -110,7 +119,12 @@ class UnaryCall(CancelScope):
         try:
             result = future.result()
             if self._create is not None:
-                result = self._create()
+                result, self._create = self._create(), None
+                if isinstance(result, asyncio.Future):
+                    # This is rare and brief, so the call is not counted again, and only its client enforces a deadline.
+                    self._reserved = 0
+                    self._wait(result)
+                    return
             response = self._method.encode_response(result, self._max_send_bytes, self._load)
         except Exception as error:
             self._fail(error)

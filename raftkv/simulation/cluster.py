@@ -1,11 +1,8 @@
 """A whole cluster in virtual time: its machines, the network between them, and the checks after every event."""
 
-import os
 import random
-import tempfile
 from collections.abc import Callable, Sequence
 
-from raftkv import system
 from raftkv.checkers.violation import Violation
 from raftkv.config import Config
 from raftkv.member.identity import member_id
@@ -13,7 +10,7 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import Message, NodeId, Role
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.invariants import VOTES, Invariants
-from raftkv.simulation.machine import Machine, Process, remove_directory
+from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.network import Network
 from raftkv.simulation.options import Options
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
@@ -38,7 +35,7 @@ class SimulatedCluster:
         """Fires for every Raft message."""
         self.on_vote: Trigger[int] = Trigger()
         """Fires with the number of a member that sends its vote or requests one."""
-        self.path = tempfile.mkdtemp(prefix="raftkv-sim-", dir=system.memory_directory())
+
         self._dead: list[Process] = []
         self.stops = 0
         """Number of members that stopped by themselves, as they must when their disk fails."""
@@ -65,7 +62,7 @@ class SimulatedCluster:
         options = self.options
         return Config(
             name=f"m{number}",
-            data_dir=os.path.join(self.path, f"m{number}"),
+            data_dir=f"/simulation/m{number}",
             initial_advertise_peer_urls=tuple(urls),
             initial_cluster=tuple((name, tuple(urls)) for name, urls in cluster),
             initial_cluster_state=state,
@@ -182,12 +179,11 @@ class SimulatedCluster:
         return True
 
     def close(self) -> None:
-        """Kill everything and delete all files."""
+        """Kill everything."""
         for machine in self.machines:
             if machine.process is not None:
                 machine.process.kill()
         self.client_loop.kill()
-        remove_directory(self.path)
 
     # Checks
 

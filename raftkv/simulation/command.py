@@ -47,7 +47,6 @@ def _simulate(arguments: Sequence[str]) -> int:
     parser = _parser()
     given = parser.parse_args(arguments)
     _exit_on_sigterm()
-    system.raise_file_limit()
     options = partial(draw, nodes=given.nodes, seconds=given.seconds, rate=given.rate, faults=given.faults, kinds=KINDS)
     if given.seed is None:
         if given.trace or given.shrink or given.html:

@@ -55,10 +55,16 @@ class FaultyFile:
 
     def read(self, offset: int, length: int) -> bytes:
         self._check()
+        self._disk.perform("read", self._path)
         return bytes(self._inode.cached[offset : offset + length])
 
     def size(self) -> int:
         return len(self._inode.cached)
+
+    def read_cached(self, offset: int, length: int) -> bytes | None:
+        self._check()
+        data = bytes(self._inode.cached[offset : offset + length])
+        return data if len(data) == length and self._disk.rng.random() >= self._disk.cold else None
 
     def write(self, offset: int, data: bytes) -> None:
         self._check()
@@ -96,6 +102,8 @@ class FaultyDisk:
     def __init__(self, seed: int | str = 0) -> None:
         self.rng = random.Random(f"{seed}/disk")
         self.life = 0
+        self.cold = 0.0
+        """Probability that a read would have to wait for the disk."""
         self.failed = False
         """Whether the last operation of the current process failed because of `fail`."""
         self._cached: dict[str, Inode] = {}

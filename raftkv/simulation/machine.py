@@ -3,32 +3,27 @@
 A process is assembled exactly as `raftkv` assembles it (`raftkv.member.assembly`), with simulated ports. Work that
 belongs in a thread is an event that takes some time, and the process may die in the middle of it.
 
-The log is on the simulated disk, which loses unsynced data. The store is a real LMDB file in a temporary directory: a
-flush that was interrupted by a crash has happened completely or not at all.
+The log and the store are on the simulated disk, which loses unsynced data.
 """
 
 import hashlib
-import os
 import random
-import shutil
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
-import lmdb
-
-from raftkv import errors, system
+from raftkv import errors
 from raftkv.api.peer_calls import peer_methods
 from raftkv.api.services import client_methods
 from raftkv.config import Config, StartError
 from raftkv.member.assembly import assemble, known_members, publish, replica_options
 from raftkv.member.data_dir import DataDir
-from raftkv.member.first_start import bootstrap, check_store_exists, check_store_follows
+from raftkv.member.first_start import bootstrap, check_store_follows, open_store
 from raftkv.member.identity import Identity, first_members
 from raftkv.member.join import check_not_removed, joined_identity
-from raftkv.mvcc import LmdbBackend, Store, lmdb_backend
+from raftkv.mvcc import Store
 from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
 from raftkv.peer import SNAPSHOT, codec
@@ -40,7 +35,7 @@ from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
 from raftkv.replica.background import Done, Work
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
-from raftkv.replica.snapshot_files import StoreCopy, settle_at_start
+from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.rpc import App, Context, Method, Requests
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.disk import FaultyDisk, PowerCut
@@ -182,6 +177,7 @@ class Machine:
         self.supervisor = supervisor
         self.rng = random.Random(f"{options.seed}/machine/{number}")
         self.disk = FaultyDisk(f"{options.seed}/{number}")
+        self.disk.cold = self.rng.choice((0.0, 0.0, 0.2, 1.0))
         self.process: Process | None = None
         self.iteration_ns = ITERATION_NS
         self._sync_seconds = SYNC_SECONDS
@@ -310,7 +306,7 @@ class Process:
         )
         self.server = Server(self.loop)
         self._caller = supervisor.caller(self.number, self.loop)
-        self._threads = [SimulatedThread(machine, self.loop) for _ in range(4)]
+        self._threads = [SimulatedThread(machine, self.loop) for _ in range(6)]
         self._disconnected: set[int] = set()
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
@@ -356,7 +352,6 @@ class Process:
             if thread.jobs:
                 interrupt(thread.jobs[0][0])
                 thread.jobs.clear()
-        close_environments(self.machine.config.data_dir)
 
     def _start(self) -> None:
         config, disk, segment_bytes = self.machine.config, self.machine.disk, self.machine.options.segment_bytes
@@ -366,9 +361,7 @@ class Process:
         if any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
             wal, contents = Wal.open(disk, data_dir.wal, segment_bytes)
             identity = Identity.decode(contents.identity)
-            check_store_exists(data_dir)
-            settle_at_start(data_dir.path, contents.snapshot[0])
-            store = Store(LmdbBackend(data_dir.store), slice_keys=slice_keys)
+            store = open_store(disk, data_dir, contents, slice_keys=slice_keys)
             check_store_follows(data_dir, store, contents)
             check_not_removed(config, Membership(store), identity.member_id)
         else:
@@ -378,9 +371,10 @@ class Process:
             else:
                 identity, founders = joined_identity(config, known), known.founders
             members = () if known is None else known.members
-            store = Store(LmdbBackend(data_dir.store), slice_keys=slice_keys)
+            store = open_store(disk, data_dir, None, slice_keys=slice_keys)
             wal = bootstrap(disk, data_dir, store, identity, founders, introduced=members, segment_bytes=segment_bytes)
         wal.repair()
+        store.backend.tidy()
         self._assemble(identity, wal, contents, store)
 
     def _assemble(self, identity: Identity, wal: Wal, contents: WalContents | None, store: Store) -> None:
@@ -391,6 +385,7 @@ class Process:
             replica_options(config),
             apply_budget=drawn.apply_budget,
             read_budget=drawn.large_keys,
+            watch_budget=drawn.large_keys,
             max_pending_bytes=drawn.pending_bytes,
         )
         raft_config = RaftConfig(
@@ -417,7 +412,9 @@ class Process:
         self._publishing = self.loop.create_task(publish(config, replica))
 
     def _ports(self) -> Ports:
-        wal_thread, flush_thread, background_thread, auth_thread = (thread.run for thread in self._threads)
+        wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (
+            thread.run for thread in self._threads
+        )
         return Ports(
             send=self._send,
             call_peer=self._call_peer,
@@ -425,6 +422,8 @@ class Process:
             wal_thread=wal_thread,
             flush_thread=flush_thread,
             background_thread=background_thread,
+            reclaim_thread=reclaim_thread,
+            read_threads=read_thread,
             auth_threads=auth_thread,
             rng=self._rng,
             clock=self.loop.time,
@@ -550,22 +549,3 @@ class Process:
         if replica.state.membership.is_removed(sender):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
         return await peer_snapshot.receive_snapshot(parts, sender, member_id, replica.parts.incoming.begin)
-
-
-_environments: list[tuple[str, lmdb.Environment]] = []
-lmdb_backend.OPEN_HOOKS.append(lambda path, environment: _environments.append((path, environment)))
-
-
-def close_environments(directory: str) -> None:
-    """Close all LMDB environments under a directory, as the end of a process does."""
-    for opened in [opened for opened in _environments if opened[0].startswith(directory + "/")]:
-        opened[1].close()
-        _environments.remove(opened)
-
-
-def remove_directory(path: str) -> None:
-    """Delete the files of a run, and close the descriptors that the end of a process would have closed."""
-    # LMDB closes its own descriptors. They are open for reading and writing, or for synchronous writing.
-    for fd in system.plain_descriptors(path):
-        os.close(fd)
-    shutil.rmtree(path, ignore_errors=True)

@@ -13,8 +13,8 @@ from raftkv.checkers import guarantees, linearizability, responses
 from raftkv.checkers.history import History
 from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
-from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.hashing import hash_history
+from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryKind, Message
 from raftkv.replica.replica import Replica
 from raftkv.simulation.clients import Clients
@@ -207,7 +207,8 @@ class Simulation:
         hashes = set()
         for process in self.cluster.serving():
             store, number = process.replica.state.store, process.number
-            found = [enc.decode_kv(encoded) for encoded in store.select((b"", None))]
+            everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
+            found = list(rpc_pb2.RangeResponse.FromString(b"".join(store.range(everything))).kvs)
             if (store.revision, store.compacted_revision) != (model.revision, model.compacted) or found != expected:
                 raise Violation(
                     f"I5: member {number} holds revision {store.revision}, compacted {store.compacted_revision} and "
@@ -218,7 +219,7 @@ class Simulation:
                 raise Violation(f"I5: member {number} has the leases {leases} instead of {expected_leases}")
             while store.compaction_step():
                 pass
-            hashes.add((hash_history(store).compute(), store.compacted_revision))
+            hashes.add(hash_history(store.view()))
         if len(hashes) > 1:
             raise Violation(f"I19: members have different histories: {sorted(hashes)}")
 

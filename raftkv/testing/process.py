@@ -13,7 +13,7 @@ from typing import Any
 from raftkv.client import Client, ClientError, Status, rpcs
 from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2
-from raftkv.system import SIGCONT, SIGSTOP, is_stopped, remove_semaphores
+from raftkv.system import SIGCONT, SIGSTOP, is_stopped
 from raftkv.testing.addresses import Address
 from raftkv.testing.program import RAFTKV, Program, spawn
 from raftkv.testing.waiting import PATIENCE_SECONDS, until
@@ -242,7 +242,6 @@ class MemberProcess:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
-            remove_semaphores(str(self.directory / self.name / "member/store/lock.mdb"))
 
 
 def reported_leader(members: Iterable[MemberProcess], voters: int, **options: Any) -> MemberProcess | None:

@@ -3,9 +3,9 @@
 from contextlib import closing
 from typing import TextIO
 
+from raftkv.disk import OsDisk
 from raftkv.wal import format as fmt
 from raftkv.wal import votes
-from raftkv.wal.disk import OsDisk
 from raftkv.wal.format import LogRecord, RecordType
 from raftkv.wal.log import WalContents, end_of_log, read_tail
 from raftkv.wal.reader import Reader

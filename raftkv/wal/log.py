@@ -18,9 +18,9 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from raftkv.disk import Disk, File
 from raftkv.wal import format as fmt
 from raftkv.wal import votes
-from raftkv.wal.disk import Disk, File
 from raftkv.wal.format import CorruptLog, LogRecord, RecordType, SegmentHeader, WalError
 from raftkv.wal.reader import Reader
 

@@ -1,6 +1,6 @@
 """Reads a segment piece by piece, so that it is never in memory as a whole."""
 
-from raftkv.wal.disk import File
+from raftkv.disk import File
 
 WINDOW_BYTES = 64 << 10
 """Minimum size of a read from the file."""

@@ -10,8 +10,8 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from raftkv.disk import Disk, File
 from raftkv.wal import format as fmt
-from raftkv.wal.disk import Disk, File
 from raftkv.wal.format import LostVote, UnsupportedLog
 
 NAMES = ("vote.0", "vote.1")

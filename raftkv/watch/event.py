@@ -1,21 +1,21 @@
 """Watch responses. Each event is encoded once and shared by all watchers that want the same form.
 
-A response is a head followed by encoded events (`mvcc.Event.encoded`), in a length-prefixed gRPC message.
+A response is a head followed by encoded events (`mvcc.Events.encode`), in a length-prefixed gRPC message.
 """
 
 import struct
-from bisect import bisect_left
-from collections.abc import Callable, Sequence
-from operator import attrgetter
+from collections.abc import Sequence
 from typing import Final
 
-from raftkv.mvcc import Event
+from raftkv.mvcc import Events, responses
 from raftkv.pb import rpc_pb2
+from raftkv.status import Code, StatusError
+from raftkv.steps import BYTES_PER_UNIT, SLICE_ITEMS, Steps
 from raftkv.wire import bytes_field, field_tag, int_field, true_field
 
-PREV_KV = 1
-NO_PUT = 2
-NO_DELETE = 4
+PREV_KV: Final = 1
+NO_PUT: Final = 2
+NO_DELETE: Final = 4
 """Options of a watcher, as bits: send previous values, filter out puts, filter out deletions."""
 
 NO_ID = -1
@@ -23,6 +23,10 @@ NO_ID = -1
 MAX_HEAD_BYTES = 128
 MERGE_BYTES = 256 << 10
 """Size above which no further revision is added to a response. The events of one revision always share a response."""
+ENCODE_BYTES: Final = 1 << 20
+"""Size of the events that are encoded in one step."""
+_EVENT_BYTES: Final = 32
+"""Upper bound of an event's size without its keys and values."""
 
 CREATED: Final = true_field(rpc_pb2.WatchResponse, "created")
 _CANCELED: Final = true_field(rpc_pb2.WatchResponse, "canceled")
@@ -31,21 +35,21 @@ _WATCH_ID: Final = field_tag(rpc_pb2.WatchResponse, "watch_id")
 _WATCH_COMPACT_REVISION: Final = field_tag(rpc_pb2.WatchResponse, "compact_revision")
 _WATCH_CANCEL_REASON: Final = field_tag(rpc_pb2.WatchResponse, "cancel_reason")
 _PREFIX = struct.Struct(">BI")
-_REVISION = attrgetter("revision")
 
 
 class EventBatch:
     """The events of one response: whole revisions from `first` to `last`, shared by all watchers that receive them."""
 
-    __slots__ = ("_heads", "data", "events", "first", "following", "header", "last", "size")
+    __slots__ = ("_heads", "count", "first", "header", "last", "pieces", "size", "used")
 
-    def __init__(self, first: int) -> None:
-        self.first = self.last = first
-        self.following = 0
-        """First revision of the next response for the same events; 0: this is the last one."""
-        self.events: list[bytes] = []
-        self.data = b""
-        """All events, joined."""
+    def __init__(self) -> None:
+        self.first = self.last = 0
+        self.count = 0
+        """Number of events. It is 0 if the options have filtered out all changes."""
+        self.used = 0
+        """Index of the first change that is left for the next response."""
+        self.pieces: list[bytes] = []
+        """The events, joined into pieces that each fit into a fragment, or are a single larger event."""
         self.size = 0
         self.header = b""
         """Encoded response header."""
@@ -60,63 +64,64 @@ class EventBatch:
             head = self._heads[watch_id] = _PREFIX.pack(0, len(fields) + self.size) + fields
         return head
 
-    def fragments(self, watch_id: int, max_bytes: int) -> list[bytes]:
-        """Split the response between events into responses below `max_bytes`. A larger event gets its own response."""
-        base = len(self.header) + len(int_field(_WATCH_ID, watch_id)) + len(_FRAGMENT)
-        groups: list[list[bytes]] = []
-        size = max_bytes
-        for event in self.events:
-            if size + len(event) >= max_bytes:
-                groups.append([])
-                size = base
-            groups[-1].append(event)
+    def fragment_head(self, watch_id: int, piece: int) -> bytes:
+        """Return the head of a response with only one of the pieces."""
+        more = _FRAGMENT if piece < len(self.pieces) - 1 else b""
+        fields = self.header + int_field(_WATCH_ID, watch_id) + more
+        return _PREFIX.pack(0, len(fields) + len(self.pieces[piece])) + fields
+
+
+def next_batch(
+    events: Events, changes: Sequence[int], start: int, options: int, fragment_bytes: int
+) -> Steps[EventBatch]:
+    """Return the next response, without its header, for a watcher that continues at `changes[start]`.
+
+    `changes` are the numbers of those that concern its keys, in order.
+
+    Raises:
+        StatusError: RESOURCE_EXHAUSTED if no message can hold the events of a revision. Nothing was read then.
+        StoreDamaged: a version cannot be read, or fails its checksum.
+    """
+    batch, with_previous = EventBatch(), bool(options & PREV_KV)
+    slices: list[list[int]] = [[]]
+    at, size, sliced = start, 0, 0
+    while at < len(changes):
+        revision, deleted, event_bytes = events.describe(changes[at], with_previous)
+        if not options & (NO_DELETE if deleted else NO_PUT):
+            if revision != batch.last and size >= MERGE_BYTES:
+                break
+            if len(slices[-1]) == SLICE_ITEMS or size - sliced >= ENCODE_BYTES:
+                slices.append([])
+                sliced = size
+            slices[-1].append(changes[at])
+            batch.first, batch.last = batch.first or revision, revision
+            batch.count += 1
+            size += event_bytes + _EVENT_BYTES
+        at += 1
+        if not (at - start) % SLICE_ITEMS:
+            yield SLICE_ITEMS
+    batch.used = at
+    if size + MAX_HEAD_BYTES > responses.MAX_RESPONSE_BYTES:
+        raise StatusError(
+            Code.RESOURCE_EXHAUSTED,
+            f"raftkv: the events of revision {batch.last} have about {size} bytes, more than a gRPC message can hold: "
+            "read the keys again, and watch from there",
+        )
+    piece: list[bytes] = []
+    size = 0
+    for numbers in slices:
+        encoded = yield from events.encode(numbers, with_previous)
+        before = batch.size
+        for event in encoded:
+            if piece and size + len(event) + MAX_HEAD_BYTES > fragment_bytes:
+                batch.pieces.append(b"".join(piece))
+                piece, size = [], 0
+            piece.append(event)
             size += len(event)
-        last = groups.pop()
-        fragments = [encode_response(self.header, watch_id, _FRAGMENT + b"".join(group)) for group in groups]
-        return [*fragments, encode_response(self.header, watch_id, b"".join(last))]
-
-
-def batch_events(
-    events: Sequence[Event], options: int, min_revision: int, header: Callable[[int], bytes]
-) -> list[EventBatch]:
-    """Group the events that a watcher with these options wants, starting at `min_revision`, into responses. Events are
-    in order."""
-    batches: list[EventBatch] = []
-    while (batch := first_batch(events, options, min_revision, header)) is not None:
-        batches.append(batch)
-        if not batch.following:
-            break
-        min_revision = batch.following
-    return batches
-
-
-def first_batch(
-    events: Sequence[Event],
-    options: int,
-    min_revision: int,
-    header: Callable[[int], bytes],
-    overdue: Callable[[], bool] | None = None,
-) -> EventBatch | None:
-    """Return the first response of `batch_events`, or None if there is none. It ends early once `overdue` is true."""
-    batch: EventBatch | None = None
-    start = bisect_left(events, min_revision, key=_REVISION) if events and events[0].revision < min_revision else 0
-    for position in range(start, len(events)):
-        event = events[position]
-        if options & (NO_DELETE if event.deleted else NO_PUT):
-            continue
-        if batch is None:
-            batch = EventBatch(event.revision)
-        elif event.revision != batch.last and (batch.size >= MERGE_BYTES or (overdue is not None and overdue())):
-            batch.following = event.revision
-            break
-        encoded = event.encoded(bool(options & PREV_KV))
-        batch.last = event.revision
-        batch.events.append(encoded)
-        batch.size += len(encoded)
-    if batch is not None:
-        batch.header = header(batch.last)
-        # `join` does not copy a single event.
-        batch.data = b"".join(batch.events)
+            batch.size += len(event)
+        yield 1 + 2 * len(encoded) + (batch.size - before) // BYTES_PER_UNIT
+    # `join` does not copy a single event.
+    batch.pieces.append(b"".join(piece))
     return batch
 
 

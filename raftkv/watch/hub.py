@@ -5,6 +5,9 @@ applied. A watcher that starts in the past, or whose stream has a full queue, is
 until it has caught up with the store. Watchers change between the two states only between two changes of the store, so
 no event is lost or repeated.
 
+`notify` and `sync` take steps (`raftkv.steps`), because a revision may be large and values may be on a cold disk. Only
+one of them is in progress at a time, and the store gets no new revision meanwhile. Clients come and go between steps.
+
 Unsynced watchers share slices. Streams are served in rotation: a slice starts where the first unsynced watcher of the
 next stream continues, and also serves all others that continue within it. A watcher that is far behind therefore does
 not delay one that has nearly caught up.
@@ -17,18 +20,19 @@ The other starts at the farthest watcher, and takes the others along as it reach
 
 import random
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, count, filterfalse, islice
 from typing import NamedTuple
 
 from raftkv import errors
-from raftkv.mvcc import Event, Store
+from raftkv.mvcc import Events, Store
 from raftkv.mvcc.interval import EVERYTHING, Interval, interval
 from raftkv.pb import rpc_pb2
-from raftkv.status import GO_NAMES, Code
+from raftkv.status import GO_NAMES, Code, StatusError
+from raftkv.steps import OPERATION_COST, Steps
 from raftkv.watch import event as wire
-from raftkv.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch, batch_events
-from raftkv.watch.history import SLICE_SECONDS, CatchUpShare, HistorySlice, PreviousValues
+from raftkv.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch, next_batch
+from raftkv.watch.history import SLICE_SECONDS, CatchUpShare, HistorySlice
 from raftkv.watch.index import WatcherGroup, WatcherIndex
 from raftkv.watch.queue import ResponseQueue, WatchMemory
 
@@ -48,16 +52,30 @@ _FILTERS: dict[int, int] = {
 
 EMPTY_RANGE = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
-TOO_MANY = (
-    f"rpc error: code = {GO_NAMES[Code.RESOURCE_EXHAUSTED]} desc = "
-    "raftkv: watchers use all the memory that --max-watch-bytes allows"
-)
+
+
+def _reason(code: Code, message: str) -> str:
+    """Return a status as the reason for which a watcher is cancelled, in the words of Go's gRPC."""
+    return f"rpc error: code = {GO_NAMES[code]} desc = {message}"
+
+
+TOO_MANY = _reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory that --max-watch-bytes allows")
 
 
 class Watcher:
     """One watcher of a stream."""
 
-    __slots__ = ("fragment", "id", "next_revision", "options", "progress_notify", "quiet", "span", "stream")
+    __slots__ = (
+        "fragment",
+        "id",
+        "next_revision",
+        "options",
+        "progress_notify",
+        "quiet",
+        "span",
+        "start_revision",
+        "stream",
+    )
 
     def __init__(self, stream: "WatchStream", watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
         self.stream = stream
@@ -71,7 +89,8 @@ class Watcher:
         self.quiet = True
         """Whether it has received nothing since the last periodic progress notification."""
         self.next_revision = 0
-        """First revision whose events it still needs. For a synced watcher, the one at which it became synced."""
+        """First revision whose events it still needs. For a synced watcher, only a lower bound."""
+        self.start_revision = request.start_revision
 
     @property
     def held_bytes(self) -> int:
@@ -86,7 +105,7 @@ class WatchStream:
     1. A watcher is either in `unsynced` or in the hub's index.
     """
 
-    __slots__ = ("_hub", "_ids", "_send_now", "_sending", "events_sent", "queue", "unsynced", "watchers")
+    __slots__ = ("_hub", "_ids", "_send_now", "events_sent", "queue", "unsynced", "watchers")
 
     def __init__(
         self, hub: "Hub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
@@ -94,8 +113,6 @@ class WatchStream:
         self._hub = hub
         self._ids = count()
         self._send_now = send_now
-        self._sending = False
-        """Whether the hub is in the middle of queueing events, so that progress must not be reported."""
         self.queue = ResponseQueue(hub.memory, on_ready, deep=deep)
         self.watchers: dict[int, Watcher] = {}
         self.unsynced: dict[Watcher, None] = {}
@@ -151,6 +168,8 @@ class WatchStream:
 
     def periodic_progress(self) -> None:
         """Send progress notifications to watchers that asked for them and have received nothing since the last call."""
+        if self._hub.postpones(self):
+            return
         for watcher in self.watchers.values():
             if not watcher.progress_notify:
                 continue
@@ -176,16 +195,16 @@ class WatchStream:
     def send(self, watcher: Watcher, batch: EventBatch) -> None:
         """Queue events for a watcher. The queue must not be full."""
         watcher.quiet = False
-        self.events_sent += len(batch.events)
-        if watcher.fragment and batch.size + wire.MAX_HEAD_BYTES >= self._hub.fragment_bytes:
-            for fragment in batch.fragments(watcher.id, self._hub.fragment_bytes):
-                self.queue.add(fragment)
+        self.events_sent += batch.count
+        if watcher.fragment and len(batch.pieces) > 1:
+            for number, piece in enumerate(batch.pieces):
+                self.queue.add(piece, batch.fragment_head(watcher.id, number))
         else:
-            self.queue.add(batch.data, batch.head(watcher.id))
+            self.queue.add(batch.pieces[0], batch.head(watcher.id))
+            for piece in batch.pieces[1:]:
+                self.queue.extend(piece)
         if self._send_now is not None and not self.queue.has_room:
-            self._sending = True
             self._send_now()
-            self._sending = False
 
     def take(self, max_bytes: int = 0) -> bytes:
         """Remove and return the next messages to send, as `ResponseQueue.take` does. Unsynced watchers may then
@@ -193,8 +212,7 @@ class WatchStream:
         data = self.queue.take(max_bytes)
         if self.unsynced:
             self._hub.resume(self)
-        if not self._sending:
-            self._hub.answer_progress(self)
+        self._hub.answer_progress(self)
         return data
 
 
@@ -214,7 +232,7 @@ class Hub:
     1. The queue of a synced watcher has received all events up to `revision` that the watcher wants.
     2. The queue of an unsynced watcher has received all events below its `next_revision`.
     3. `_resumable` holds the streams with unsynced watchers whose queue has room.
-    4. `_unsynced` is the number of unsynced watchers, and `_unsynced_with_previous` that of those with `prev_kv`.
+    4. `_unsynced` is the number of unsynced watchers.
     """
 
     def __init__(
@@ -231,7 +249,7 @@ class Hub:
         """`header` encodes the response header of a revision. `on_unsynced` is called when `sync` has work.
 
         `rng` balances the index; clients must not know its seed. `max_bytes` limits the memory of all watchers, and
-        separately that of all queues. An eighth as much holds previous values. `clock` returns seconds, and limits the
+        separately that of all queues. `clock` returns seconds, and limits the
         duration of a slice.
         """
         self._store = store
@@ -239,22 +257,28 @@ class Hub:
         self._on_unsynced = on_unsynced
         self._clock = clock
         self._share = CatchUpShare(store)
-        self._unsynced = self._unsynced_with_previous = 0
-        self.previous_values = PreviousValues(max_bytes // 8)
+        self._unsynced = 0
         self.fragment_bytes = fragment_bytes
         self.memory = WatchMemory(max_bytes)
         self.revision = store.revision
+        self._position = store.position
+        """The position after `revision`."""
         self._closed_events = 0
         """Number of events sent to streams that are closed."""
         self.rejected = 0
         """Number of watchers rejected because of `max_bytes`."""
-        self._committed: list[Event] = []
         self._fan_out = FAN_OUT
         self._index: WatcherIndex[Watcher] = WatcherIndex(rng)
         self._streams: dict[WatchStream, None] = {}
         self._resumable: dict[WatchStream, None] = {}
         self._progress_requests: dict[WatchStream, None] = {}
-        store.subscribe(self.committed)
+        self._postponed: dict[WatchStream, None] = {}
+        """Streams whose periodic progress notifications wait for the end of `notify`."""
+
+    @property
+    def _notifying(self) -> bool:
+        """Whether synced watchers may have received only some of their events."""
+        return self.revision < self._store.revision
 
     def open(
         self, on_ready: Callable[[], None], send_now: Callable[[], None] | None = None, *, deep: bool = False
@@ -275,6 +299,7 @@ class Hub:
             self._closed_events += stream.events_sent
         self._resumable.pop(stream, None)
         self._progress_requests.pop(stream, None)
+        self._postponed.pop(stream, None)
 
     def count(self) -> WatchCounters:
         streams = self._streams
@@ -294,10 +319,10 @@ class Hub:
 
     def join(self, watcher: Watcher, start_revision: int) -> None:
         """Start a new watcher at a revision; 0: with the next change."""
-        if 0 < start_revision <= self.revision:
-            self._unsync(watcher, start_revision)
+        if 0 < start_revision <= self.revision or self._notifying:
+            self._unsync(watcher, start_revision or self._store.revision + 1)
         else:
-            watcher.next_revision = start_revision or self.revision
+            watcher.next_revision = start_revision or self.revision + 1
             self._index.add(watcher.span, watcher.options, watcher)
 
     def leave(self, watcher: Watcher) -> None:
@@ -307,69 +332,84 @@ class Hub:
             self._index.remove(watcher.span, watcher.options, watcher)
             return
         del unsynced[watcher]
-        self._count_unsynced(watcher, -1)
+        self._unsynced -= 1
         if not unsynced:
             self._resumable.pop(watcher.stream, None)
 
-    def replace_store(self, store: Store) -> None:
-        """Continue with a newer store of the same cluster, which was received as a snapshot.
+    def store_replaced(self) -> None:
+        """Continue after a snapshot has replaced the store. Steps that were in progress must have been closed.
 
         The changes between the two are read from the new store's history. Watchers that need compacted history are
         canceled, as after any compaction.
         """
-        self._store.unsubscribe(self.committed)
-        self._store = store
-        store.subscribe(self.committed)
-        self._committed.clear()
         for watcher in self._index.all_watchers():
             self._index.remove(watcher.span, watcher.options, watcher)
             self._unsync(watcher, max(watcher.next_revision, self.revision + 1))
-        self.revision = store.revision
+        self.revision, self._position = self._store.revision, self._store.position
 
     # Synced watchers
 
-    def committed(self, events: Sequence[Event]) -> None:
-        """Collect the changes of a revision. `notify` must be called before anything else reads the store."""
-        if self._index:
-            self._committed += events
-        if self._unsynced_with_previous:
-            self.previous_values.add(events)
-
-    def notify(self, *, overloaded: bool = False) -> None:
-        """Send everything committed since the last call to the synced watchers. The slices of unsynced ones grow with
-        it, unless the member is `overloaded`."""
-        self.revision = self._store.revision
-        if self._committed:
-            by_group: defaultdict[WatcherGroup[Watcher], list[Event]] = defaultdict(list)
-            for event in self._committed:
-                for group in self._index.match(event.key):
-                    by_group[group].append(event)
-            self._committed.clear()
-            self._fan_out = FAN_OUT
-            for group, events in by_group.items():
-                for options, watchers in tuple(group.watchers.items()):
-                    batches = batch_events(events, options, 0, self._header)
-                    for watcher in tuple(watchers) if batches else ():
-                        self._send(watcher, events, batches)
-        self._share.update(self._store, wanted=self._unsynced > 0 and not overloaded)
+    def notify(self, *, overloaded: bool = False) -> Steps[None]:
+        """Send all revisions since the last call to the synced watchers. The first step must precede any compaction
+        step. The slices of unsynced watchers grow with the writes, unless the member is `overloaded`."""
+        store = self._store
+        if self._index and self._position < store.position:
+            events = Events(store, self._position)
+            try:
+                yield from self._notify(events)
+            finally:
+                events.close()
+        self.revision, self._position = store.revision, store.position
+        self._share.update(store, wanted=self._unsynced > 0 and not overloaded)
         self._answer_all_progress()
+        while self._postponed:
+            self._postponed.popitem()[0].periodic_progress()
 
-    def _send(self, watcher: Watcher, events: Sequence[Event], batches: Sequence[EventBatch]) -> None:
-        if batches[0].first < watcher.next_revision:
-            # The watcher starts at a future revision, which may be in the middle of these events.
-            batches = batch_events(events, watcher.options, watcher.next_revision, self._header)
-        stream = watcher.stream
+    def _notify(self, events: Events) -> Steps[None]:
+        by_group: defaultdict[WatcherGroup[Watcher], list[int]] = defaultdict(list)
+        number = self._position
+        while number < events.end:
+            cost = 0
+            for key in events.keys(number, events.end):
+                for group in self._index.match(key):
+                    by_group[group].append(number)
+                    cost += 1
+                number += 1
+                cost += 1
+            yield cost
+        self._fan_out = FAN_OUT
+        for group, changes in by_group.items():
+            for options in tuple(group.watchers):
+                start = 0
+                while start < len(changes) and options in group.watchers:
+                    try:
+                        batch = yield from next_batch(events, changes, start, options, self.fragment_bytes)
+                    except StatusError as error:
+                        _cancel(tuple(group.watchers.get(options, ())), error)
+                        break
+                    start = batch.used
+                    if batch.count:
+                        batch.header = self._header(batch.last)
+                        for watcher in tuple(group.watchers.get(options, ())):
+                            self._send(watcher, batch)
+
+    def _send(self, watcher: Watcher, batch: EventBatch) -> None:
+        if batch.last < watcher.next_revision:
+            # The watcher starts at a future revision.
+            return
         self._fan_out -= 1
-        for batch in batches:
-            if stream.queue.full or self._fan_out < 0:
-                self._index.remove(watcher.span, watcher.options, watcher)
-                self._unsync(watcher, batch.first)
-                return
-            stream.send(watcher, batch)
+        if watcher.stream.queue.full or self._fan_out < 0 or batch.first < watcher.next_revision:
+            self._index.remove(watcher.span, watcher.options, watcher)
+            self._unsync(watcher, max(batch.first, watcher.next_revision))
+        else:
+            # If a snapshot interrupts the notification, the watcher continues after these events.
+            watcher.next_revision = batch.last + 1
+            watcher.stream.send(watcher, batch)
 
     def is_synced(self, watcher: Watcher) -> bool:
         """Return whether the watcher has started and its queue has received all its events."""
-        return watcher.next_revision <= self.revision and watcher not in watcher.stream.unsynced
+        started = watcher.start_revision <= self.revision
+        return started and not self._notifying and watcher not in watcher.stream.unsynced
 
     # Progress requests
 
@@ -388,6 +428,12 @@ class Hub:
             stream.queue.add(wire.encode_response(self.header(), wire.NO_ID))
         del self._progress_requests[stream]
 
+    def postpones(self, stream: WatchStream) -> bool:
+        """Return whether a stream's periodic progress notifications must wait. `notify` then sends them."""
+        if self._notifying:
+            self._postponed[stream] = None
+        return self._notifying
+
     def _answer_all_progress(self) -> None:
         for stream in tuple(self._progress_requests):
             self.answer_progress(stream)
@@ -397,15 +443,8 @@ class Hub:
     def _unsync(self, watcher: Watcher, next_revision: int) -> None:
         watcher.next_revision = next_revision
         watcher.stream.unsynced[watcher] = None
-        self._count_unsynced(watcher, 1)
+        self._unsynced += 1
         self.resume(watcher.stream)
-
-    def _count_unsynced(self, watcher: Watcher, change: int) -> None:
-        self._unsynced += change
-        if watcher.options & PREV_KV:
-            self._unsynced_with_previous += change
-            if not self._unsynced_with_previous:
-                self.previous_values.clear()
 
     def resume(self, stream: WatchStream) -> None:
         """Let the unsynced watchers of a stream continue, if its queue has room."""
@@ -413,27 +452,31 @@ class Hub:
             self._resumable[stream] = None
             self._on_unsynced()
 
-    def sync(self) -> bool:
-        """Send history to unsynced watchers, for one event loop iteration. Return whether more can be sent now."""
+    @property
+    def can_sync(self) -> bool:
+        """Whether `sync` has work."""
+        return bool(self._resumable)
+
+    def sync(self) -> Steps[None]:
+        """Send one round of history to unsynced watchers. On a warm disk, this takes a few milliseconds."""
         leader = next(iter(self._resumable), None)
         if leader is None:
-            return False
+            return
         share = self._share.take()
         if not share:
-            self._send_slice(next(iter(leader.unsynced)), 0)
+            yield from self._send_slice(next(iter(leader.unsynced)), 0)
         else:
-            served = self._serve_closest(share)
+            served = yield from self._serve_closest(share)
             farthest = min(self._waiting(), key=_position, default=None)
             if farthest is not None and farthest not in served:
-                self._send_slice(farthest, share)
+                yield from self._send_slice(farthest, share)
         if leader in self._resumable:
             # The next slice starts with another stream.
             del self._resumable[leader]
             self._resumable[leader] = None
         self._answer_all_progress()
-        return bool(self._resumable)
 
-    def _serve_closest(self, share: int) -> set[Watcher]:
+    def _serve_closest(self, share: int) -> Steps[set[Watcher]]:
         """Send slices to the watchers closest to the store's revision until one has used the share. Return them."""
         served: set[Watcher] = set()
         deadline = self._clock() + SLICE_SECONDS / 4
@@ -441,26 +484,30 @@ class Hub:
             closest = max(filterfalse(served.__contains__, self._waiting()), key=_position, default=None)
             if closest is None:
                 break
-            served.update(self._send_slice(closest, share))
+            some = yield from self._send_slice(closest, share)
+            served.update(some)
             stream = closest.stream
             if (closest in stream.unsynced and stream.queue.has_room) or self._clock() > deadline:
                 break
         return served
 
-    def _send_slice(self, first: Watcher, share: int) -> list[Watcher]:
+    def _send_slice(self, first: Watcher, share: int) -> Steps[list[Watcher]]:
         """Send the slice at which a watcher continues to all watchers that continue within it, as long as its time
         lasts. Return these watchers."""
         served: list[Watcher] = []
         if first.next_revision < self._store.compacted_revision:
             self._cancel_compacted(first.stream)
         else:
-            history = HistorySlice(self._store, first.next_revision, self._header, share, self._clock)
-            self.previous_values.fill_in(history.events)
-            for watcher in self._watchers_within(history, first):
-                self._send_history(watcher, history)
-                served.append(watcher)
-                if history.overdue():
-                    break
+            history = HistorySlice(self._store, first.next_revision, self._header, self.fragment_bytes, self._clock)
+            try:
+                yield from history.load(share)
+                for watcher in self._watchers_within(history, first):
+                    yield from self._send_history(watcher, history)
+                    served.append(watcher)
+                    if history.overdue():
+                        break
+            finally:
+                history.close()
         for stream in [stream for stream in self._resumable if not stream.unsynced or not stream.queue.has_room]:
             del self._resumable[stream]
         return served
@@ -484,30 +531,45 @@ class Hub:
         ]
         return [first, *others[: SLICE_WATCHERS - 1]]
 
-    def _send_history(self, watcher: Watcher, history: HistorySlice) -> None:
+    def _send_history(self, watcher: Watcher, history: HistorySlice) -> Steps[None]:
         stream = watcher.stream
-        # The next slice of this stream starts with another watcher.
-        del stream.unsynced[watcher]
-        stream.unsynced[watcher] = None
-        while not stream.queue.full:
-            batch = history.batch(watcher.span, watcher.options, watcher.next_revision)
-            if batch is not None:
+        if watcher in stream.unsynced:
+            # The next slice of this stream starts with another watcher.
+            del stream.unsynced[watcher]
+            stream.unsynced[watcher] = None
+        while watcher in stream.unsynced and not stream.queue.full:
+            try:
+                batch, more = yield from history.batch(watcher.span, watcher.options, watcher.next_revision)
+            except StatusError as error:
+                _cancel([watcher], error)
+                return
+            if watcher not in stream.unsynced or stream.queue.full:
+                return
+            if batch.count:
                 stream.send(watcher, batch)
-            if batch is None or not batch.following:
+            if not more:
                 self._slice_done(watcher, history)
                 return
-            watcher.next_revision = batch.following
+            watcher.next_revision = batch.last + 1
             if history.overdue():
                 return
+            yield OPERATION_COST
 
     def _slice_done(self, watcher: Watcher, history: HistorySlice) -> None:
         if history.last < self.revision:
             watcher.next_revision = max(watcher.next_revision, history.last + 1)
         else:
             del watcher.stream.unsynced[watcher]
-            self._count_unsynced(watcher, -1)
-            watcher.next_revision = max(watcher.next_revision, self.revision)
+            self._unsynced -= 1
+            watcher.next_revision = max(watcher.next_revision, self.revision + 1)
             self._index.add(watcher.span, watcher.options, watcher)
+
+
+def _cancel(watchers: Iterable[Watcher], error: StatusError) -> None:
+    """Cancel watchers whose next events cannot be sent, unless their clients have done so."""
+    for watcher in watchers:
+        if watcher.stream.watchers.get(watcher.id) is watcher:
+            watcher.stream.cancel(watcher.id, _reason(error.code, error.message))
 
 
 def _position(watcher: Watcher) -> int:

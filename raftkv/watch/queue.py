@@ -117,14 +117,18 @@ class ResponseQueue:
         self.responses += 1
         if head:
             self._buffers.append(head)
+            self.size += len(head)
+            self._memory.add_queued(len(head))
+        self.extend(data)
+
+    def extend(self, data: bytes) -> None:
+        """Append to the response that was just queued."""
         self._buffers.append(data)
-        size = len(head) + len(data)
-        self.size += size
+        self.size += len(data)
         if len(data) < SHARED_BYTES:
-            self._memory.add_queued(size)
+            self._memory.add_queued(len(data))
         else:
             self._shared += 1
-            self._memory.add_queued(len(head))
             self._memory.hold(data)
 
     def take(self, max_bytes: int = 0) -> bytes:

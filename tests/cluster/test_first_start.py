@@ -16,6 +16,7 @@ import pytest
 
 from raftkv.config import StartError
 from raftkv.config.flags import parse
+from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap
 from raftkv.member.identity import first_members
@@ -25,7 +26,6 @@ from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb.peer_pb2 import Acquaintance
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
-from raftkv.wal.disk import OsDisk
 from tests.support import virtual
 from tests.support.disk import WrappedDisk
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log

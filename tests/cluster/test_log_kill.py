@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.disk import OsDisk
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from tests.support.log_writer import SEGMENT_BYTES, value
 
 ROOT = Path(__file__).parents[2]

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.disk import OsDisk
 from raftkv.pb import log_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.testing import until
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
 from tests.support.restoring import raftctl, restore_flags
 

@@ -3,11 +3,11 @@
 from collections import Counter
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.auth import AuthStore, Caller
 from raftkv.auth.authorizer import Authorizer
-from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb

@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from raftkv.api.watch import WatchService
+from raftkv.disk import OsDisk
 from raftkv.gateway import Gateway
 from raftkv.http import ServerLoad, frames
 from raftkv.mvcc import LmdbBackend, Store
@@ -34,7 +35,6 @@ from raftkv.rpc import App, Method
 from raftkv.rpc.framing import Deframer, frame
 from raftkv.steps import Steps
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from raftkv.watch.queue import QUEUE_BYTES
 from tests.unit.http.memory import POST, Client, run_iterations
 from tests.unit.replica.ports import make_ports

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from google.protobuf.message import Message
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.api.election import ElectionService
@@ -22,7 +23,6 @@ from raftkv.api.kv import KVService
 from raftkv.api.lease import LeaseService
 from raftkv.api.messages import RequestLimits
 from raftkv.auth import Caller
-from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, v3election_pb2
 from raftkv.pb import rpc_pb2 as pb

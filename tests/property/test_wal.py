@@ -8,9 +8,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from raftkv.disk import File, OsDisk
 from raftkv.raft import Entry, EntryKind
 from raftkv.wal import CorruptLog, Wal, WalError
-from raftkv.wal.disk import File, OsDisk
 from raftkv.wal.format import ENTRY, HEADER_BYTES, SECTOR_BYTES
 from raftkv.wal.log import SMALL_GROUP_BYTES, ZERO_AHEAD_BYTES
 from raftkv.wal.reader import WINDOW_BYTES

@@ -3,10 +3,11 @@
 import random
 from typing import Any
 
+from raftkv.backup.memory import MemoryBackend
+
 from raftkv import errors
 from raftkv.auth import Caller
 from raftkv.auth.authorizer import Authorizer
-from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb

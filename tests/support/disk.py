@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from raftkv.wal.disk import File, OsDisk
+from raftkv.disk import File, OsDisk
 
 
 class WrappedDisk:

@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+from raftkv.backup.memory import MemoryBackend
+
 from raftkv.backup import EtcdFile
 from raftkv.backup.conversion import convert
-from raftkv.backup.memory import MemoryBackend
 from raftkv.client import Client, Event, Item
 from raftkv.mvcc import hash_as_etcd
 from raftkv.testing import until

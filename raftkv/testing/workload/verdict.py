@@ -16,12 +16,12 @@ from raftkv.checkers.linearizability import linearizable
 from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
 from raftkv.client import Client, ClientError, rpcs
+from raftkv.disk import OsDisk
 from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
 from raftkv.testing.cluster import Cluster
 from raftkv.testing.waiting import until
 from raftkv.testing.workload.holders import check_fenced, check_left, known_committed_at
 from raftkv.testing.workload.recorder import WRITES, Recorder
-from raftkv.wal.disk import OsDisk
 from raftkv.wal.log import Wal
 
 _NORMAL = 0

@@ -5,11 +5,11 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.api.kv import KVService
 from raftkv.api.messages import RequestLimits
-from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2 as pb

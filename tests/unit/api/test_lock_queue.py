@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.api import lock_queue
@@ -16,7 +17,6 @@ from raftkv.api.lease import LeaseService
 from raftkv.api.lock import EXPIRED, LockService
 from raftkv.api.messages import RequestLimits
 from raftkv.auth import Caller
-from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2, v3election_pb2, v3lock_pb2
 from raftkv.raft import Entry, EntryKind

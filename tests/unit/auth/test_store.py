@@ -4,11 +4,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.auth import AuthStore, Caller
 from raftkv.auth.authorizer import Authorizer
-from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.mvcc.interval import interval

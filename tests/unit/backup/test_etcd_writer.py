@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv.auth import AuthStore
 from raftkv.backup import EtcdFile
 from raftkv.backup.bbolt import Database
 from raftkv.backup.conversion import convert, flush
 from raftkv.backup.etcd_writer import write_etcd_file
-from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import LEASES, REVISIONS, LmdbBackend, Store
 from raftkv.pb import auth_pb2, log_pb2, rpc_pb2

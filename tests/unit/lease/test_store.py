@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import MAX_TTL_SECONDS, LeaseStore
 from raftkv.mvcc import Event, LmdbBackend, Store
 from raftkv.mvcc import encoding as enc

@@ -4,8 +4,8 @@ import random
 from pathlib import Path
 
 import pytest
-
 from raftkv.backup.memory import MemoryBackend
+
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.mvcc.records import REVISION
 from raftkv.pb import rpc_pb2 as pb

@@ -4,6 +4,7 @@ import gc
 import sys
 
 from raftkv.backup.memory import MemoryBackend
+
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from raftkv.mvcc.backend import REVISIONS
 
 from raftkv.mvcc import LmdbBackend, lmdb_backend
-from raftkv.mvcc.backend import REVISIONS
 from raftkv.mvcc.records import REVISION
 
 STATUS = Path("/proc/self/status")

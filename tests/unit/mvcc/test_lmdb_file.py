@@ -7,9 +7,9 @@ from pathlib import Path
 
 import lmdb
 import pytest
+from raftkv.mvcc.lmdb_file import check_length
 
 from raftkv.mvcc import LmdbBackend
-from raftkv.mvcc.lmdb_file import check_length
 
 PAGE_BYTES = 4096
 

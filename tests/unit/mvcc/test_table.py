@@ -5,7 +5,6 @@ import tracemalloc
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-
 from raftkv.mvcc.table import ShardedDict, SortedTable
 
 KEYS = 90_000

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
 from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import validate
 from raftkv.mvcc.encoding import kv_mod_revision

@@ -5,9 +5,9 @@ import random
 from collections.abc import Callable
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
 from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import Store, StoreReplacedError, Txn, encoding, validate
 from raftkv.pb import kv_pb2

@@ -1,8 +1,8 @@
 """Which addresses a member uses, given its member list, its log and what callers announce."""
 
 import pytest
-
 from raftkv.backup.memory import MemoryBackend
+
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.peer.addresses import AddressBook, Announcement

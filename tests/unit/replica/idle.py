@@ -8,6 +8,8 @@ from typing import Any
 from unittest.mock import Mock
 
 from raftkv.backup.memory import MemoryBackend
+
+from raftkv.disk import OsDisk
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
 from raftkv.raft import Config, HardState, RaftNode
@@ -17,7 +19,6 @@ from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
 from raftkv.replica.replica import Replica
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from tests.unit.replica.ports import make_ports
 
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import cast
 
 from raftkv.backup.memory import MemoryBackend
+
 from raftkv.lease import Lessor
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2

@@ -4,6 +4,8 @@ import random
 from pathlib import Path
 
 from raftkv.backup.memory import MemoryBackend
+
+from raftkv.disk import OsDisk
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
 from raftkv.raft import (
@@ -18,7 +20,6 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from tests.unit.replica.ports import make_ports
 
 

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.auth import MEMBER, Caller
-from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import log_pb2, rpc_pb2

@@ -9,9 +9,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
+from raftkv.disk import OsDisk
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import Backend, HistoryHash, Store, hash_history
 from raftkv.pb import log_pb2, rpc_pb2
@@ -58,7 +59,6 @@ from raftkv.replica.ticker import Ticker
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.replica.wakeup import Wakeup
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from raftkv.watch import Hub
 from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
 from tests.unit.replica.threads import Thread

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv import errors
+from raftkv.disk import OsDisk
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, InstallSnapshot, RaftNode
@@ -23,7 +24,6 @@ from raftkv.replica.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.state import ReplicatedState, applied_position
 from raftkv.status import Code, StatusError
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from tests.unit.replica.idle import idle_proposals
 from tests.unit.replica.ports import make_ports
 from tests.unit.replica.stores import OLD, contents, copy_of, make_store, receive

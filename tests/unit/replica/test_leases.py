@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 from google.protobuf.message import DecodeError
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import Lessor
 from raftkv.lease.lessor import LOOK_LEASES
 from raftkv.mvcc import Store

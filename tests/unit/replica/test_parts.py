@@ -4,9 +4,10 @@ import random
 from pathlib import Path
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
+from raftkv.disk import OsDisk
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import LmdbBackend, Store
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
@@ -26,7 +27,6 @@ from raftkv.replica.state import ReplicatedState, applied_position
 from raftkv.replica.timings import Timings
 from raftkv.replica.wakeup import Wakeup
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
 from tests.unit.replica.idle import idle_proposals
 from tests.unit.replica.threads import Thread

@@ -7,9 +7,10 @@ from itertools import count, pairwise
 from pathlib import Path
 
 import pytest
+from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
+from raftkv.disk import OsDisk
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import (
@@ -29,7 +30,6 @@ from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.leases import SLICE_KEYS
 from raftkv.replica.timings import Timings
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from tests.support import virtual
 from tests.unit.replica.members import member_of_three
 

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.disk import OsDisk
 from raftkv.raft import Entry, EntryKind
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from raftkv.wal.dump import dump
 
 SEGMENT = 4096

@@ -1,4 +1,4 @@
-"""File access of the log, behind an interface that the simulation replaces with a simulated disk.
+"""File access of the log and the store, behind an interface that the simulation replaces with a simulated disk.
 
 Nothing here caches, retries or hides an error.
 """
@@ -17,7 +17,10 @@ class File(Protocol):
     """An open file. Offsets and sizes are in bytes. All methods raise OSError."""
 
     def read(self, offset: int, length: int) -> bytes:
-        """Return `length` bytes, or fewer at the end of the file."""
+        """Read `length` bytes, or fewer at the end of the file. Several threads may read at once."""
+
+    def read_cached(self, offset: int, length: int) -> bytes | None:
+        """Read `length` bytes if that is possible without waiting for the disk; otherwise None. Never raises."""
 
     def size(self) -> int: ...
 
@@ -59,18 +62,26 @@ class Disk(Protocol):
 class OsFile:
     """A file of the operating system."""
 
-    __slots__ = ("_fd", "_times")
+    __slots__ = ("_fd", "_purpose", "_times")
 
-    def __init__(self, fd: int, times: "DiskTimes") -> None:
+    def __init__(self, fd: int, times: "DiskTimes", purpose: str) -> None:
         self._fd = fd
         self._times = times
+        self._purpose = purpose
 
     def read(self, offset: int, length: int) -> bytes:
+        if failpoints.SETTING:
+            failpoints.inject(f"{self._purpose}-read")
         data = system.read_at(self._fd, length, offset)
         # A short read must not be taken for the end of the file.
         while len(data) < length and (more := system.read_at(self._fd, length - len(data), offset + len(data))):
             data += more
         return data
+
+    def read_cached(self, offset: int, length: int) -> bytes | None:
+        if failpoints.SETTING and failpoints.is_armed(f"{self._purpose}-read"):
+            return None
+        return system.read_cached(self._fd, length, offset)
 
     def size(self) -> int:
         return os.fstat(self._fd).st_size
@@ -88,7 +99,7 @@ class OsFile:
     def sync(self) -> None:
         started = time.perf_counter()
         if failpoints.SETTING:
-            failpoints.inject("wal-sync")
+            failpoints.inject(f"{self._purpose}-sync")
         system.sync_data(self._fd)
         self._times.syncs.observe(time.perf_counter() - started)
 
@@ -97,7 +108,7 @@ class OsFile:
 
 
 class DiskTimes:
-    """Durations of writes and syncs, and bytes written. Only one thread at a time may write."""
+    """Durations of writes and syncs, and bytes written. They are exact if only one thread at a time writes."""
 
     def __init__(self) -> None:
         self.syncs = Histogram()
@@ -108,21 +119,23 @@ class DiskTimes:
 class OsDisk:
     """The disk of the operating system."""
 
-    def __init__(self) -> None:
+    def __init__(self, purpose: str = "wal") -> None:
+        """`purpose` is the first word in the names of its failpoints."""
+        self._purpose = purpose
         self.times = DiskTimes()
 
     def create(self, path: str, size: int) -> File:
-        failpoints.inject("wal-create")
+        failpoints.inject(f"{self._purpose}-create")
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
             system.allocate(fd, size)
         except BaseException:
             os.close(fd)
             raise
-        return OsFile(fd, self.times)
+        return OsFile(fd, self.times, self._purpose)
 
     def open(self, path: str, *, writable: bool = True) -> File:
-        return OsFile(os.open(path, os.O_RDWR if writable else os.O_RDONLY), self.times)
+        return OsFile(os.open(path, os.O_RDWR if writable else system.READ_ONLY), self.times, self._purpose)
 
     def read(self, path: str) -> bytes:
         with open(path, "rb") as file:

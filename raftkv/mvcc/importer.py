@@ -1,0 +1,33 @@
+"""Filling an empty backend with the history of another store, before a `Keyspace` is opened on it."""
+
+from raftkv.mvcc import encoding as enc
+from raftkv.mvcc.index import KeyIndex
+from raftkv.pb import kv_pb2
+from raftkv.storage import Backend
+
+
+class Importer:
+    """Appends versions and deletions, which must come in order of revision."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._history = backend.history
+        self._index = KeyIndex([])
+
+    def version(self, main: int, sub: int, kv: kv_pb2.KeyValue) -> None:
+        """Store a version of a key."""
+        key, previous = self._index.set(kv.key, self._history.end)
+        self._history.append(
+            key,
+            enc.encode_kv(key, kv.create_revision, kv.mod_revision, kv.version, kv.value, kv.lease),
+            revision=main,
+            sub=sub,
+            create_revision=kv.create_revision,
+            version=kv.version,
+            lease=kv.lease,
+            previous=previous,
+        )
+
+    def deletion(self, main: int, sub: int, key: bytes) -> None:
+        """Store the deletion of a key."""
+        key, previous = self._index.set(key, -self._history.end)
+        self._history.append_deletions([key], [previous], revision=main, first_sub=sub)

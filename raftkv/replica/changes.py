@@ -1,0 +1,48 @@
+"""The replicated state as other members and archives need it: its hash, and the changes of each entry."""
+
+import hashlib
+import struct
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from raftkv.replica.membership import replicated_meta
+from raftkv.storage import AUTH, LEASES, META, TableChange, View
+
+HASH_VERSION = 1
+"""Only hashes of the same version can be compared."""
+_LENGTHS = struct.Struct(">III")
+
+
+class EntryChanges(NamedTuple):
+    """The effects of one entry. They stay valid, and a thread may read them."""
+
+    applied_index: int
+    term: int
+    records: View
+    """Its versions and deletions of keys, in order. One entry may hold many revisions."""
+    tables: Sequence[TableChange]
+    """Its changes of leases, users, members, alarms and other metadata, in order."""
+
+
+class StateHash(NamedTuple):
+    """A hash of all replicated state. It is equal on all members that have applied the same entries."""
+
+    applied_index: int
+    version: int
+    digest: bytes
+
+
+def hash_state(view: View, applied_index: int) -> StateHash:
+    """Hash a view that was taken between two entries. Blocks, but reads no value: their checksums stand for them."""
+    running = hashlib.sha256(view.digest())
+    for table, key, value in _replicated_items(view):
+        running.update(b"".join((_LENGTHS.pack(len(table), len(key), len(value)), table, key, value)))
+    return StateHash(applied_index, HASH_VERSION, running.digest())
+
+
+def _replicated_items(view: View) -> Iterator[tuple[bytes, bytes, bytes]]:
+    for key, value in view.scan(META):
+        yield META, key, replicated_meta(key, value)
+    for table in (LEASES, AUTH):
+        for key, value in view.scan(table):
+            yield table, key, value
