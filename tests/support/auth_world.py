@@ -3,8 +3,6 @@
 import random
 from typing import Any
 
-from raftkv.backup.memory import MemoryBackend
-
 from raftkv import errors
 from raftkv.auth import Caller
 from raftkv.auth.authorizer import Authorizer
@@ -15,6 +13,7 @@ from raftkv.replica import proposals as p
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState
+from raftkv.storage import Backend
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 
@@ -23,7 +22,7 @@ class World:
     """A user `u` who may read and write `own`, and only write `drop`. Lease 1 has a key of another user."""
 
     def __init__(self) -> None:
-        store = Store(MemoryBackend())
+        store = Store(Backend())
         pending = p.Proposals(None, 1, random.Random(1), timeout_seconds=7.0)  # type: ignore[arg-type]
         self.state = ReplicatedState(store, Membership(store), pending, HeaderEncoder(1, 1))
         self.auth, self.leases = self.state.auth, self.state.leases

@@ -6,12 +6,11 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from raftkv.backup.memory import MemoryBackend
-
 from raftkv.backup import EtcdFile
 from raftkv.backup.conversion import convert
 from raftkv.client import Client, Event, Item
 from raftkv.mvcc import hash_as_etcd
+from raftkv.storage import Backend
 from raftkv.testing import until
 from tests.support import zygote
 from tests.support.processes import CALL_SECONDS, Cluster
@@ -31,7 +30,7 @@ def restore_flags(running: Cluster, place: int, token: str = "restored") -> list
 
 def history_of(file: Path) -> tuple[int, int]:
     """Return the hash and the revision that HashKV reports for a snapshot in etcd's format."""
-    backend = MemoryBackend()
+    backend = Backend()
     with EtcdFile(str(file)) as opened:
         convert(opened, backend)
     hashed = hash_as_etcd(backend)

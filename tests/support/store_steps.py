@@ -1,16 +1,33 @@
-"""Runs the background work of a store to its end."""
+"""Opens a store, and runs its background work to the end."""
 
+from pathlib import Path
+
+from raftkv.disk import Disk
 from raftkv.mvcc import Store
+from raftkv.storage import Backend
+
+
+def open_backend(directory: str | Path, disk: Disk | None = None) -> Backend:
+    """Open or create the store in a directory, as a member does when it starts."""
+    backend = Backend(str(directory), disk)
+    backend.tidy()
+    return backend
 
 
 def flush(store: Store) -> None:
-    frozen = store.begin_flush()
-    if frozen is not None:
-        frozen.write()
-        store.backend.end_flush(frozen)
+    store.flush()
 
 
 def compact(store: Store, revision: int) -> None:
     store.compact(revision)
     while store.compaction_step():
         pass
+
+
+def reclaim(backend: Backend) -> None:
+    """Flush, do all rewrites that are due, and commit them."""
+    backend.flush()
+    while (rewrite := backend.begin_rewrite()) is not None:
+        rewrite.write()
+        backend.end_rewrite(rewrite)
+    backend.flush()

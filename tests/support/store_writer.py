@@ -6,12 +6,12 @@ It prints the number of puts so far when a flush begins, and again when the flus
 import struct
 import sys
 
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2 as pb
+from tests.support.store_steps import open_backend
 
 APPLIED = b"applied"
 NUMBER = struct.Struct(">Q")
-MAP_BYTES = 1 << 30
 PUTS_PER_FLUSH = 300
 KEYS = 1000
 
@@ -28,7 +28,7 @@ def applied(store: Store) -> int:
 
 
 def main(directory: str) -> None:
-    backend = LmdbBackend(directory, map_bytes=MAP_BYTES)
+    backend = open_backend(directory)
     store = Store(backend)
     number = applied(store)
     while True:
@@ -37,7 +37,6 @@ def main(directory: str) -> None:
             number += 1
         store.set_meta(APPLIED, NUMBER.pack(number))
         flush = store.begin_flush()
-        assert flush is not None
         print(number, flush=True)
         flush.write()
         backend.end_flush(flush)

@@ -7,9 +7,10 @@ import grpc
 
 from raftkv.auth import AuthStore
 from raftkv.client import Client, rpcs
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.storage import Backend
 from tests.support.processes import Cluster, Process
 
 PASSWORD = "correct horse"
@@ -81,7 +82,7 @@ def hashes(root: Client, members: Iterable[Process]) -> set[tuple[int, int]]:
 
 def stored(member: Process) -> object:
     """Return the users and roles that a stopped member has on disk."""
-    backend = LmdbBackend(str(member.data / "member/store"))
+    backend = Backend(str(member.data / "member/store"))
     try:
         store = AuthStore(Store(backend))
         store.load()
