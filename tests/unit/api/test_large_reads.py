@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.api.kv import KVService
@@ -18,6 +17,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.state import set_applied_position
 from raftkv.rpc import Context
 from raftkv.steps import LARGE, Steps
+from raftkv.storage import Backend
 from tests.support import virtual
 from tests.unit.replica.idle import leading_replica
 
@@ -29,7 +29,7 @@ CONTEXT = Context([], None, None)
 
 
 def filled(value: bytes = b"v") -> Store:
-    store = Store(MemoryBackend(), slice_keys=100)
+    store = Store(Backend(), slice_keys=100)
     for number in range(KEYS):
         store.put(pb.PutRequest(key=b"k%06d" % number, value=value))
     return store

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.api import lock_queue
@@ -28,6 +27,7 @@ from raftkv.replica.read_scheduler import READ_BUDGET, ReadScheduler
 from raftkv.replica.state import ReplicatedState
 from raftkv.rpc import Context
 from raftkv.status import StatusError
+from raftkv.storage import Backend
 from raftkv.watch import Hub, WatchStream
 
 BOUND_SECONDS = 90.0
@@ -43,7 +43,7 @@ class Member:
         self.rng = random.Random(1)
         loop = asyncio.get_running_loop()
         self.proposals = p.Proposals(loop, 1, random.Random(1), timeout_seconds=7.0)
-        self.store = Store(MemoryBackend())
+        self.store = Store(Backend())
         self.hub = Hub(
             self.store,
             lambda revision: self.headers.encode(revision, 1),
@@ -193,7 +193,7 @@ async def test_observe_continues_after_a_compaction(member: Member) -> None:
     assert b"first" in await anext(responses)
     next_one = asyncio.ensure_future(cast("asyncio.Future[bytes]", anext(responses)))
     await asyncio.sleep(0)
-    newer = Store(MemoryBackend())
+    newer = Store(Backend())
     for number in range(5):
         newer.put(elect(b"second" if number == 4 else b"missed"))
     newer.compact(5)

@@ -1,13 +1,13 @@
 """Which addresses a member uses, given its member list, its log and what callers announce."""
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.peer.addresses import AddressBook, Announcement
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.membership import Membership
+from raftkv.storage import Backend
 
 A, B, C, MOVED = (f"http://{host}:2380" for host in ("a", "b", "c", "moved"))
 SECURE = "https://moved:2380"
@@ -44,14 +44,14 @@ def move(member: int) -> log_pb2.ConfChange:
 
 
 def test_a_member_announces_its_listed_address_also_after_a_restart() -> None:
-    store = Store(MemoryBackend())
+    store = Store(Backend())
     founded(store).apply(move(1), 5)
     book = Membership(store).address_book(1, ())
     assert book == AddressBook({1: (MOVED,), 2: (B,)}, 5, Announcement((MOVED,), 5))
 
 
 def test_an_unapplied_update_adds_an_address() -> None:
-    membership = founded(Store(MemoryBackend()))
+    membership = founded(Store(Backend()))
     log = [Entry(1, 9, EntryKind.CONF_CHANGE, move(2).SerializeToString())]
     assert membership.address_book(1, log) == AddressBook({1: (A,), 2: (B, MOVED)}, 0, Announcement((A,), 0))
     assert membership.address_book(2, log).own == Announcement((B, MOVED), 9)
@@ -59,4 +59,4 @@ def test_an_unapplied_update_adds_an_address() -> None:
 
 def test_a_new_member_prefers_the_addresses_it_was_given_to_those_of_the_founders() -> None:
     given = rpc_pb2.Member(ID=1, peerURLs=[MOVED]), rpc_pb2.Member(ID=3, peerURLs=[C])
-    assert founded(Store(MemoryBackend()), *given).address_book(3, ()).urls[1] == (MOVED,)
+    assert founded(Store(Backend()), *given).address_book(3, ()).urls[1] == (MOVED,)

@@ -12,6 +12,7 @@ from raftkv.raft import Config, ConfState, Entry, EntryKind, HardState, RaftNode
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState
+from raftkv.steps import finish
 from tests.support import virtual
 from tests.unit.replica.idle import idle_proposals
 
@@ -32,7 +33,7 @@ def new_state(store: Store) -> ReplicatedState:
 
 def apply(state: ReplicatedState, **operation: Any) -> None:
     data = log_pb2.Batch(proposals=[log_pb2.Proposal(**operation)]).SerializeToString()
-    assert state.apply([Entry(1, state.index + 1, EntryKind.NORMAL, data)]) == 1
+    finish(state.apply(Entry(1, state.index + 1, EntryKind.NORMAL, data)))
 
 
 async def settle() -> None:

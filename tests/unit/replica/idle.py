@@ -7,8 +7,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
-from raftkv.backup.memory import MemoryBackend
-
 from raftkv.disk import OsDisk
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
@@ -18,6 +16,7 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
 from raftkv.replica.replica import Replica
+from raftkv.storage import Backend
 from raftkv.wal import Wal
 from tests.unit.replica.ports import make_ports
 
@@ -31,7 +30,7 @@ def idle_proposals(member_id: int = 1) -> Proposals:
 
 async def idle_replica(**options: Any) -> Replica:
     """Return a replica with an empty store and without a log, which must not be started."""
-    store, rng = Store(MemoryBackend()), random.Random(1)
+    store, rng = Store(Backend()), random.Random(1)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
     return Replica(
@@ -46,9 +45,9 @@ async def idle_replica(**options: Any) -> Replica:
 
 
 async def leading_replica(directory: Path, store: Store, **options: Any) -> Replica:
-    """Return the started replica of a cluster of one. Its log is written without a thread, and it never ticks."""
+    """Return the started replica of a cluster of one. It reads and writes the disk without threads, and it never ticks."""
 
-    def run_wal(work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
+    def at_once(work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         work()
         asyncio.get_running_loop().call_soon(done, None)
 
@@ -60,7 +59,7 @@ async def leading_replica(directory: Path, store: Store, **options: Any) -> Repl
         store=store,
         membership=membership,
         headers=HeaderEncoder(1, 1),
-        ports=make_ports(rng, wal_thread=run_wal),
+        ports=make_ports(rng, wal_thread=at_once, read_threads=at_once),
         options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, **options),
     )
     replica.start()

@@ -6,8 +6,6 @@ Store, leases, lessor and state are real. `World` chooses the leader, commits en
 from collections.abc import Sequence
 from typing import cast
 
-from raftkv.backup.memory import MemoryBackend
-
 from raftkv.lease import Lessor
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
@@ -16,6 +14,8 @@ from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState
 from raftkv.status import StatusError
+from raftkv.steps import finish
+from raftkv.storage import Backend
 from tests.unit.replica.idle import idle_proposals
 
 SLACK = 1.0
@@ -26,7 +26,7 @@ class Member:
 
     def __init__(self, member_id: int) -> None:
         self.time = 0.0
-        self.store = Store(MemoryBackend())
+        self.store = Store(Backend())
         self.lessor = Lessor(clock=lambda: self.time, slack_seconds=SLACK)
         self.proposals = proposals = idle_proposals(member_id)
         self.state = ReplicatedState(
@@ -54,7 +54,8 @@ class World:
             member.time += seconds
 
     def catch_up(self, member: Member) -> None:
-        member.state.apply(self.log[member.state.index :])
+        for entry in self.log[member.state.index :]:
+            finish(member.state.apply(entry))
 
     def elect(self, position: int, *, start_timers: bool = True) -> None:
         """Start a new term. The old leader does not learn of it."""

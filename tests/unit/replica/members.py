@@ -3,8 +3,6 @@
 import random
 from pathlib import Path
 
-from raftkv.backup.memory import MemoryBackend
-
 from raftkv.disk import OsDisk
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
@@ -19,12 +17,13 @@ from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.replica import Replica
+from raftkv.storage import Backend
 from raftkv.wal import Wal
 from tests.unit.replica.ports import make_ports
 
 
 def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> Replica:
-    store = Store(MemoryBackend())
+    store = Store(Backend())
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=number) for number in (1, 2, 3)])
     rng = random.Random(1)

@@ -6,6 +6,8 @@ from typing import Any
 
 from raftkv.replica.ports import Ports
 
+THREADS = ("wal_thread", "flush_thread", "background_thread", "reclaim_thread", "read_threads", "auth_threads")
+
 
 def make_ports(rng: random.Random, **given: Any) -> Ports:
     """Return ports that lose messages and never run any work, except for those given."""
@@ -14,9 +16,7 @@ def make_ports(rng: random.Random, **given: Any) -> Ports:
             "send": lambda messages: None,
             "call_peer": lambda *_: asyncio.Future(),
             "send_snapshot": lambda *_: asyncio.Future(),
-            **dict.fromkeys(
-                ("wal_thread", "flush_thread", "background_thread", "auth_threads"), lambda work, done: None
-            ),
+            **dict.fromkeys(THREADS, lambda work, done: None),
             "rng": rng,
             "clock": asyncio.get_running_loop().time,
             **given,

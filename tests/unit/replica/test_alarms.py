@@ -6,7 +6,6 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.auth import MEMBER, Caller
@@ -20,6 +19,7 @@ from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.proposals import encode_proposal
 from raftkv.replica.quota import MEASURE_SECONDS, Quota
 from raftkv.replica.state import ReplicatedState
+from raftkv.storage import Backend
 from tests.unit.replica.alone import in_virtual_time, new_state, settle
 from tests.unit.replica.threads import Thread
 
@@ -56,7 +56,7 @@ def change_members(state: ReplicatedState, **change: Any) -> None:
     ],
 )
 def test_a_member_clears_only_an_alarm_that_no_operator_has_raised(history: list[Any], stays: bool) -> None:
-    state, follower = new_state(Store(MemoryBackend())), new_state(Store(MemoryBackend()))
+    state, follower = new_state(Store(Backend())), new_state(Store(Backend()))
     for caller, action in history:
         request(state, caller, action)
     received = Store(state.store.backend)
@@ -87,7 +87,7 @@ def test_who_raised_an_alarm_survives_a_restart_and_is_not_part_of_backups(tmp_p
 
 
 def test_a_client_cannot_pose_as_the_member_by_appending_a_caller_to_its_request() -> None:
-    state = new_state(Store(MemoryBackend()))
+    state = new_state(Store(Backend()))
     forged = log_pb2.Proposal(caller=log_pb2.Caller(member=True)).SerializeToString()
     encoded = rpc_pb2.AlarmRequest(action=ACTIVATE, memberID=1, alarm=NOSPACE).SerializeToString()
     commit(state, encode_proposal(0, "alarm", encoded + forged))
@@ -101,7 +101,7 @@ def test_a_client_cannot_pose_as_the_member_by_appending_a_caller_to_its_request
 def test_a_removal_drops_only_the_automatic_alarm_of_that_member(
     removal: dict[str, Any], caller: Caller | None, kind: Any, stays: bool
 ) -> None:
-    state = new_state(Store(MemoryBackend()))
+    state = new_state(Store(Backend()))
     change_members(state, add=rpc_pb2.Member(ID=2, peerURLs=["http://n2:2380"]))
     request(state, MEMBER, ACTIVATE, 1)
     request(state, caller, ACTIVATE, 2, kind)
@@ -120,7 +120,7 @@ class Member:
     """A quota whose sizes the test sets. Its proposals are applied at once, unless they are `delayed`."""
 
     def __init__(self, max_bytes: int = 1000, used_bytes: int = 0, free_bytes: int = 1 << 40) -> None:
-        self.state = new_state(Store(MemoryBackend()))
+        self.state = new_state(Store(Backend()))
         self.backend = SimpleNamespace(quota_bytes=used_bytes, pending_bytes=0)
         self.free_bytes = free_bytes
         self.thread = Thread()

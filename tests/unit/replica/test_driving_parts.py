@@ -9,12 +9,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.disk import OsDisk
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import Backend, HistoryHash, Store, hash_history
+from raftkv.mvcc import HistoryHash, Store, hash_history
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import (
     AppendEntries,
@@ -58,6 +57,7 @@ from raftkv.replica.status import MemberStatus
 from raftkv.replica.ticker import Ticker
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.replica.wakeup import Wakeup
+from raftkv.storage import Backend
 from raftkv.wal import Wal
 from raftkv.watch import Hub
 from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
@@ -74,7 +74,7 @@ class Follower:
 
     def __init__(self) -> None:
         loop, rng = asyncio.get_running_loop(), random.Random(1)
-        self.node, self.state = new_node(1, 2, 3), new_state(Store(MemoryBackend()))
+        self.node, self.state = new_node(1, 2, 3), new_state(Store(Backend()))
         self.lifecycle = Lifecycle(1)
         self.wakeup, self.jobs = Wakeup(self.lifecycle), BackgroundJobs(self.lifecycle)
         self.disk = DiskMonitor(election_ticks=10, tick_seconds=1.0)
@@ -273,7 +273,7 @@ class InMemory(LoadedStore):
 
 @in_virtual_time
 async def test_the_state_changes_only_after_the_log_has_recorded_the_snapshot(tmp_path: Path) -> None:
-    one, leader, thread, replaced = Follower(), new_state(Store(MemoryBackend())), Thread(), list[Backend]()
+    one, leader, thread, replaced = Follower(), new_state(Store(Backend())), Thread(), list[Backend]()
     apply(leader, put=PUT)
     received, previous = Store(leader.store.backend), one.state.store.backend
     writer, inbox = new_writer(one, tmp_path, thread), Inbox(one.node, one.leadership, one.lifecycle, one.wakeup)
@@ -443,7 +443,7 @@ async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None
 )
 @in_virtual_time
 async def test_members_that_differ_from_the_majority_get_the_alarm(crcs: tuple[int, ...], corrupt: list[int]) -> None:
-    alarms = Alarms(Store(MemoryBackend()))
+    alarms = Alarms(Store(Backend()))
 
     async def own_hash(revision: int) -> tuple[HistoryHash, int]:
         return HistoryHash(9, 4, int), crcs[0]

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from google.protobuf.message import DecodeError
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.lease import Lessor
@@ -23,6 +22,7 @@ from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.state import ReplicatedState
+from raftkv.storage import Backend
 from tests.support import virtual
 
 OPTIONS = ReplicaOptions(tick_seconds=0.1, election_ticks=10)
@@ -44,7 +44,7 @@ class Member:
     def __init__(self, group: "Group", member_id: int, election_seconds: float = OPTIONS.election_seconds) -> None:
         self.group = group
         self.node = Node(member_id)
-        self.store = Store(MemoryBackend())
+        self.store = Store(Backend())
         self.lessor = Lessor(
             clock=lambda: asyncio.get_running_loop().time() + group.iteration_seconds,
             slack_seconds=election_seconds,

@@ -4,7 +4,6 @@ import random
 from pathlib import Path
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.disk import OsDisk
@@ -26,6 +25,7 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState, applied_position
 from raftkv.replica.timings import Timings
 from raftkv.replica.wakeup import Wakeup
+from raftkv.storage import Backend
 from raftkv.wal import Wal
 from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
 from tests.unit.replica.idle import idle_proposals
@@ -105,7 +105,7 @@ async def test_a_failed_write_stops_the_member_and_acknowledges_nothing(tmp_path
 
 
 def test_restore_replaces_keys_leases_users_members_and_alarms() -> None:
-    leader, follower = new_state(Store(MemoryBackend())), new_state(Store(MemoryBackend()))
+    leader, follower = new_state(Store(Backend())), new_state(Store(Backend()))
     apply(follower, lease_grant=rpc_pb2.LeaseGrantRequest(ID=8, TTL=60))
     apply(leader, lease_grant=rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))
     apply(leader, put=rpc_pb2.PutRequest(key=b"a", lease=7))
@@ -161,7 +161,7 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
 
 @in_virtual_time
 async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> None:
-    node, store = new_node(1), Store(MemoryBackend())
+    node, store = new_node(1), Store(Backend())
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
     conf_changes = ConfChanges(node, membership, set_addresses=lambda book: None, on_removed=pytest.fail)

@@ -7,7 +7,6 @@ from itertools import count, pairwise
 from pathlib import Path
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.disk import OsDisk
@@ -29,6 +28,7 @@ from raftkv.raft import (
 from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.leases import SLICE_KEYS
 from raftkv.replica.timings import Timings
+from raftkv.storage import Backend
 from raftkv.wal import Wal
 from tests.support import virtual
 from tests.unit.replica.members import member_of_three
@@ -337,7 +337,7 @@ def test_compaction_pauses_between_its_steps_until_it_is_complete(
         await sleep(0)
 
     async def scenario() -> None:
-        store = Store(MemoryBackend())
+        store = Store(Backend())
         for number in range(1000):
             store.put(rpc_pb2.PutRequest(key=b"k%d" % (number % 500)))
         monkeypatch.setattr(asyncio, "sleep", pause)

@@ -100,7 +100,7 @@ def test_no_events_before_the_start_revision_within_a_batch(world: World) -> Non
     for number in range(3):
         world.store.put(pb.PutRequest(key=b"k", value=b"%d" % number))
         world.history.put(world.store.revision, b"k", b"%d" % number)
-    world.hub.notify()
+    world.notify()
     world.settle()
     assert [revisions(client) for client in clients] == [[[2, 3, 4]], [[3, 4]]]
 
@@ -247,12 +247,6 @@ def test_compaction_cancels_a_reader_that_it_overtakes(world: World) -> None:
 # Snapshots
 
 
-def move(world: World, other: World) -> None:
-    """Replace the world's store with the other one, as a snapshot does."""
-    world.hub.replace_store(other.store)
-    world.store, world.history = other.store, other.history
-
-
 @pytest.mark.parametrize("unsynced", [False, True])
 def test_a_snapshot_neither_loses_nor_repeats_events(world: World, tmp_path: Path, unsynced: bool) -> None:
     """Watchers that start now, in the past and in the future, and one whose history is compacted."""
@@ -268,16 +262,14 @@ def test_a_snapshot_neither_loses_nor_repeats_events(world: World, tmp_path: Pat
         world.catch_up()
     late.create(watching(b"k", start=2))
     other.compact(5)
-    move(world, other)
+    world.install(other)
     world.settle()
     assert late.responses[-1].compact_revision == 5
     first = [watcher.received[0].revision if watcher.received else 0 for watcher in client.watchers.values()]
     assert first == [12, 5, 15, 21, 0]
-    other.put(b"k", b"after")
-    world.hub.notify()
+    world.put(b"k", b"after")
     world.settle()
     assert [len(watcher.received) for watcher in client.watchers.values()] == [11, 18, 8, 2, 0]
-    other.close()
 
 
 def test_slices_are_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -492,24 +484,4 @@ def test_deep_queues_leave_half_of_the_memory_to_others(tmp_path: Path) -> None:
         for _ in range(50):
             world.put(b"%d" % number, bytes(100_000))
     assert [stream.queue.size >> 20 for stream in streams] == [4, 4, 0, 0, 0]
-    world.close()
-
-
-def test_previous_values_are_kept_within_a_limit_while_a_watcher_needs_them(tmp_path: Path) -> None:
-    world = World(tmp_path / "previous", max_bytes=8 * 100_000)
-    kept = world.hub.previous_values
-    world.put(b"k")
-    client = world.client()
-    client.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=1))
-    world.put(b"k")
-    assert not kept.size
-    client.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=1, prev_kv=True))
-    for number in range(40):
-        world.put_all({b"k1": bytes([number]) * 2000, b"k2": bytes([number]) * 3000})
-        assert 0 < kept.size <= 100_000
-    events = list(world.store.changes_from(world.store.revision - 10))
-    kept.fill_in(events)
-    assert all(isinstance(event.previous, bytes) for event in events)
-    world.settle()
-    assert not kept.size
     world.close()

@@ -120,18 +120,15 @@ def test_a_future_watcher_receives_no_past_events_after_a_snapshot(world: World,
     client.stream.request_progress()
     other.put(b"k")
     other.put(b"k")
-    world.hub.replace_store(other.store)
-    world.store, world.history = other.store, other.history
+    world.install(other)
     while world.catch_up():
         continue
     assert progress(client) == []
     for _ in range(3):
-        other.put(b"k")
-        world.hub.notify()
+        world.put(b"k")
     world.settle()
     assert flat(client) == [5, 6]
     assert progress(client) == [5]
-    other.close()
 
 
 def test_progress_is_never_zero_and_never_goes_back(world: World) -> None:
@@ -211,7 +208,7 @@ def test_a_deletion_at_the_compacted_revision_is_delivered(world: World) -> None
         assert (event.type, event.prev_kv.value) == (event.DELETE, b"last")
     world.put(b"k")
     world.compact(4)
-    assert world.store.version_before(b"k", 4, 0) is None
+    assert [revision for revision, _, _ in world.store.view().changes()] == [4]
 
 
 def test_no_event_is_repeated_during_a_flush(world: World) -> None:
@@ -259,7 +256,6 @@ def test_the_revision_does_not_go_back_after_a_crash_during_compaction(world: Wo
     assert progress(client) == [5]
     assert again.store.revision == 5
     again.close()
-    world.backend = World(Path(world.path)).backend
 
 
 def test_a_transaction_with_a_compacted_read_changes_nothing(world: World) -> None:

@@ -2,17 +2,20 @@
 
 import itertools
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftkv.mvcc import Flush, LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.mvcc.interval import contains, interval
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.headers import HeaderEncoder
+from raftkv.steps import Steps, finish
+from raftkv.storage import Flush
 from raftkv.watch import Hub
+from tests.support.store_steps import open_backend
 
 TERM = 7
 
@@ -187,7 +190,7 @@ class World:
         self.path = str(path)
         self.history = History()
         self.clients: list[Client] = []
-        self.backend = LmdbBackend(self.path, map_bytes=1 << 30)
+        self.backend = open_backend(path)
         self.store = Store(self.backend)
         headers = HeaderEncoder(1, 2)
         self.catching_up = False
@@ -204,6 +207,8 @@ class World:
             clock=self._clock,
         )
         self._flush: Flush | None = None
+        self.run: Callable[[Steps[None]], None] = finish
+        """Runs the steps of the hub. A test may replace it to act between them."""
 
     def _clock(self) -> float:
         self._seconds += self.seconds_per_reading
@@ -216,17 +221,27 @@ class World:
         self.clients.append(Client(self, prompt=prompt))
         return self.clients[-1]
 
+    def notify(self) -> None:
+        self.run(self.hub.notify())
+
+    def install(self, other: "World") -> None:
+        """Take over the store and the history of another world, as a snapshot does."""
+        self.close()
+        self.store.replace(other.store)
+        self.backend, self.history = other.backend, other.history
+        self.hub.store_replaced()
+
     def put(self, key: bytes, value: bytes = b"") -> None:
         """Put one key."""
         self.store.put(pb.PutRequest(key=key, value=value))
         self.history.put(self.store.revision, key, value)
-        self.hub.notify()
+        self.notify()
 
     def delete(self, key: bytes, range_end: bytes = b"") -> None:
         before = self.store.revision
         self.store.delete_range(pb.DeleteRangeRequest(key=key, range_end=range_end))
         assert (self.history.delete(before + 1, key, range_end) > 0) == (self.store.revision > before)
-        self.hub.notify()
+        self.notify()
 
     def put_all(self, values: dict[bytes, bytes]) -> None:
         """Put several keys at one revision."""
@@ -234,7 +249,7 @@ class World:
         self.store.txn(pb.TxnRequest(success=ops))
         for key, value in values.items():
             self.history.put(self.store.revision, key, value)
-        self.hub.notify()
+        self.notify()
 
     def compact(self, revision: int, steps: int | None = None) -> None:
         """Compact, and run this number of compaction steps; by default all."""
@@ -246,8 +261,7 @@ class World:
     def begin_flush(self) -> None:
         if self._flush is None:
             self._flush = self.store.begin_flush()
-            if self._flush is not None:
-                self._flush.write()
+            self._flush.write()
 
     def end_flush(self) -> None:
         if self._flush is not None:
@@ -261,7 +275,8 @@ class World:
     def catch_up(self) -> bool:
         """Send one slice of history, if the hub asked for it, and return whether there is more."""
         if self.catching_up:
-            self.catching_up = self.hub.sync()
+            self.run(self.hub.sync())
+            self.catching_up = self.hub.can_sync
         return self.catching_up
 
     def settle(self) -> None:
