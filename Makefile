@@ -53,8 +53,7 @@ help:
 	@echo "make lock               update the lock files from pyproject.toml"
 	@echo "make clean              delete the virtual environment and all build results"
 
-# Use $(PYTHON) if set, otherwise the newest version that runs: a pyenv shim may exist without working.
-# Python 3.15 comes last, because lmdb has no wheel for it and needs a C compiler there.
+# Use $(PYTHON) if set, otherwise the first of these that runs: a pyenv shim may exist without working.
 $(VENV)/bin/python:
 	@for python in $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3.15 python3); do \
 		$$python -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && break; python=; \

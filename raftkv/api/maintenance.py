@@ -63,7 +63,7 @@ class MaintenanceService:
         return encode(replica, response)
 
     async def defragment(self, request: bytes, context: Context) -> bytes:
-        """Release unused space of the store to the file system. As in etcd, the response has no header."""
+        """Release the space of all compacted history to the file system. As in etcd, the response has no header."""
         try:
             await self._replica.maintenance.defragment()
         except OSError as error:

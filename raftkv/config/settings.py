@@ -104,7 +104,7 @@ class Config:
     )
     quota_backend_bytes: int = _setting(
         0,
-        "Size of the store at which writes are refused (alarm NOSPACE); 0: 2 GiB, below 0: no limit.",
+        "Size of the data in use at which writes are refused (alarm NOSPACE); 0: 2 GiB, below 0: no limit.",
         kinds.integer(-(2**63), 2**63 - 1, "BYTES"),
         group="Limits",
     )
@@ -126,7 +126,7 @@ class Config:
         2**32 - 1, "Maximum number of concurrent calls on one client connection.", kinds.integer(1, 2**32 - 1)
     )
     max_connections: int = _setting(
-        0, "Maximum number of client connections; 0: 128 less than the limit on open files.", kinds.COUNT
+        0, "Maximum number of client connections; 0: as many as the limit on open files allows.", kinds.COUNT
     )
     max_inflight_bytes: int = _setting(
         1 << 30, "Maximum bytes of client requests in progress and of responses not yet read.", kinds.BYTES

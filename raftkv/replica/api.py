@@ -85,4 +85,4 @@ class ReplicaApi:
     member_changes: MemberChanges
     """Adds, removes, updates and promotes members."""
     maintenance: Maintenance
-    """Hashes, copies and defragments the store."""
+    """Hashes, backs up and defragments the store."""

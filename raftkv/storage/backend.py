@@ -304,7 +304,7 @@ class Backend(Tables):
         return Rewrite(self.files, next(self._serials), segments)
 
     def _drop_dead_segments(self) -> None:
-        """Remove segments without live records. Unlike a rewrite, this needs no free space."""
+        """Remove segments without live records. Unlike a rewrite, this needs no space for a copy."""
         busy = [] if self._rewrite is None else [segment for segment, _ in self._rewrite.sources]
         for segment in self._stored():
             if not segment.live_bytes and segment not in busy:

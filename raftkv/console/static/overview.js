@@ -7,7 +7,7 @@ import { duration, number, plural, size, sum } from "./format.js";
 const SAMPLES = 60;
 const METHODS = ["Range", "Put", "Txn", "DeleteRange"];
 const REMEDIES = {
-  NOSPACE: "The cluster refuses writes. Delete keys and compact. If the alarm stays, defragment and run raftctl alarm disarm.",
+  NOSPACE: "The cluster refuses writes. Delete keys and compact. With etcd, also defragment and run raftctl alarm disarm.",
   CORRUPT: "The data of a member differs from that of the others. Replace this member.",
 };
 
