@@ -53,6 +53,8 @@ class WorkerThread:
             except RuntimeError:
                 # The event loop is closed.
                 return
+            # Otherwise an idle thread would keep the files of its last job open, and their space in use.
+            del item, work, done, error
 
 
 def in_thread(run: Blocking, work: Callable[[], T]) -> "asyncio.Future[T]":

@@ -14,6 +14,7 @@ from raftkv.replica.background import BackgroundJobs, Blocking
 from raftkv.replica.disk_monitor import DiskMonitor
 from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.state import ReplicatedState
+from raftkv.storage import Backend, Flush
 
 logger = logging.getLogger(__name__)
 
@@ -79,8 +80,12 @@ class Flusher:
 
     def _write(self) -> None:
         self._began_at = self._loop.time()
-        applied, backend, flush = self._state.snapshot()
-        full: list[OSError] = []
+        self._writing = True
+        self._attempt(*self._state.snapshot())
+
+    def _attempt(self, applied: int, backend: Backend, flush: Flush) -> None:
+        # These functions must not form a reference cycle, which would keep the flush's values and files.
+        full: list[str] = []
 
         def write() -> None:
             try:
@@ -88,7 +93,7 @@ class Flusher:
             except OSError as error:
                 if error.errno != errno.ENOSPC:
                     raise
-                full.append(error)
+                full.append(str(error))
 
         def written() -> None:
             self._disk.store.end()
@@ -97,7 +102,7 @@ class Flusher:
             if full and current:
                 logger.error("cannot write the store, retrying in %g s: %s", FULL_SECONDS, full.pop())
                 self._wake(errors.NoSpace)
-                self._loop.call_later(FULL_SECONDS, again)
+                self._loop.call_later(FULL_SECONDS, self._retry, applied, backend, flush)
                 return
             self.busy = False
             self._wake()
@@ -105,19 +110,15 @@ class Flusher:
                 backend.end_flush(flush)
                 self._on_flushed(applied)
 
-        def again() -> None:
-            if backend is not self._state.store.backend:
-                self.busy = False
-                self._wake()
-            elif not self._lifecycle.stopped:
-                attempt()
+        self._disk.flush_began(flush.size_bytes)
+        self._jobs.run(self._thread, write, written)
 
-        def attempt() -> None:
-            self._disk.flush_began(flush.size_bytes)
-            self._jobs.run(self._thread, write, written)
-
-        self._writing = True
-        attempt()
+    def _retry(self, applied: int, backend: Backend, flush: Flush) -> None:
+        if backend is not self._state.store.backend:
+            self.busy = False
+            self._wake()
+        elif not self._lifecycle.stopped:
+            self._attempt(applied, backend, flush)
 
     def _wake(self, error: type[errors.EtcdError] | None = None) -> None:
         """End every wait for a flush."""
