@@ -329,6 +329,8 @@ class Backend(Tables):
         self._rewrite = None
         if rewrite.done:
             self._replace(rewrite.sources, rewrite.written)
+        # The caller may keep the rewrite while it waits for the space of these files.
+        rewrite.sources = []
 
     def _replace(self, sources: Sequence[Source], written: Segment | None) -> None:
         self.history.replace(sources, written)
