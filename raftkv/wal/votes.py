@@ -6,6 +6,7 @@ one. Both are durable before the log records the change, and before it is sent. 
 """
 
 import errno
+import os
 import struct
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -145,15 +146,23 @@ class VoteFiles:
         ]
 
     def repair(self) -> None:
-        """Open both copies, and write the current vote to them. The caller must sync the directory."""
-        # An intact copy is written as well, because it may exist only in the page cache. So may the newer of two, which
-        # is why it goes before the older. If only one is intact, it is durable, and is touched last.
-        for copy in sorted(self._found, key=lambda copy: (copy.vote is not None, copy.vote != self.current)):
-            data = encode(self.current)
-            file = self._disk.create(copy.path, len(data)) if copy.vote is None else self._disk.open(copy.path)
-            self._files[copy.path] = file
+        """Open both copies, and make the current vote durable in them."""
+        for copy in self._found:
+            if copy.vote is not None:
+                # A killed process may have left a write in the page cache, which must not overlap with ours.
+                self._files[copy.path] = self._disk.open(copy.path)
+                self._files[copy.path].sync()
+        # An intact copy is written as well, because after a failed fsync it exists only in the page cache. The copy to
+        # which that may apply goes first: one that is not intact, otherwise the newer one, otherwise the second.
+        first, second = self._found
+        data = encode(self.current)
+        for copy in sorted((second, first), key=lambda copy: (copy.vote is not None, copy.vote != self.current)):
+            if copy.vote is None:
+                self._files[copy.path] = self._disk.create(copy.path, len(data))
+            file = self._files[copy.path]
             file.write(0, data)
             file.sync()
+            self._disk.sync_directory(os.path.dirname(copy.path))
 
     def save(self, term: int, voted_for: int) -> None:
         """Make a term and vote durable in both copies, unless they are the current ones."""
@@ -186,5 +195,4 @@ def create(disk: Disk, directory: str, identity: bytes) -> VoteFiles:
             raise LostVote(f"{copy.path} has term {copy.vote.term}, but the log beside it is missing")
     files = VoteFiles(disk, [Copy(copy.path, None) for copy in copies], Vote(0, 0, 0, identity))
     files.repair()
-    disk.sync_directory(directory)
     return files

@@ -12,8 +12,7 @@ from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.wal import LostVote, RefusedLog, UnsupportedLog, Wal, WalError, votes
 from raftkv.wal import format as fmt
 
-IDENTITY = b"identity" * 100
-"""Longer than a sector, so that a power failure can tear a copy."""
+IDENTITY = b"identity"
 COPIES = ("wal/vote.0", "wal/vote.1")
 SEGMENT = "wal/0000000000000000.wal"
 SEGMENT_BYTES = 4096
@@ -27,9 +26,19 @@ DAMAGES: dict[str, Damage] = {
 }
 
 
+class GarblingDisk(FaultyDisk):
+    """A disk without atomic sectors: a power failure destroys each copy that is being written."""
+
+    def crash(self) -> None:
+        for path in COPIES:
+            if path in self._cached and self._cached[path].dirty:
+                self.restore(path, b"garbled")
+        super().crash()
+
+
 def voted(seed: int = 0) -> tuple[FaultyDisk, Wal]:
     """Return a log that entered term 2, and then voted for member 7."""
-    disk = FaultyDisk(seed)
+    disk = (GarblingDisk if seed % 3 else FaultyDisk)(seed)
     wal = Wal.create(disk, "wal", IDENTITY, SEGMENT_BYTES)
     wal.write([wal.encode((2, 0, 0), [Entry(1, 1, EntryKind.NORMAL, b"data")])])
     wal.write([wal.encode((2, 7, 1), ())])
@@ -163,7 +172,7 @@ def test_an_append_takes_one_write_and_one_sync() -> None:
     wal.write([wal.encode((2, 7, 2), [Entry(2, 2, EntryKind.NORMAL, b"data")])])
 
 
-@pytest.mark.parametrize("operations", range(16))
+@pytest.mark.parametrize("operations", range(17))
 def test_an_interrupted_first_start_can_be_repeated(operations: int) -> None:
     for seed in range(10):
         disk = FaultyDisk(seed)
@@ -180,7 +189,7 @@ def test_an_interrupted_first_start_can_be_repeated(operations: int) -> None:
 @pytest.mark.parametrize("in_vote", range(7))
 def test_a_vote_survives_a_crash_in_its_write_and_another_in_the_repair(first: str, in_vote: int) -> None:
     """Once a start has used a vote, either copy alone must keep it."""
-    for seed in range(100):
+    for seed in range(96):
         disk, wal = voted(seed)
         possible = {(2, 7), (3, 9)}
         if first == "failed sync":
@@ -191,12 +200,12 @@ def test_a_vote_survives_a_crash_in_its_write_and_another_in_the_repair(first: s
             wal.write([wal.encode((3, 9, 1), ())])
             possible = {(3, 9)}
         (disk.crash if first == "power failure" else disk.kill)()
-        disk.cut_power(after=4 + seed % 10)
+        disk.cut_power(after=4 + seed % 16)
         with contextlib.suppress(PowerCut):
             found, _ = restart(disk)
             assert found in possible
             possible = {found}
         disk.crash()
         if len(possible) == 1 and all(copy.vote for copy in votes.read_copies(disk, "wal")):
-            disk.remove(COPIES[seed // 10 % 2])
+            disk.remove(COPIES[seed // 16 % 2])
         assert restart(disk)[0] in possible
