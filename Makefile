@@ -55,7 +55,7 @@ help:
 
 # Use $(PYTHON) if set, otherwise the first of these that runs: a pyenv shim may exist without working.
 $(VENV)/bin/python:
-	@for python in $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3.15 python3); do \
+	@for python in $(or $(PYTHON),python3.15 python3.14 python3.13 python3.12 python3.11 python3); do \
 		$$python -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && break; python=; \
 	done; \
 	test -n "$$python" || { echo "raftkv needs Python 3.11 or later with venv, and $(or $(PYTHON:%=% is not),none was found). Install it," \

@@ -32,8 +32,7 @@ TESTS_OF_LIBRARIES = (
     "unit/http/test_tls.py",
     "unit/http/test_websocket.py",
     "unit/kubernetes",
-    "unit/mvcc/test_lmdb_backend.py",
-    "unit/mvcc/test_lmdb_file.py",
+    "unit/storage",
     "unit/test_proto.py",
 )
 """Tests of the code that calls the libraries which a plain cluster leaves unused, or uses only in part."""

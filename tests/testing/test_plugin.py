@@ -47,7 +47,7 @@ def test_a_project_that_uses_no_fixture_imports_only_the_plugin(tmp_path: Path) 
 import pytest, sys
 
 def test_modules():
-    loaded = {name for name in sys.modules if name.startswith(("raftkv", "grpc", "lmdb"))}
+    loaded = {name for name in sys.modules if name.startswith(("raftkv", "grpc"))}
     assert loaded == {"raftkv", "raftkv.pytest_plugin"}
 
 def test_no_rewriting():
