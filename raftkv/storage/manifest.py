@@ -9,6 +9,7 @@ import struct
 from collections.abc import Mapping
 
 import google_crc32c
+from google.protobuf.message import DecodeError
 
 from raftkv.disk import Disk
 from raftkv.pb import storage_pb2
@@ -35,7 +36,7 @@ def decode_manifest(path: str, data: bytes) -> storage_pb2.Manifest:
     """Decode the contents of the file at `path`.
 
     Raises:
-        StoreDamaged: they fail their checksum.
+        StoreDamaged: they fail their checksum, or are not a manifest.
         UnsupportedFormat: they are intact, but have another version.
     """
     start = _HEAD.size + _CHECKSUM.size
@@ -47,7 +48,13 @@ def decode_manifest(path: str, data: bytes) -> storage_pb2.Manifest:
             f"{path} has format version {version}, but this version of raftkv reads only {FORMAT_VERSION}. Use the "
             "version that wrote it, or move the data with its `raftctl snapshot save` and `raftctl snapshot restore`"
         )
-    return storage_pb2.Manifest.FromString(body)
+    try:
+        manifest = storage_pb2.Manifest.FromString(body)
+    except DecodeError as error:
+        raise StoreDamaged(path, "is malformed") from error
+    if any(len(table.keys) != len(table.values) for table in manifest.tables):
+        raise StoreDamaged(path, "is malformed")
+    return manifest
 
 
 def _checksum(head: bytes, body: bytes) -> bytes:

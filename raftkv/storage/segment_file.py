@@ -11,6 +11,7 @@ from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, compress
 
+from google.protobuf.message import DecodeError
 from google_crc32c import value as crc32c
 
 from raftkv.pb import storage_pb2
@@ -76,14 +77,24 @@ def load_segment(files: Files, entry: storage_pb2.SegmentEntry) -> Segment:
 
     Raises:
         OSError: the file cannot be opened.
-        StoreDamaged: the file is missing or truncated, or its index fails its checksum.
+        StoreDamaged: the file is missing or truncated, or its index is damaged or does not match the entry.
     """
     file = files.open_segment(entry.serial)
     file.values_bytes, file.index_bytes = entry.values_bytes, entry.index_bytes
     file.index_checksum = entry.index_checksum
-    index = storage_pb2.SegmentIndex.FromString(read_index(file))
-    columns = list(map(_decode_column, index.columns))
+    if file.file.size() < (end := file.values_bytes + file.index_bytes):
+        raise file.damaged(f"is truncated: it ends before byte {end}")
+    try:
+        index = storage_pb2.SegmentIndex.FromString(read_index(file))
+        columns = list(map(_decode_column, index.columns))
+    except (DecodeError, TypeError, ValueError) as error:
+        raise file.damaged("has a malformed index") from error
+    rows = len(index.keys)
+    if not rows or list(map(len, columns)) != [rows] * len(COLUMNS):
+        raise file.damaged("has a malformed index")
     segment = Segment(index.keys[:], columns, file, first=columns[0][0])
+    if segment.offset[-1] != file.values_bytes or int.from_bytes(entry.dead, "big") >> rows:
+        raise file.damaged("does not match its entry in the manifest")
     segment.set_dead(unpack_flags(entry.dead, len(segment.keys)))
     return segment
 

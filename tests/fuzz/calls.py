@@ -27,6 +27,7 @@ from raftkv.raft import (
 )
 from raftkv.status import StatusError
 from raftkv.steps import finish
+from raftkv.steps import finish
 from tests.fuzz.bytestream import Choices
 from tests.fuzz.files import file_of
 from tests.fuzz.target import Target
@@ -83,7 +84,8 @@ def requests(data: bytes) -> None:
         proposal.caller.user, proposal.caller.revision = user, world.auth.revision
         batch = log_pb2.Batch(proposals=[proposal]).SerializeToString()
         index = world.state.index
-        assert world.state.apply([Entry(1, index + 1, EntryKind.NORMAL, batch)]) == 1
+        finish(world.state.apply(Entry(1, index + 1, EntryKind.NORMAL, batch)))
+        assert world.state.index == index + 1
     with contextlib.suppress(StatusError):
         world.authorizer.check_range(world.caller(user), request if field == "range" else pb.RangeRequest(key=b"own"))
     with contextlib.suppress(StatusError):

@@ -1,0 +1,101 @@
+"""Fuzz targets for the store: its manifest, and an archive from another member."""
+
+import contextlib
+import errno
+import struct
+
+from google_crc32c import value as crc32c
+
+from raftkv.mvcc import Store
+from raftkv.pb import rpc_pb2
+from raftkv.simulation.disk import FaultyDisk, FaultyFile
+from raftkv.storage import MANIFEST, Archive, Backend, StoreDamaged, Unpacker, UnsupportedFormat
+from tests.fuzz.bytestream import Choices
+from tests.fuzz.files import disk_of
+from tests.fuzz.target import Target
+from tests.support.store_steps import compact, open_backend
+
+DIRECTORY = "store"
+PATH = f"{DIRECTORY}/{MANIFEST}"
+
+
+class SmallDisk(FaultyDisk):
+    """A disk without room for the huge files that a damaged archive announces."""
+
+    def create(self, path: str, size: int) -> FaultyFile:
+        if size > 1 << 20:
+            raise OSError(errno.ENOSPC, "No space left on device", path)
+        return super().create(path, size)
+
+
+def example() -> tuple[dict[str, bytes], bytes, list[object]]:
+    """Return the files, the archive and the records of a store with several segments, deletions and dead records."""
+    disk = FaultyDisk()
+    store = Store(open_backend(DIRECTORY, disk))
+    for number in range(3):
+        for key in (b"a", b"b", b"key%d" % number):
+            store.put(rpc_pb2.PutRequest(key=key, value=b"value" * number))
+        store.delete_range(rpc_pb2.DeleteRangeRequest(key=b"b"))
+        store.flush()
+    compact(store, 7)
+    store.flush()
+    files = {f"{DIRECTORY}/{name}": disk.read(f"{DIRECTORY}/{name}") for name in disk.list(DIRECTORY)}
+    return files, Archive(store.backend).read(1 << 20), [*store.backend.view().records()]
+
+
+FILES, ARCHIVE, RECORDS = example()
+
+
+def sealed(data: bytes) -> bytes:
+    """Return a manifest with a valid checksum, because a wrong checksum would hide all other damage."""
+    return data[:12] + struct.pack("<I", crc32c(data[:12] + data[16:])) + data[16:]
+
+
+def read_all(backend: Backend, *, corrected: bool) -> None:
+    """Read and send a store. Unless its checksum was corrected, it has the original records or reports damage."""
+    with contextlib.suppress(StoreDamaged):
+        records = list(backend.view().records())
+        assert corrected or records == RECORDS
+        sent = Archive(backend)
+        assert len(sent.read(1 << 20)) == sent.size_bytes
+
+
+def manifest(data: bytes) -> None:
+    """A manifest is rejected with a documented error, or its store can be read."""
+    choices = Choices(data)
+    corrected = bool(choices.byte() & 1)
+    content = sealed(choices.rest()) if corrected else choices.rest()
+    try:
+        backend = Backend(DIRECTORY, disk_of(FILES | {PATH: content}))
+    except (StoreDamaged, UnsupportedFormat):
+        return
+    assert corrected or content == FILES[PATH]
+    read_all(backend, corrected=corrected)
+
+
+def archive(data: bytes) -> None:
+    """An archive, in pieces of any size, becomes a store or is rejected with a documented error and leaves no files."""
+    choices = Choices(data)
+    corrected, step = bool(choices.byte() & 1), 1 + choices.byte()
+    content = choices.rest()
+    if corrected:
+        end = 8 + int.from_bytes(content[:8], "little")
+        content = content[:8] + sealed(content[8:end]) + content[end:]
+    disk = SmallDisk()
+    unpacker = Unpacker(disk, DIRECTORY, 2)
+    try:
+        for start in range(0, len(content), step):
+            unpacker.write(content[start : start + step])
+        backend = unpacker.finish()
+    except (OSError, ValueError, StoreDamaged, UnsupportedFormat):
+        assert content != ARCHIVE
+        unpacker.discard()
+        assert disk.list(DIRECTORY) == []
+        return
+    read_all(backend, corrected=corrected)
+
+
+TARGETS = (
+    Target("manifest", manifest, (b"\0" + FILES[PATH], b"\1" + FILES[PATH]), 1024),
+    Target("archive", archive, (b"\0\x07" + ARCHIVE, b"\1\xff" + ARCHIVE), 4096),
+)
