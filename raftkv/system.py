@@ -13,7 +13,7 @@ import struct
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -32,6 +32,10 @@ else:
     _HANG_UP = signal.SIGHUP
     READ_ONLY = os.O_RDONLY
     """Flags of `os.open` for reading bytes. Windows would otherwise translate line ends."""
+
+
+RUNS_MEMBERS = sys.platform != "win32"
+"""Whether this system can write a log and a store."""
 
 
 class UnsupportedSystem(OSError):
@@ -211,23 +215,11 @@ def lock_holder(fd: int) -> int | None:
     return None
 
 
-@contextlib.contextmanager
-def acting_as_owner(path: str) -> Iterator[None]:
-    """Let root act as the owner of a file, so that the owner can use the files that are created meanwhile."""
-    if sys.platform == "win32":
-        raise UnsupportedSystem
-    else:
-        owner, group = os.stat(path), os.getegid()
-        if os.geteuid() or not owner.st_uid:
-            yield
-            return
-        os.setegid(owner.st_gid)
-        os.seteuid(owner.st_uid)
-        try:
-            yield
-        finally:
-            os.seteuid(0)
-            os.setegid(group)
+def copy_owner(source: str, target: str) -> None:
+    """Give a file the owner and the group of another one, if this process runs as root."""
+    if sys.platform != "win32" and os.geteuid() == 0:
+        original = os.stat(source)
+        os.chown(target, original.st_uid, original.st_gid, follow_symlinks=False)
 
 
 # Resources of this process

@@ -49,8 +49,8 @@ def move_leader(member: str) -> None:
 def defrag(*_: str, cluster: bool, data_dir: str | None) -> None:
     """Defragment the storage of the members.
 
-    This releases the space of deleted and compacted data to the file system. Members are defragmented one after the
-    other, and keep serving requests.
+    This releases all space of compacted data to the file system. Unlike etcd, raftkv releases most of it without this
+    command. Members are defragmented one after the other, and keep serving requests.
 
     \b
     Examples:

@@ -150,6 +150,9 @@ def restore(
     members with the same flags. Keys, history, revisions and leases are restored. If clients of the old cluster
     cached its revisions, use --bump-revision and --mark-compacted.
 
+    Without a snapshot, FILE can be the directory member/store of a stopped member of raftkv. If that member crashed,
+    its latest writes are only in its WAL, and are not restored.
+
     \b
     Examples:
       raftctl snapshot restore backup.db --data-dir restored
@@ -188,6 +191,7 @@ def hashkv(path: str, *, rev: int) -> None:
 
     PATH is a snapshot, the file member/snap/db of a stopped etcd, or the data directory of a stopped member of raftkv.
     The hash is that of `raftctl endpoint hashkv`. It is followed by its revision and the compacted revision.
+    A file is converted in $TMPDIR first, which needs about as much free space as the file's size.
 
     \b
     Example:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import tempfile
 from collections.abc import Iterator
 
 from raftkv import system
@@ -9,12 +10,24 @@ from raftkv.backup.conversion import convert
 from raftkv.backup.etcd_file import EtcdFile
 from raftkv.backup.snapshot_file import OfflineError, has_digest
 from raftkv.config import StartError
-from raftkv.disk import OsDisk
+from raftkv.disk import File, OsDisk
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import check_store_exists
 from raftkv.mvcc import EtcdHash, Store, hash_as_etcd
 from raftkv.status import StatusError
 from raftkv.storage import MANIFEST, RECEIVED, Backend, StoreDamaged, UnsupportedFormat
+
+
+class _OwnersDisk(OsDisk):
+    """Gives new files the owner of the manifest. After a run as root, the member could not open them otherwise."""
+
+    def create(self, path: str, size: int) -> File:
+        with contextlib.ExitStack() as failing:
+            file = super().create(path, size)
+            failing.callback(file.close)
+            system.copy_owner(os.path.join(os.path.dirname(path), MANIFEST), path)
+            failing.pop_all()
+        return file
 
 
 def defragment(path: str) -> tuple[int, int]:
@@ -27,19 +40,17 @@ def defragment(path: str) -> tuple[int, int]:
     """
     with _stopped_member(path) as (data_dir, backend):
         before = backend.size_bytes
-        manifest = os.path.join(data_dir.store, MANIFEST)
         if RECEIVED in os.listdir(data_dir.store):
             raise OfflineError(f"the member in {path} was installing a snapshot: start it once, and stop it again")
         store = _compacted(backend)
-        with system.acting_as_owner(manifest):
-            backend.tidy()
+        backend.tidy()
+        store.flush()
+        first = 0
+        while (rewrite := backend.begin_defragment(first)) is not None:
+            rewrite.write()
+            backend.end_rewrite(rewrite)
             store.flush()
-            first = 0
-            while (rewrite := backend.begin_defragment(first)) is not None:
-                rewrite.write()
-                backend.end_rewrite(rewrite)
-                store.flush()
-                first = rewrite.end
+            first = rewrite.end
         return before, backend.size_bytes
 
 
@@ -54,18 +65,38 @@ def _compacted(backend: Backend) -> Store:
 def hash_offline(path: str, revision: int = 0) -> EtcdHash:
     """Return what HashKV would for a file in etcd's format, or for the data directory of a stopped member.
 
-    `revision` is the last one to hash; 0: the newest.
+    `revision` is the last one to hash; 0: the newest. A file is first converted to a store in a temporary directory.
 
     Raises:
-        OfflineError: the data cannot be read, or the revision is compacted or in the future.
+        OfflineError: the data cannot be read, the temporary directory is full, or the revision is compacted or in the
+            future.
     """
     if os.path.isdir(path):
         with _stopped_member(path) as (_, backend):
             return _hash(backend, revision)
-    memory = Backend()
-    with EtcdFile(path, skip_hash_check=not has_digest(path)) as file:
-        convert(file, memory)
-    return _hash(memory, revision)
+    with EtcdFile(path, skip_hash_check=not has_digest(path)) as file, _temporary_store() as backend:
+        convert(file, backend)
+        return _hash(backend, revision)
+
+
+@contextlib.contextmanager
+def _temporary_store() -> Iterator[Backend]:
+    """Yield an empty store, on disk if this system can write one. Errors of the disk are raised as OfflineError."""
+    if not system.RUNS_MEMBERS:
+        yield Backend()
+        return
+    system.raise_file_limit()
+    problem = "cannot use a temporary copy of the snapshot: {}: set TMPDIR to a directory with room for it"
+    try:
+        with (
+            tempfile.TemporaryDirectory(prefix="raftkv-hash-") as directory,
+            contextlib.closing(Backend(directory)) as backend,
+        ):
+            yield backend
+    except OSError as error:
+        raise OfflineError(problem.format((error.strerror or str(error)).lower())) from error
+    except StoreDamaged as error:
+        raise OfflineError(problem.format(error.problem)) from error
 
 
 def _hash(backend: Backend, revision: int) -> EtcdHash:
@@ -80,6 +111,7 @@ def _hash(backend: Backend, revision: int) -> EtcdHash:
 @contextlib.contextmanager
 def _stopped_member(path: str) -> Iterator[tuple[DataDir, Backend]]:
     """Lock a data directory and open its store. Errors, also those of the block, are raised as OfflineError."""
+    system.raise_file_limit()
     data_dir = DataDir(path)
     try:
         if os.path.isdir(os.path.join(data_dir.path, "snap")):
@@ -90,7 +122,7 @@ def _stopped_member(path: str) -> Iterator[tuple[DataDir, Backend]]:
         data_dir.lock()
         with contextlib.closing(data_dir):
             check_store_exists(OsDisk(), data_dir)
-            with contextlib.closing(Backend(data_dir.store)) as backend:
+            with contextlib.closing(Backend(data_dir.store, _OwnersDisk("store"))) as backend:
                 yield data_dir, backend
     except (StartError, UnsupportedFormat) as error:
         raise OfflineError(str(error)) from error

@@ -16,6 +16,7 @@ import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from raftkv import system
 from raftkv.backup.conversion import ALL_KEYS, convert
 from raftkv.backup.etcd_file import EtcdFile
 from raftkv.backup.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress
@@ -72,12 +73,14 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
     Raises:
         OfflineError: the snapshot cannot be restored. Nothing is changed.
     """
+    system.raise_file_limit()
     with contextlib.ExitStack() as stack:
         try:
             config = asyncio.run(with_listed_urls(parse(plan.flags, {})))
             identity, members = first_members(config)
             source = None
             if not _is_store(plan.path):
+                _check_is_snapshot(plan.path)
                 source = EtcdFile(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking)
                 stack.callback(source.close)
             data_dir = DataDir(config.data_dir)
@@ -109,6 +112,20 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
 def _is_store(path: str) -> bool:
     """Return whether a path is the store of a member, our counterpart of etcd's `member/snap/db`."""
     return os.path.isfile(os.path.join(path, MANIFEST))
+
+
+def _check_is_snapshot(path: str) -> None:
+    """Raise OfflineError for the paths that are easily mistaken for a snapshot or a store."""
+    if os.path.basename(path) == "data.mdb" or os.path.isfile(os.path.join(path, "data.mdb")):
+        raise OfflineError(
+            f"{path} has the format of an earlier version of raftkv: start that version, run `raftctl snapshot save "
+            "FILE`, and restore that file"
+        )
+    if os.path.isdir(path):
+        raise OfflineError(
+            f"{path} is a directory without a {MANIFEST}: give a snapshot file, or the directory member/store of a "
+            "stopped member"
+        )
 
 
 def _write(

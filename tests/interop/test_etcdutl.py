@@ -1,9 +1,11 @@
 """raftctl replaces etcdutl: the same commands on the same files give the same output, and the same clusters."""
 
+import contextlib
 import json
 import os
 import shutil
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -11,11 +13,14 @@ import pytest
 from raftkv import ETCD_API_VERSION
 from raftkv.client import Client
 from raftkv.client.rpcs import HASH_KV
+from raftkv.member.offline import hash_offline
+from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
 from tests.support.etcd_programs import required, run, serving
 from tests.support.processes import Cluster, cluster
 from tests.support.raftctl import run as run_program
 from tests.support.restoring import all_keys, restore_flags, restored
+from tests.support.store_steps import open_backend
 from tests.support.zygote import raftctl
 
 BUMP = ("--bump-revision", "1000", "--mark-compacted")
@@ -109,26 +114,64 @@ def test_bumped_revisions_give_the_same_hashes_and_backups_as_in_etcd(backup: Pa
 def test_a_stopped_member_is_defragmented_and_hashed(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as running:
         member = running.members[0]
-        store = member.data / "member/store/data.mdb"
+        store = member.data / "member/store"
         with member.client() as client:
             for number in range(100):
                 revision = client.put(f"key{number % 5}", bytes(50_000))
-            client.call(HASH_KV, rpc_pb2.HashKVRequest())
-            client.admin.compact(revision, physical=True)
-            keys, crc = all_keys(client), client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash
+            keys = all_keys(client)
         refused = raftctl("defrag", "--data-dir", str(member.data))
         assert (refused.status, "is in use by" in refused.stderr) == (1, True)
         member.stop()
+        # A running member would reclaim the space by itself. This one has stopped in the middle of a compaction.
+        with contextlib.closing(open_backend(store)) as backend:
+            stopped = Store(backend)
+            stopped.compact(revision)
+            stopped.flush()
         if os.geteuid() == 0:
-            os.chown(store, 2379, 2379)
-        before = store.stat()
+            # This user cannot enter the parent directories, as with a volume of Docker.
+            for path in (store, *store.iterdir()):
+                os.chown(path, 2379, 2379)
+        size, access = size_and_access(store)
         assert ours("defrag", "--data-dir", member.data, "--timeout", "5s") == b""
-        assert store.stat().st_size < before.st_size / 4
-        assert (store.stat().st_uid, store.stat().st_mode) == (before.st_uid, before.st_mode)
-        assert ours("hashkv", member.data) == f"{crc}, {revision}, {revision}\n".encode()
+        assert size_and_access(store)[0] < size / 4
+        assert size_and_access(store)[1] == access
+        hashed = ours("hashkv", member.data)
         running.start()
         with member.client() as client:
             assert all_keys(client) == keys
+            assert hashed == f"{client.call(HASH_KV, rpc_pb2.HashKVRequest()).hash}, {revision}, {revision}\n".encode()
+
+
+def size_and_access(store: Path) -> tuple[int, set[tuple[int, int, int]]]:
+    """Return the total size of the files in a directory, and their distinct owners, groups and modes."""
+    files = [path.stat() for path in store.iterdir()]
+    return sum(file.st_size for file in files), {(file.st_uid, file.st_gid, file.st_mode) for file in files}
+
+
+def test_a_snapshot_is_hashed_in_a_temporary_directory(
+    backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    assert hash_offline(str(backup))[1:] == (100, 50)
+    full = run_program(
+        [sys.executable, "-m", "raftctl", "hashkv", str(backup)],
+        TMPDIR=str(tmp_path),
+        RAFTKV_FAILPOINTS="store-create=enospc",
+    )
+    assert full.status == 1
+    assert "no space left on device: set TMPDIR" in full.stderr
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_restore_explains_what_it_takes_instead_of_an_old_store_or_a_directory(tmp_path: Path) -> None:
+    old = tmp_path / "store/data.mdb"
+    old.parent.mkdir()
+    old.write_bytes(bytes(8192))
+    earlier = "earlier version of raftkv: start that version, run `raftctl snapshot save FILE`"
+    for path, message in ((old, earlier), (old.parent, earlier), (tmp_path, "the directory member/store")):
+        done = raftctl("snapshot", "restore", str(path), "--data-dir", str(tmp_path / "new"))
+        assert (done.status, message in done.stderr) == (1, True), done.stderr
+    assert not (tmp_path / "new").exists()
 
 
 def test_other_directories_are_not_defragmented(tmp_path: Path) -> None:
