@@ -62,8 +62,8 @@ def error_of(directory: Path, *arguments: str, **variables: str) -> str:
 
 
 def snapshot(directory: Path) -> dict[str, tuple[int, int, int]]:
-    """Return the mode, size and modification time of every file, except LMDB's lock file, which readers modify."""
-    status = {path: path.lstat() for path in sorted(directory.rglob("*")) if path.name != "lock.mdb"}
+    """Return the mode, size and modification time of every file."""
+    status = {path: path.lstat() for path in sorted(directory.rglob("*"))}
     return {str(path): (s.st_mode, s.st_size, 0 if path.is_dir() else s.st_mtime_ns) for path, s in status.items()}
 
 
@@ -372,19 +372,23 @@ def test_a_log_without_a_store_is_rejected(created: Path) -> None:
 
 
 def test_a_log_with_an_empty_store_is_rejected(created: Path) -> None:
-    """LMDB would create a new store from an empty file. The member would not be in its own configuration, and no leader
-    could be elected."""
-    os.truncate(created / "d/member" / "store" / "data.mdb", 0)
+    """With a new store, the member would not be in its own configuration, and no leader could be elected."""
+    for file in (created / "d/member/store").iterdir():
+        file.unlink()
     message = error_of(created, *ANY_PORTS, "--data-dir", "d")
     assert f"restore {created}/d/member/store, or remove the member" in message
 
 
-def test_a_truncated_store_is_rejected(created: Path) -> None:
-    store = created / "d/member" / "store" / "data.mdb"
-    os.truncate(store, store.stat().st_size // 2)
+@pytest.mark.parametrize(
+    ("pattern", "kept", "problem"),
+    [("manifest", 0, "fails its checksum"), ("manifest", 0.5, "fails its checksum"), ("*.seg", 0.5, "is truncated")],
+)
+def test_a_truncated_store_is_rejected(created: Path, pattern: str, kept: float, problem: str) -> None:
+    [file] = (created / "d/member/store").glob(pattern)
+    os.truncate(file, int(file.stat().st_size * kept))
     message = error_of(created, *ANY_PORTS, "--data-dir", "d")
-    assert f"{store} is truncated: it has {store.stat().st_size} of" in message
-    assert f"`raftctl member remove`), delete {created}/d/member and add it as a new one" in message
+    assert f"{file} {problem}" in message
+    assert "`raftctl member remove`" in message
 
 
 @pytest.mark.parametrize("part", ["wal", "store"])
@@ -458,7 +462,6 @@ def test_a_start_on_a_full_or_read_only_disk_fails_without_leaving_files(
 
 
 def test_a_first_start_on_a_completely_full_disk_fails(tmp_path: Path) -> None:
-    """LMDB maps its lock file. A process that writes to a mapped page is killed if the disk has no space for it."""
     (tmp_path / "disk").mkdir()
     command = shlex.join([*COMMAND, *ANY_PORTS, "--data-dir", "disk/new"])
     fill = "head -c 8192 /dev/zero > disk/full"

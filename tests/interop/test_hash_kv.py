@@ -7,12 +7,12 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.client.rpcs import HASH_KV
-from raftkv.mvcc import LmdbBackend, Store, hash_as_etcd
+from raftkv.mvcc import Store, hash_as_etcd
 from raftkv.pb import rpc_pb2 as pb
 from tests.interop.oracle import ask_etcd, ask_store
 from tests.support.etcd_programs import etcd_cluster, required
 from tests.support.processes import CALL_SECONDS
-from tests.support.store_steps import compact, flush
+from tests.support.store_steps import compact, open_backend
 from tests.unit.mvcc.requests import ENDS, Requests
 
 pytestmark = required
@@ -28,7 +28,7 @@ def etcd(tmp_path: Path) -> Iterator[Client]:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_hashes_match_etcd_before_and_after_compactions(seed: int, etcd: Client, tmp_path: Path) -> None:
-    store = Store(LmdbBackend(str(tmp_path / "store"), map_bytes=1 << 30))
+    store = Store(open_backend(tmp_path / "store"))
     requests = Requests(seed, delete_ends=[end for end in ENDS if end != b"\0"])
     compared = set()
     for number in range(ROUNDS):
@@ -47,14 +47,13 @@ def test_hashes_match_etcd_before_and_after_compactions(seed: int, etcd: Client,
         if number and revision <= store.revision:
             etcd.admin.compact(revision, physical=True)
             compact(store, revision)
-        flush(store)
-        view = store.backend.view()
+        store.flush()
+        view = store.view()
         # For compacted revisions, etcd returns hashes that it computed before the compaction.
         for requested in (0, -1, *range(store.compacted_revision + 1, store.revision + 1)):
             expected = etcd.call(HASH_KV, pb.HashKVRequest(revision=requested))
             found = hash_as_etcd(view, requested)
             assert found == (expected.hash, expected.hash_revision, expected.compact_revision), (number, requested)
             compared.add(found)
-        view.close()
     assert len(compared) > 100
     store.backend.close()

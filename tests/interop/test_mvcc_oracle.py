@@ -10,13 +10,14 @@ from google.protobuf.message import Message
 
 from raftkv import errors
 from raftkv.client import Client
-from raftkv.mvcc import LmdbBackend, Store, validate
+from raftkv.mvcc import Store, validate
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import StatusError
 from raftkv.steps import finish
 from tests.interop.oracle import ask_etcd, ask_store, started_etcd_endpoint
 from tests.support.etcd_programs import required
 from tests.support.processes import CALL_SECONDS
+from tests.support.store_steps import open_backend
 from tests.unit.mvcc.requests import ENDS, Requests
 
 pytestmark = required
@@ -38,11 +39,11 @@ def started_etcd(tmp_path: Path, *flags: str) -> Iterator[Client]:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_responses_match_etcd(seed: int, etcd: Client, tmp_path: Path) -> None:
-    backend = LmdbBackend(str(tmp_path / "store"), map_bytes=1 << 30)
+    backend = open_backend(tmp_path / "store")
     store = Store(backend)
     # etcd does not notice if a put overlaps with a deletion that has an open range end.
     requests = Requests(seed, delete_ends=[end for end in ENDS if end != b"\0"])
-    for _ in range(STEPS):
+    for number in range(STEPS):
         requests.revision = store.revision
         request: Message
         if requests.chance(0.4):
@@ -54,6 +55,8 @@ def test_responses_match_etcd(seed: int, etcd: Client, tmp_path: Path) -> None:
         expected = ask_etcd(etcd, request)
         found = ask_store(store, request)
         assert found == expected, request
+        if number % 20 == 0:
+            store.flush()
     backend.close()
 
 

@@ -15,6 +15,7 @@ from raftkv.testing import Program, until
 from tests.platforms.site import emulating, fetch, read_until, run_on, started_on
 from tests.support.processes import Cluster, consecutive_ports
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, raftctl, run
+from tests.support.restoring import all_keys, changes
 
 needs_lsof = pytest.mark.skipif(not shutil.which("lsof"), reason="needs lsof, which is part of macOS")
 
@@ -88,7 +89,9 @@ def test_snapshots_and_defragmented_stores_are_fully_synced(tmp_path: Path) -> N
         old.start()
         flags = ("--endpoints", old.endpoints, *LONG_TIMEOUTS)
         assert raftctl("put", "key", "value", *flags).status == raftctl("defrag", *flags).status == 0
-        assert any(re.search(r"/defragment-\w+/data.mdb$", path) for path in synced(tmp_path))
+        # A segment, the manifest that names it, and their directory before and after the rename.
+        in_store = " ".join(os.path.basename(path) for path in synced(tmp_path) if path.startswith("m0/member/store"))
+        assert re.search(r"\.seg \w+\.tmp store store", in_store)
         on_files("snapshot", "save", str(tmp_path / "saved.db"), *flags)
         file, directory = synced(tmp_path)[-2:]
         assert re.fullmatch(r"saved\.db\.\w+\.part", file)
@@ -103,7 +106,27 @@ def test_snapshots_and_defragmented_stores_are_fully_synced(tmp_path: Path) -> N
         second = new.add_member()
         with second.client() as client:
             assert client.get("key").value == b"value"
-        assert any(re.fullmatch(r"m1/member/[^/]+/data.mdb", path) for path in synced(tmp_path / "new"))
+        assert any(re.fullmatch(r"m1/member/store/.+\.seg", path) for path in synced(tmp_path / "new"))
+
+
+def test_values_are_read_from_the_disk_without_knowing_what_is_cached(tmp_path: Path) -> None:
+    code = "import os, sys; from raftkv.system import read_cached; print(read_cached(os.open(sys.executable, 0), 1, 0))"
+    assert run_on("darwin", "-c", code).stdout == b"None\n"
+    with on_macos(tmp_path, 1) as cluster:
+        cluster.start()
+        with cluster.client() as client:
+            first = client.put("key", "old")
+            client.put("key", "new")
+        # A member flushes when it stops, and reads no values when it starts.
+        cluster.members[0].stop()
+        cluster.start()
+        with cluster.client() as client:
+            assert client.get("key").value == b"new"
+            assert [item.value for item in all_keys(client, first)] == [b"old"]
+            last = client.put("key", "newest")
+            events = changes(client, first, last)
+            assert [event.item.value for event in events] == [b"old", b"new", b"newest"]
+            assert [event.previous and event.previous.value for event in events] == [None, b"old", b"new"]
 
 
 @needs_lsof
@@ -148,33 +171,3 @@ def test_the_simulation_has_the_same_results_as_on_linux() -> None:
     emulated, real = run_on("darwin", *arguments), run([sys.executable, *arguments])
     assert emulated.status == 0, emulated.stderr
     assert json.loads(emulated.stdout)["digest"] == json.loads(real.stdout)["digest"]
-
-
-def test_the_simulation_finds_the_descriptors_of_a_crashed_member(tmp_path: Path) -> None:
-    (tmp_path / "link").symlink_to(tmp_path)
-    code = f"""
-import os
-from raftkv.system import plain_descriptors
-left, mapped = (os.open("{tmp_path}/file", flag | os.O_CREAT) for flag in (os.O_WRONLY, os.O_RDWR))
-assert plain_descriptors("{tmp_path}/link") == [left]
-"""
-    assert run_on("darwin", "-c", code).status == 0
-
-
-def test_the_semaphores_of_a_killed_member_are_removed(tmp_path: Path) -> None:
-    code = f"""
-import ctypes, os, sys
-from raftkv.testing import MemberGroup, Program
-
-names = [f"/MDB{{kind}}{{os.getpid()}}".encode() for kind in "rw"]
-libc = ctypes.CDLL(None)
-for name in names:
-    libc.sem_open(name, os.O_CREAT, 0o600, 1)
-with MemberGroup(1, directory="{tmp_path}", program=Program([sys.executable, "-c", ""]), start=False) as group:
-    (member,) = group.members
-    (member.data / "member/store").mkdir(parents=True)
-    (member.data / "member/store/lock.mdb").write_bytes(bytes(8) + b"".join(name.ljust(32, bytes(1)) for name in names))
-    member.start()
-print([libc.sem_unlink(name) for name in names])
-"""
-    assert run_on("darwin", "-c", code).stdout == b"[-1, -1]\n"
