@@ -3,7 +3,6 @@
 from collections import Counter
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.auth import AuthStore, Caller
@@ -11,6 +10,7 @@ from raftkv.auth.authorizer import Authorizer
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.storage import Backend
 from tests.support.auth_cases import KEYS, Cases, Permission, Request, allowed
 
 USERS = 6
@@ -25,7 +25,7 @@ class World:
         self.cases = Cases(seed)
         rng = self.cases.rng
         self.attached = {lease: rng.sample(KEYS, rng.randrange(4)) for lease in (1, 2, 3)}
-        self.store = AuthStore(Store(MemoryBackend()))
+        self.store = AuthStore(Store(Backend()))
         self.store.load()
         self.authorizer = Authorizer(self.store, lambda lease: self.attached.get(lease, ()), lambda lease: (b"", None))
         roles = {f"r{number}": self.cases.permissions() for number in range(4)}

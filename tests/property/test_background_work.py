@@ -20,7 +20,7 @@ from raftkv.api.watch import WatchService
 from raftkv.disk import OsDisk
 from raftkv.gateway import Gateway
 from raftkv.http import ServerLoad, frames
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, RaftNode
@@ -36,6 +36,7 @@ from raftkv.rpc.framing import Deframer, frame
 from raftkv.steps import Steps
 from raftkv.wal import Wal
 from raftkv.watch.queue import QUEUE_BYTES
+from tests.support.store_steps import open_backend
 from tests.unit.http.memory import POST, Client, run_iterations
 from tests.unit.replica.ports import make_ports
 
@@ -77,7 +78,7 @@ class Member:
         self.iterations = 0
         loop: Any = asyncio.get_running_loop()
         loop.time = lambda: self.iterations * ITERATION_SECONDS
-        self.store = Store(LmdbBackend(str(directory / "store"), map_bytes=1 << 30))
+        self.store = Store(open_backend(str(directory / "store")))
         membership = Membership(self.store)
         membership.bootstrap([pb.Member(ID=number + 1) for number in range(voters)])
         self.replica = Replica(
@@ -222,10 +223,7 @@ def test_watchers_at_any_positions_catch_up_in_bounded_steps(seed: int, tmp_path
     async def scenario() -> None:
         async with running(tmp_path, load, seed) as member:
             await member.iterate(20)
-            flush = member.store.begin_flush()
-            assert flush is not None
-            flush.write()
-            member.store.backend.end_flush(flush)
+            member.store.flush()
             readers = [Reader(member) for _ in range(rng.choice([1, 4]))]
             watchers = rng.choice([1, 3, 8])
             for _ in range(watchers):

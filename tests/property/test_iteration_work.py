@@ -15,7 +15,6 @@ from typing import Any
 
 import pytest
 from google.protobuf.message import Message
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.api.election import ElectionService
@@ -30,6 +29,7 @@ from raftkv.replica.alarms import NOSPACE, raise_alarm
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context
 from raftkv.status import StatusError
+from raftkv.storage import Backend
 from tests.support import virtual
 from tests.unit.replica.idle import leading_replica
 
@@ -147,9 +147,7 @@ def counting_lines() -> Iterator[list[int]]:
 
 def run(directory: Path, seed: int, test: Callable[[World], Awaitable[None]], *, filled: bool = True) -> None:
     async def main() -> None:
-        replica = await leading_replica(
-            directory, Store(MemoryBackend(), slice_keys=100), read_budget=100, apply_budget=25
-        )
+        replica = await leading_replica(directory, Store(Backend(), slice_keys=100), read_budget=100, apply_budget=25)
         world = World(replica, seed)
         if filled:
             world.fill()

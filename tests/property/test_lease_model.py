@@ -5,6 +5,7 @@ import random
 import pytest
 
 from raftkv.pb import log_pb2
+from tests.unit.mvcc.contents import contents
 from tests.unit.replica.lease_world import SLACK, Member, World
 
 SEEDS = range(60)
@@ -142,7 +143,7 @@ class Run:
                 assert world.now >= until, f"lease {lease_id} expired at {world.now}, but was confirmed until {until}"
                 self.forget(lease_id)
         for key, lease_id in self.client.keys.items():
-            assert world.leader.store.newest(key) is not None
+            assert world.leader.store.newest(key)
             assert not lease_id or key in world.keys(lease_id)
         attached = {key for lease in world.leader.leases.leases.values() for key in lease.keys or ()}
         assert attached == {key for key, lease_id in self.client.keys.items() if lease_id}
@@ -160,7 +161,7 @@ class Run:
         for member in world.members:
             world.catch_up(member)
             assert not member.leases
-            assert member.store.select((b"", None)) == world.leader.store.select((b"", None))
+            assert contents(member.store) == contents(world.leader.store)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -4,23 +4,24 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.auth import AuthStore, Caller
 from raftkv.auth.authorizer import Authorizer
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.mvcc.interval import interval
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.storage import Backend
+from tests.support.store_steps import open_backend
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 
 
-def new_store(backend: MemoryBackend | None = None, revoked: list[str | None] | None = None) -> AuthStore:
+def new_store(backend: Backend | None = None, revoked: list[str | None] | None = None) -> AuthStore:
     """Return a loaded store. `revoked` receives the users whose tokens it revokes."""
-    store = AuthStore(Store(backend or MemoryBackend()), ([] if revoked is None else revoked).append)
+    store = AuthStore(Store(backend or Backend()), ([] if revoked is None else revoked).append)
     store.load()
     return store
 
@@ -225,23 +226,21 @@ def test_only_root_passes_the_check_for_root(caller: Caller, error: type[errors.
 
 
 def test_users_and_roles_survive_a_restart(tmp_path: Path) -> None:
-    backend = LmdbBackend(str(tmp_path), map_bytes=1 << 30)
+    backend = open_backend(str(tmp_path))
     store = AuthStore(Store(backend))
     store.load()
     add(store, "root", "root")
     store.role_add("r")
     grant(store, "r", READ, b"\0", b"\0")
-    # This name is longer than LMDB's maximum for keys.
     add(store, "é" * 1000, "r")
     add(store, "gone")
     store.user_delete("gone")
     store.enable()
     caller = Caller("root", store.revision)
     store.user_change_password("root", b"other")
-    flush = backend.begin_flush()
-    assert flush is not None
-    flush.write()
-    backend.end_flush(flush)
+    backend.flush()
+    backend.close()
+    backend = open_backend(tmp_path)
     before = dump(store)
     reopened = AuthStore(Store(backend))
     reopened.load()
@@ -254,7 +253,7 @@ def test_users_and_roles_survive_a_restart(tmp_path: Path) -> None:
 
 
 def test_loading_clears_the_cached_permissions() -> None:
-    backend = MemoryBackend()
+    backend = Backend()
     revoked: list[str | None] = []
     store = new_store(backend, revoked)
     store.role_add("r")
@@ -300,7 +299,7 @@ def test_changes_of_permissions_take_effect_immediately() -> None:
 @pytest.mark.parametrize("outside", [b"a", b"l", b"z"])
 def test_the_keys_of_a_lease_are_read_only_if_no_permitted_range_contains_them_all(outside: bytes) -> None:
     """Otherwise each Put with a large lease would take as long as a scan of its keys."""
-    auth, store = new_store(), Store(MemoryBackend())
+    auth, store = new_store(), Store(Backend())
     for role in ("root", "writer"):
         auth.role_add(role)
         add(auth, role, role)

@@ -7,20 +7,21 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv.auth import AuthStore
 from raftkv.backup import EtcdFile
 from raftkv.backup.bbolt import Database
-from raftkv.backup.conversion import convert, flush
+from raftkv.backup.conversion import convert
 from raftkv.backup.etcd_writer import write_etcd_file
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import LEASES, REVISIONS, LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, log_pb2, rpc_pb2
 from raftkv.replica.alarms import Alarms
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import set_applied_position
 from raftkv.status import StatusError
+from raftkv.storage import LEASES, Backend
+from tests.support.store_steps import open_backend
 from tests.unit.mvcc.requests import Requests
 
 FIRST, SECOND, LEARNER = 0x2129635DEEBC8846, 0xB7B6D52E22074EDB, 0xDDAB8CC04BE387A2
@@ -28,7 +29,7 @@ FIRST, SECOND, LEARNER = 0x2129635DEEBC8846, 0xB7B6D52E22074EDB, 0xDDAB8CC04BE38
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[Store]:
-    backend = LmdbBackend(str(tmp_path / "store"), map_bytes=1 << 30)
+    backend = open_backend(str(tmp_path / "store"))
     yield Store(backend)
     backend.close()
 
@@ -38,8 +39,7 @@ def written(store: Store, tmp_path: Path) -> Callable[[], Path]:
     """Return a function that writes the store to a file."""
 
     def write() -> Path:
-        flush(store.backend)
-        view = store.backend.view()
+        view = store.view()
         with (tmp_path / "db").open("wb") as file:
             write_etcd_file(view, file)
         view.close()
@@ -122,16 +122,18 @@ def test_a_written_store_can_be_read_back_unchanged(seed: int, store: Store, wri
         requests.revision = store.revision
         with contextlib.suppress(StatusError):
             store.txn(requests.txn())
+        if step % 250 == 0:
+            store.flush()
         if step == 300:
             store.compact(store.revision - 20)
             while store.compacting:
                 store.compaction_step()
     store.put(rpc_pb2.PutRequest(key=b"large", value=random.Random(seed).randbytes(100_000)))
-    read = MemoryBackend()
+    read = Backend()
     with EtcdFile(str(written()), skip_hash_check=True) as file:
         assert file.compacted_revision == store.compacted_revision
         convert(file, read)
-    assert list(read.scan(REVISIONS)) == list(store.backend.scan(REVISIONS))
+    assert list(read.view().records()) == list(store.view().records())
     assert [(key, record[:16]) for key, record in read.scan(LEASES)] == [
         (key, record[:16]) for key, record in store.backend.scan(LEASES)
     ]

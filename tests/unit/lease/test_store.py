@@ -3,18 +3,20 @@
 from pathlib import Path
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.lease import MAX_TTL_SECONDS, LeaseStore
-from raftkv.mvcc import Event, LmdbBackend, Store
-from raftkv.mvcc import encoding as enc
+from raftkv.mvcc import Events, Store
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.steps import finish
+from raftkv.storage import Backend
+from tests.support.store_steps import open_backend
+from tests.unit.mvcc.contents import contents
 from tests.unit.replica.lease_world import World
 
 
 def make() -> tuple[Store, LeaseStore]:
-    store = Store(MemoryBackend())
+    store = Store(Backend())
     return store, LeaseStore(store)
 
 
@@ -52,27 +54,37 @@ def test_revoking_deletes_all_keys_at_one_revision() -> None:
     for key in (b"c", b"a", b"b"):
         put(store, key, 1)
     put(store, b"other")
-    commits: list[list[Event]] = []
-    store.subscribe(lambda events: commits.append(list(events)))
-    before = store.revision
-    leases.revoke(1)
+    before, position = store.revision, store.position
+    finish(leases.revoke(1))
     assert store.revision == before + 1
-    [events] = commits
-    assert [event.key for event in events] == [b"a", b"b", b"c"]
+    encoded = finish(Events(store, position).encode(range(position, store.position), True))
+    events = pb.WatchResponse.FromString(b"".join(encoded)).events
+    assert [event.kv.key for event in events] == [b"a", b"b", b"c"]
     for event in events:
-        assert event.deleted
-        assert isinstance(event.previous, bytes)
-        assert enc.decode_kv(event.previous).lease == 1
-        assert enc.decode_kv(event.encoded_kv).mod_revision == event.revision == before + 1
+        assert (event.type, event.prev_kv.lease, event.kv.mod_revision) == (event.DELETE, 1, before + 1)
     assert store.count((b"", None)) == 1
     with pytest.raises(errors.LeaseNotFound):
-        leases.revoke(1)
+        finish(leases.revoke(1))
+
+
+def test_a_lease_and_all_its_keys_remain_until_the_last_step_of_its_revocation() -> None:
+    store = Store(Backend(), slice_keys=2)
+    leases = LeaseStore(store)
+    leases.grant(1, 5)
+    for number in range(9):
+        put(store, b"%d" % number, 1)
+    before, unfinished = contents(store), 0
+    for _ in leases.revoke(1):
+        unfinished += store.writing
+        assert (contents(store), len(keys(leases, 1))) == (before, 9)
+    assert unfinished >= 4
+    assert (contents(store), leases.get(1)) == ([], None)
 
 
 def test_revoking_a_lease_without_keys_keeps_the_revision() -> None:
     store, leases = make()
     leases.grant(1, 5)
-    leases.revoke(1)
+    finish(leases.revoke(1))
     assert store.revision == 1
 
 
@@ -83,7 +95,7 @@ def test_each_expired_lease_has_its_own_revision() -> None:
         for number in range(3):
             put(store, b"%d-%d" % (lease_id, number), lease_id)
     before = store.revision
-    leases.expire([2, 1, 9], leases.grants)
+    finish(leases.expire([2, 1, 9], leases.grants))
     assert store.revision == before + 2
     assert not leases
 
@@ -103,7 +115,7 @@ def test_a_key_is_attached_to_the_lease_of_its_newest_version() -> None:
     put(store, b"k", 2)
     store.delete_range(pb.DeleteRangeRequest(key=b"a", range_end=b"z"))
     assert keys(leases, 2) == set()
-    leases.revoke(2)
+    finish(leases.revoke(2))
     with pytest.raises(errors.LeaseNotFound):
         put(store, b"k", 2)
 
@@ -125,29 +137,22 @@ def test_transactions_attach_and_detach_keys() -> None:
     assert keys(leases, 1) == {b"a", b"b"}
 
 
-def flush(store: Store) -> None:
-    frozen = store.begin_flush()
-    assert frozen is not None
-    frozen.write()
-    store.backend.end_flush(frozen)
-
-
 def test_leases_and_their_keys_survive_a_restart(tmp_path: Path) -> None:
     path = str(tmp_path / "store")
-    backend = LmdbBackend(path, map_bytes=1 << 30)
+    backend = open_backend(path)
     store = Store(backend)
     leases = LeaseStore(store)
     for lease_id in (1, 2, -3):
         leases.grant(lease_id, 100)
         put(store, b"k%d" % lease_id, lease_id)
     put(store, b"k1", 2)
-    leases.revoke(-3)
+    finish(leases.revoke(-3))
     leases.checkpoint([pb.LeaseCheckpoint(ID=2, remaining_TTL=40)], leases.grants)
-    flush(store)
+    store.flush()
     leases.grant(4, 5)
     backend.close()
 
-    backend = LmdbBackend(path, map_bytes=1 << 30)
+    backend = open_backend(path)
     store = Store(backend)
     reopened = LeaseStore(store)
     assert {lease.id: (lease.ttl, lease.remaining_ttl, lease.serial) for lease in reopened.leases.values()} == {
@@ -173,4 +178,4 @@ def test_followers_have_the_same_leases() -> None:
     assert any(lease.remaining_ttl for lease in first.leases.leases.values())
     for member in world.members[1:]:
         assert dict(member.leases.leases) == dict(first.leases.leases)
-        assert member.store.select((b"", None)) == first.store.select((b"", None))
+        assert contents(member.store) == contents(first.store)

@@ -3,18 +3,17 @@
 import gc
 import sys
 
-from raftkv.backup.memory import MemoryBackend
-
 from raftkv.lease import LeaseStore
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
+from raftkv.storage import Backend
 
 KEYS = 5000
 
 
 def test_the_garbage_collector_tracks_no_keys_or_versions() -> None:
     """Live, updated and deleted keys, with a few versions each."""
-    store = Store(MemoryBackend())
+    store = Store(Backend())
     gc.collect()
     before = len(gc.get_objects())
     for number in range(KEYS):
@@ -27,7 +26,7 @@ def test_the_garbage_collector_tracks_no_keys_or_versions() -> None:
 
 def test_the_garbage_collector_tracks_one_object_per_lease() -> None:
     """Python 3.14 and later track every dict, and so also the one with the keys of a lease."""
-    store = Store(MemoryBackend())
+    store = Store(Backend())
     leases = LeaseStore(store)
     gc.collect()
     before = len(gc.get_objects())
@@ -41,7 +40,7 @@ def test_the_garbage_collector_tracks_one_object_per_lease() -> None:
 
 
 def test_many_versions_of_one_key_are_readable_until_compacted() -> None:
-    store = Store(MemoryBackend())
+    store = Store(Backend())
     for _ in range(100):
         store.put(rpc_pb2.PutRequest(key=b"k", value=b"v"))
     last = store.revision
@@ -52,4 +51,3 @@ def test_many_versions_of_one_key_are_readable_until_compacted() -> None:
         continue
     assert store.counts.compacted == 95
     assert all(b"v" in b"".join(store.range(request)) for request in at[1:])
-    assert store.version_before(b"k", last, 0) is not None

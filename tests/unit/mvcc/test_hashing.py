@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.mvcc import LmdbBackend, Store, hash_as_etcd, hash_history
+from raftkv.mvcc import Store, hash_as_etcd, hash_history
 from raftkv.pb import rpc_pb2
-from tests.support.store_steps import compact, flush
+from tests.support.store_steps import compact, flush, open_backend
 
 
 def fill(store: Store, *, flush_every: int) -> None:
@@ -27,13 +27,13 @@ def fill(store: Store, *, flush_every: int) -> None:
 
 
 def crc(store: Store, revision: int = 0) -> int:
-    return hash_history(store, revision).compute()
+    return hash_history(store.view(), revision).hash
 
 
 @pytest.fixture
 def stores(tmp_path: Path) -> list[Store]:
     """Three stores with the same changes, flushed at different times."""
-    found = [Store(LmdbBackend(str(tmp_path / str(every)), map_bytes=1 << 30)) for every in (7, 13, 1000)]
+    found = [Store(open_backend(str(tmp_path / str(every)))) for every in (7, 13, 1000)]
     for store, every in zip(found, (7, 13, 1000), strict=True):
         fill(store, flush_every=every)
     return found
@@ -64,7 +64,7 @@ def test_the_hash_does_not_depend_on_the_number_of_compactions(stores: list[Stor
     compact(twice, 40)
     compact(reopened, 25)
     flush(reopened)
-    reopened = Store(reopened.backend)
+    reopened = Store(open_backend(reopened.backend.files.directory))
     compact(reopened, 40)
     flush(reopened)
     for revision in (0, 40, 50):
@@ -74,7 +74,6 @@ def test_the_hash_does_not_depend_on_the_number_of_compactions(stores: list[Stor
 def test_records_of_a_flush_in_progress_are_hashed_once(stores: list[Store]) -> None:
     quiet, busy = stores[1], stores[2]
     frozen = busy.begin_flush()
-    assert frozen is not None
     assert crc(busy) == crc(quiet)
     frozen.write()
     assert crc(busy) == crc(quiet)
@@ -85,13 +84,13 @@ def test_records_of_a_flush_in_progress_are_hashed_once(stores: list[Store]) -> 
 def test_the_store_can_change_while_a_hash_is_computed(stores: list[Store]) -> None:
     store = stores[2]
     expected = crc(store)
-    hashed = hash_history(store)
+    view = store.view()
     flush(store)
     for _ in range(20):
         store.put(rpc_pb2.PutRequest(key=b"key0", value=b"later"))
     compact(store, store.revision)
     flush(store)
-    assert hashed.compute() == expected
+    assert hash_history(view).hash == expected
 
 
 def test_the_hash_depends_on_values(stores: list[Store]) -> None:
@@ -101,23 +100,20 @@ def test_the_hash_depends_on_values(stores: list[Store]) -> None:
     assert crc(one) != crc(other)
 
 
-def test_compacted_and_future_revisions_cannot_be_hashed(stores: list[Store]) -> None:
+def test_compacted_revisions_cannot_be_hashed(stores: list[Store]) -> None:
     store = stores[0]
     compact(store, 20)
-    assert hash_history(store, 20).compacted_revision == 20
+    assert hash_history(store.view(), 20).compacted_revision == 20
     with pytest.raises(errors.Compacted):
-        hash_history(store, 19)
-    with pytest.raises(errors.FutureRev):
-        hash_history(store, store.revision + 1)
+        crc(store, 19)
 
 
 def test_hash_kv_matches_etcd(tmp_path: Path) -> None:
     """The expected values are those of etcd 3.7.4 after the same requests."""
-    store = Store(LmdbBackend(str(tmp_path), map_bytes=1 << 30))
+    store = Store(open_backend(str(tmp_path)))
 
     def found(revision: int = 0) -> tuple[int, int, int]:
-        flush(store)
-        with closing(store.backend.view()) as view:
+        with closing(store.view()) as view:
             return hash_as_etcd(view, revision)
 
     def put(key: bytes, value: bytes) -> None:

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2 as pb
+from tests.support.store_steps import open_backend
 
 SPANS = [(b"", None), (b"k02", b"k05"), (b"k05", b"k02"), (b"k03", b"k03\0")]
 
@@ -14,7 +15,7 @@ SPANS = [(b"", None), (b"k02", b"k05"), (b"k05", b"k02"), (b"k03", b"k03\0")]
 @pytest.mark.parametrize("seed", range(5))
 def test_counts_of_old_revisions_survive_compaction_and_restart(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
-    backend = LmdbBackend(str(tmp_path), map_bytes=1 << 30)
+    backend = open_backend(str(tmp_path))
     store = Store(backend)
     lived: list[set[bytes]] = [set(), set()]
     for _ in range(200):
@@ -30,11 +31,9 @@ def test_counts_of_old_revisions_survive_compaction_and_restart(seed: int, tmp_p
     store.compact(rng.randrange(1, 100))
     check(store, lived)
     store.compaction_step(3)
-    flush = store.begin_flush()
-    assert flush is not None
-    flush.write()
+    store.flush()
     backend.close()
-    backend = LmdbBackend(str(tmp_path), map_bytes=1 << 30)
+    backend = open_backend(str(tmp_path))
     store = Store(backend)
     check(store, lived)
     while store.compaction_step():

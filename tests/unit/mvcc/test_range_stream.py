@@ -6,10 +6,12 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.mvcc import LmdbBackend, RangeStream, Store, validate
+from raftkv.mvcc import RangeStream, Store, validate
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import Code, StatusError
+from tests.support.store_steps import open_backend
 from tests.unit.mvcc.streams import stream_parts
+from tests.unit.storage.disks import RecordingDisk
 
 MAX_BYTES = 4096
 ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")
@@ -17,7 +19,7 @@ ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[Store]:
-    backend = LmdbBackend(str(tmp_path), map_bytes=1 << 30)
+    backend = open_backend(str(tmp_path))
     yield Store(backend)
     backend.close()
 
@@ -127,28 +129,22 @@ def test_deleted_keys_count_towards_the_slice_limit(store: Store) -> None:
     assert kv.key == b"z"
 
 
-@pytest.mark.plain_python("replaces LmdbBackend.get")
-def test_a_page_of_an_old_revision_reads_few_values(store: Store) -> None:
+def test_a_page_of_an_old_revision_reads_few_values() -> None:
     """The keys after the page are counted without reading them."""
+    disk = RecordingDisk()
+    store = Store(open_backend("store", disk))
     fill(store, 1000)
     pinned = store.revision
     fill(store, 1000, value=b"later")
-    fetched = 0
-    real = store.backend.get
-
-    def counting(table: bytes, key: bytes) -> bytes | None:
-        nonlocal fetched
-        fetched += 1
-        return real(table, key)
-
-    store.backend.get = counting  # type: ignore[method-assign]
+    store.flush()
+    disk.operations.clear()
     response = pb.RangeResponse.FromString(
         b"".join(store.range(pb.RangeRequest(key=b"k00100", range_end=b"k00900", limit=10, revision=pinned)))
     )
     assert [kv.key for kv in response.kvs] == [b"k%05d" % number for number in range(100, 110)]
     assert {kv.value for kv in response.kvs} == {b"v" * 10}
     assert (response.count, response.more) == (800, True)
-    assert fetched < 200
+    assert disk.operations == ["read"] * 10
 
 
 @pytest.mark.parametrize("limit", range(1, 8))

@@ -3,17 +3,17 @@
 from collections.abc import Callable
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import validate
-from raftkv.mvcc.encoding import kv_mod_revision
 from raftkv.mvcc.store import Store
-from raftkv.mvcc.txn import Txn, satisfies
-from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.mvcc.txn import Txn
+from raftkv.pb import rpc_pb2
 from raftkv.status import StatusError
 from raftkv.steps import finish
+from raftkv.storage import Backend
+from tests.unit.mvcc.contents import contents
 from tests.unit.mvcc.requests import Requests
 
 
@@ -22,8 +22,10 @@ from tests.unit.mvcc.requests import Requests
 )
 def test_an_unknown_compare_target_compares_as_equal(result: str, holds: bool) -> None:
     """As in etcd 3.7.4."""
-    compare = rpc_pb2.Compare(target=7, result=rpc_pb2.Compare.CompareResult.Value(result))  # type: ignore[arg-type]
-    assert satisfies(kv_pb2.KeyValue(key=b"k", version=1), compare) is holds
+    store = Store(Backend())
+    store.put(rpc_pb2.PutRequest(key=b"k"))
+    compare = rpc_pb2.Compare(key=b"k", target=7, result=rpc_pb2.Compare.CompareResult.Value(result))  # type: ignore[arg-type]
+    assert rpc_pb2.TxnResponse.FromString(store.txn(rpc_pb2.TxnRequest(compare=[compare]))).succeeded is holds
 
 
 def outcome(function: Callable[..., object], *arguments: object) -> object:
@@ -39,19 +41,19 @@ def checked_cost(request: rpc_pb2.TxnRequest, max_ops: int) -> int:
 
 def run_in_general(store: Store, request: rpc_pb2.TxnRequest) -> bytes:
     txn, response = Txn(store), ChunkedMessage()
-    finish(txn.prepare(request))
-    finish(txn.commit(response))
+    finish(txn.write(request))
+    finish(txn.respond(response))
     return b"".join(response)
 
 
 @pytest.mark.parametrize("revision", [1, (1 << 14) - 50, (1 << 28) - 50, (1 << 56) - 50])
 def test_compare_and_put_is_checked_and_applied_like_any_transaction(revision: int) -> None:
-    fast, general, requests = Store(MemoryBackend()), Store(MemoryBackend()), Requests(revision)
+    fast, general, requests = Store(Backend()), Store(Backend()), Requests(revision)
     fast.revision = general.revision = revision
     for _ in range(1500):
         key = requests.key()
         current = fast.newest(key)
-        expected = kv_mod_revision(current) if current and requests.chance(0.7) else 0
+        expected = fast.history.column("mod_revision", [current])[0] if current and requests.chance(0.7) else 0
         unchanged = rpc_pb2.Compare(key=key, target="MOD", mod_revision=expected)
         request = rpc_pb2.TxnRequest(
             compare=[unchanged if requests.chance(0.7) else requests.compare()],
@@ -67,7 +69,7 @@ def test_compare_and_put_is_checked_and_applied_like_any_transaction(revision: i
         if isinstance(cost, int):
             assert outcome(fast.txn, request) == outcome(run_in_general, general, request)
             assert fast.counts == general.counts
-            assert fast.select((b"", None)) == general.select((b"", None))
+            assert contents(fast) == contents(general)
     assert fast.revision > revision + 200
 
 
@@ -83,4 +85,4 @@ def test_the_first_operation_that_cannot_run_decides_the_error(
 ) -> None:
     """As in etcd 3.7.4, which also checks the lease of a put before its key."""
     with pytest.raises(error):
-        Store(MemoryBackend()).txn(rpc_pb2.TxnRequest(success=ops))
+        Store(Backend()).txn(rpc_pb2.TxnRequest(success=ops))

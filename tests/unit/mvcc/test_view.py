@@ -5,24 +5,25 @@ import random
 from collections.abc import Callable
 
 import pytest
-from raftkv.backup.memory import MemoryBackend
 
 from raftkv import errors
 from raftkv.chunked import ChunkedMessage
-from raftkv.mvcc import Store, StoreReplacedError, Txn, encoding, validate
-from raftkv.pb import kv_pb2
+from raftkv.mvcc import Store, StoreReplacedError, Txn, validate
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import StatusError
 from raftkv.steps import Steps, finish
+from raftkv.storage import Backend
+from tests.support.store_steps import open_backend
 from tests.unit.mvcc.model import Model, ModelError
 from tests.unit.mvcc.requests import Requests
+from tests.unit.storage.disks import RecordingDisk
 
 ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")
 
 
 @pytest.fixture
 def store() -> Store:
-    return Store(MemoryBackend())
+    return Store(Backend())
 
 
 def fill(store: Store, count: int, value: bytes = b"v") -> None:
@@ -30,11 +31,16 @@ def fill(store: Store, count: int, value: bytes = b"v") -> None:
         store.put(pb.PutRequest(key=b"k%04d" % number, value=value))
 
 
+def cost(steps: Steps[None]) -> int:
+    """Run steps and their jobs, and return their total cost."""
+    return sum(step if isinstance(step, int) else step() or 0 for step in steps)
+
+
 class Pair:
     """A store that reads a few keys per step, and a model that reads at once."""
 
     def __init__(self, seed: int) -> None:
-        self.store = Store(MemoryBackend(), slice_keys=(1, 2, 5)[seed % 3])
+        self.store = Store(Backend(), slice_keys=(1, 2, 5)[seed % 3])
         self.model, self.requests = Model(), Requests(seed)
         self.rng = random.Random(seed)
 
@@ -73,8 +79,8 @@ class Pair:
         if finish(validate.check_txn(request, 128)).read_only:
             self.interleaved(txn.read(request, response))
         else:
-            finish(txn.prepare(request))
-            self.interleaved(txn.commit(response))
+            finish(txn.write(request))
+            self.interleaved(txn.respond(response))
         return pb.TxnResponse.FromString(b"".join(response))
 
 
@@ -109,7 +115,6 @@ def test_reads_of_every_shape_do_not_show_changes_between_steps(seed: int) -> No
             finish(validate.check_txn(txn, 128))
             assert outcome(pair.model.txn, txn) == outcome(pair.txn, txn), txn
     assert not pair.store._readers
-    assert not pair.store._superseded
 
 
 def test_large_values_end_a_slice_early(store: Store) -> None:
@@ -117,37 +122,31 @@ def test_large_values_end_a_slice_early(store: Store) -> None:
     response = ChunkedMessage()
     sizes = [response.bytes for _ in store.read_range(ALL, response)]
     assert sorted({size // 400_000 for size in sizes}) == [0, 3, 6, 9, 10]
-    assert [kv.key for kv in pb.RangeResponse.FromString(b"".join(response)).kvs] == store.keys((b"", None))
+    assert [kv.key for kv in pb.RangeResponse.FromString(b"".join(response)).kvs] == [b"k%04d" % n for n in range(10)]
 
 
-@pytest.mark.plain_python("replaces decode_kv")
 @pytest.mark.parametrize("order", ["NONE", "ASCEND", "DESCEND"])
 @pytest.mark.parametrize("limit", [1, 10, 700])
-def test_sorting_by_key_decodes_at_most_one_key_more_than_the_limit(
-    store: Store, order: str, limit: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_sorting_by_key_reads_only_the_values_within_the_limit(order: str, limit: int) -> None:
+    disk = RecordingDisk()
+    store = Store(open_backend("store", disk))
     fill(store, 5000)
-    decoded: list[bytes] = []
-    decode = encoding.decode_kvs
-
-    def counting(encoded_kvs: list[bytes]) -> list[kv_pb2.KeyValue]:
-        decoded.extend(encoded_kvs)
-        return decode(encoded_kvs)
-
-    monkeypatch.setattr(encoding, "decode_kvs", counting)
-    monkeypatch.setattr(encoding, "decode_kv", lambda encoded_kv: counting([encoded_kv])[0])
+    store.flush()
+    disk.operations.clear()
     response = ChunkedMessage()
     request = pb.RangeRequest(key=b"k", range_end=b"l", limit=limit, sort_order=order)
-    assert sum(store.read_range(request, response)) < limit + 100, "the other keys are not even looked at"
-    assert len(decoded) <= limit + 1
+    assert cost(store.read_range(request, response)) < 7 * limit + 100, "the other keys are not even looked at"
+    assert disk.operations == ["read"] * limit
     found = pb.RangeResponse.FromString(b"".join(response))
-    assert [kv.key for kv in found.kvs] == sorted(store.keys((b"", None)), reverse=order == "DESCEND")[:limit]
+    assert [kv.key for kv in found.kvs] == sorted((b"k%04d" % n for n in range(5000)), reverse=order == "DESCEND")[
+        :limit
+    ]
     assert (found.count, found.more) == (5000, True)
 
 
 def test_a_read_notices_that_the_store_is_replaced(store: Store) -> None:
     fill(store, 1000)
-    other = Store(MemoryBackend())
+    other = Store(Backend())
     fill(other, 2000, b"other")
     steps = store.read_range(ALL, ChunkedMessage())
     next(steps)
@@ -172,9 +171,9 @@ def test_compaction_waits_only_for_reads_that_started_before_it(store: Store) ->
     later.close()
 
 
-def test_versions_replaced_during_a_read_do_not_come_from_the_backend(store: Store) -> None:
+def test_versions_replaced_during_a_read_cost_little_more(store: Store) -> None:
     fill(store, 1000)
     steps = store.read_range(ALL, ChunkedMessage())
     next(steps)
     fill(store, 1000, b"later")
-    assert sum(steps) < 3000
+    assert cost(steps) < 10_000
