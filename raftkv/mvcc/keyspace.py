@@ -283,8 +283,15 @@ class Keyspace:
         history, changes = self.history, self._after - self._floor
         if not 1 < changes <= KEPT_PREVIOUS_CHANGES:
             return changes <= 1
-        replaced = [number for number in history.column("previous", range(self._floor, self._after)) if number > 0]
+        replaced = self._replaced_versions(self._floor, self._after)
         return all(map(history.holds, replaced)) and sum(history.column("size", replaced)) <= KEPT_PREVIOUS_BYTES
+
+    def _replaced_versions(self, first: int, end: int) -> list[int]:
+        """Return the versions of earlier revisions that some changes of the compacted revision replaced.
+
+        A transaction can also delete a key that it has put. That version is a change itself, so it must stay.
+        """
+        return [number for number in self.history.column("previous", range(first, end)) if 0 < number < self._floor]
 
     def replaced_by(self, number: int, previous: int) -> int:
         """Return the number of the version that a change replaced, given its link; 0 if there is none, or if compaction
@@ -306,8 +313,8 @@ class Keyspace:
         history = self.history
         if history.swept >= self._floor:
             end = min([self._trimmed + max_records, self._after, *self._readers])
-            for previous in history.column("previous", range(self._trimmed, end)):
-                self.counts.compacted += previous > 0 and history.discard(previous)
+            for previous in self._replaced_versions(self._trimmed, end):
+                self.counts.compacted += history.discard(previous)
             self._trimmed = max(self._trimmed, end)
             return self.compacting
         end = min([history.swept + max_records, self._floor, *self._readers])
