@@ -11,7 +11,7 @@ SMALL_BYTES = 2 << 20
 SMALL_SHARE = 512
 """A segment is small below `SMALL_BYTES`, or below this fraction of a large store."""
 MERGED = 4
-"""Number of small segments that become one."""
+"""Minimum number of small segments that become one."""
 
 
 def choose(segments: Sequence[Segment], live_bytes: int) -> Sequence[Segment]:
@@ -25,11 +25,15 @@ def choose(segments: Sequence[Segment], live_bytes: int) -> Sequence[Segment]:
         return [worst]
     small_bytes = max(SMALL_BYTES, live_bytes // SMALL_SHARE)
     sizes = [segment.live_bytes if _rewritable(segment) else small_bytes for segment in segments]
-    for first in range(len(segments) - MERGED + 1):
-        window = sizes[first : first + MERGED]
-        # The largest one at least doubles, so a record is copied only a logarithmic number of times.
-        if max(window) < small_bytes and 2 * max(window) <= sum(window):
-            return segments[first : first + MERGED]
+    for first in range(len(segments)):
+        largest = total = 0
+        for last in range(first, len(segments)):
+            largest, total = max(largest, sizes[last]), total + sizes[last]
+            if largest >= small_bytes:
+                break
+            # The largest one at least doubles, so a record is copied only a logarithmic number of times.
+            if last + 1 - first >= MERGED and 2 * largest <= total:
+                return segments[first : last + 1]
     return []
 
 
