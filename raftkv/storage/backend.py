@@ -170,10 +170,11 @@ class Backend(Tables):
             OSError: the disk fails.
         """
         files = self.files
-        if previous is not None:
-            previous.files.give_way()
         if self._received:
-            files.disk.rename(files.path(RECEIVED), files.path(MANIFEST))
+            if previous is None:
+                files.disk.rename(files.path(RECEIVED), files.path(MANIFEST))
+            else:
+                previous.files.give_way()
             self._received = False
             failpoint("snapshot-moved")
         # Also without a rename: the process that wrote the manifest may have died before this sync.

@@ -158,8 +158,13 @@ class Files:
         return path
 
     def give_way(self) -> None:
-        """Never replace the manifest again, because a later generation is about to."""
+        """Let the received manifest replace this generation's, which `commit` then never replaces again.
+
+        A flush in progress still removes files and reports success. That is only safe after this rename, which the
+        flush's own sync makes durable.
+        """
         with self._renaming:
+            self.disk.rename(self.path(RECEIVED), self.path(MANIFEST))
             self._replaced = True
 
     def remove(self, path: str) -> None:
