@@ -31,7 +31,11 @@ class Writer:
         if not request.ignore_value:
             return request.value
         keyspace = self._keyspace
-        found = yield from keyspace.history.read_some([keyspace.index.get(request.key)])
+        head = keyspace.index.get(request.key)
+        if head <= 0:
+            # The same transaction has deleted the key. As in etcd, validation overlooks deletions without an end.
+            return b""
+        found = yield from keyspace.history.read_some([head])
         return enc.decode_kv(found[0]).value
 
     def put(self, request: rpc_pb2.PutRequest, value: bytes) -> None:

@@ -86,3 +86,14 @@ def test_the_first_operation_that_cannot_run_decides_the_error(
     """As in etcd 3.7.4, which also checks the lease of a put before its key."""
     with pytest.raises(error):
         Store(Backend()).txn(rpc_pb2.TxnRequest(success=ops))
+
+
+def test_a_put_that_keeps_the_value_of_a_key_that_its_transaction_has_deleted_stores_an_empty_one() -> None:
+    store = Store(Backend())
+    store.put(rpc_pb2.PutRequest(key=b"k", value=b"v"))
+    request = rpc_pb2.TxnRequest()
+    request.success.add(request_delete_range={"key": b"a", "range_end": b"\0"})
+    request.success.add(request_put={"key": b"k", "ignore_value": True})
+    finish(validate.check_txn(request, 128))
+    store.txn(request)
+    assert [(kv.key, kv.value, kv.version) for kv in contents(store)] == [(b"k", b"", 1)]
