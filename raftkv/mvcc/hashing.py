@@ -93,20 +93,22 @@ def hash_as_etcd(view: View, revision: int = 0) -> EtcdHash:
 def _compacted_versions(view: View, compacted: int, last: int) -> Iterator[Record]:
     """Return the versions up to the compacted revision that etcd's hash at revision `last` includes."""
     # Unlike etcd, this store keeps the version that a change at the compacted revision replaced.
-    changed_then = {key for _, key, _ in view.changes(compacted, compacted + 1)}
+    changed_then = {key: deleted for _, key, deleted in view.changes(compacted, compacted + 1)}
+
+    def is_current_then(main: int, key: bytes) -> bool:
+        return not changed_then[key] if main == compacted else key not in changed_then
+
     exists = {key: not deleted for _, key, deleted in view.changes(compacted + 1, last + 1)}
     """Whether a key exists at `last`, for each key that has changed since the compacted revision."""
     current_then = (
-        key
-        for main, key, deleted in view.changes(0, compacted + 1)
-        if not deleted and (main == compacted or key not in changed_then)
+        key for main, key, deleted in view.changes(0, compacted + 1) if not deleted and is_current_then(main, key)
     )
     if not stored_bump(view) and not any(exists.values()) and all(key in exists for key in current_then):
         exists.clear()
     kept = (
         record
         for record in view.records(0, compacted + 1)
-        if record[3] and record[2] not in exists and (record[0] == compacted or record[2] not in changed_then)
+        if record[3] and record[2] not in exists and is_current_then(record[0], record[2])
     )
     return _with_bump(view, kept)
 
