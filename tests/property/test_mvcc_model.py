@@ -281,11 +281,11 @@ def test_the_store_matches_the_model(seed: int) -> None:
 
     plain = Store(Backend())
     for request in pair.log:
-        if isinstance(request, pb.TxnRequest):
-            with suppress(StatusError):
+        with suppress(StatusError):
+            if isinstance(request, pb.TxnRequest):
                 plain.txn(request)
-    if pair.model.compacted >= 0:
-        store_steps.compact(plain, pair.model.compacted)
+            else:
+                store_steps.compact(plain, request.revision)
     for summary in (View.digest, hash_history, hash_as_etcd, lambda view: list(view.records())):
         assert summary(pair.store.view()) == summary(plain.view()), "only the requests decide what a store holds"
     assert pair.store.history.live_bytes == plain.history.live_bytes

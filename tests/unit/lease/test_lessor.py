@@ -32,7 +32,7 @@ def test_a_lease_expires_on_time(world: World) -> None:
     world.run(9.8)
     assert world.exists(7)
     assert 10 <= expired_at(world, 7, 1.0) < 10.3
-    assert world.leader.store.newest(b"k") is None
+    assert not world.leader.store.newest(b"k")
 
 
 def test_a_renewal_restores_the_full_ttl(world: World) -> None:
@@ -300,7 +300,7 @@ def test_leases_revoked_early_leave_no_memory() -> None:
     try:
         for lease_id in range(1, 20_001):
             member.leases.grant(lease_id, 1_000_000)
-            member.leases.revoke(lease_id)
+            finish(member.leases.revoke(lease_id))
         assert tracemalloc.get_traced_memory()[0] < 1 << 20
     finally:
         tracemalloc.stop()

@@ -123,7 +123,9 @@ def test_deleted_keys_count_towards_the_slice_limit(store: Store) -> None:
     store.delete_range(pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
     store.put(pb.PutRequest(key=b"z", value=b"v"))
     request = pb.RangeRequest(key=b"\0", range_end=b"\0", revision=store.revision)
-    store.put(pb.PutRequest(key=b"later"))
+    assert len(list(RangeStream(store, request, MAX_BYTES).next_part())) < 10, "pages without a key are skipped"
+    for number in range(0, 3000, 100):
+        store.put(pb.PutRequest(key=b"k%05d" % number))
     assert len(list(RangeStream(store, request, MAX_BYTES).next_part())) > 10
     [kv] = key_values(store, request).kvs
     assert kv.key == b"z"

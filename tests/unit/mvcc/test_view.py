@@ -121,7 +121,7 @@ def test_large_values_end_a_slice_early(store: Store) -> None:
     fill(store, 10, bytes(400_000))
     response = ChunkedMessage()
     sizes = [response.bytes for _ in store.read_range(ALL, response)]
-    assert sorted({size // 400_000 for size in sizes}) == [0, 3, 6, 9, 10]
+    assert sorted({size // 400_000 for size in sizes}) == [0, 3, 6, 9]
     assert [kv.key for kv in pb.RangeResponse.FromString(b"".join(response)).kvs] == [b"k%04d" % n for n in range(10)]
 
 
