@@ -27,7 +27,6 @@ from raftkv.raft import (
 )
 from raftkv.status import StatusError
 from raftkv.steps import finish
-from raftkv.steps import finish
 from tests.fuzz.bytestream import Choices
 from tests.fuzz.files import file_of
 from tests.fuzz.target import Target
