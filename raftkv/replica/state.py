@@ -166,6 +166,11 @@ class ReplicatedState:
         """
         self.between_entries(partial(self._listeners.append, listener))
 
+    @property
+    def applying(self) -> bool:
+        """Whether an entry is applied only in part."""
+        return self._applying is not None
+
     def between_entries(self, then: Callable[[], None]) -> None:
         """Call `then` now, or as soon as the entry in progress has been applied."""
         if self._applying is None:

@@ -6,7 +6,8 @@
     calls       gRPC calls over these links
     machine     one member: assembled from the production code, killed and restarted
     cluster     all members, and the invariants that are checked after every event
-    faults      what goes wrong, and when
+    limits      small limits for the store
+    faults      what goes wrong, and when; also `staged` and `store_faults`
     clients     random operations, and the history of their results
     run         a phase with faults, the recovery, and the final checks, which use `raftkv.checkers`
 

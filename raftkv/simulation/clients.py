@@ -48,10 +48,9 @@ WEIGHTS = {
     "delete": 6,
     "register": 22,
     "lease": 6,
-    "compact": 1,
     "read_txn": 3,
 }
-"""Relative frequency of each method of `RandomClient`."""
+"""Relative frequency of each method of `RandomClient`. The seed chooses that of compactions."""
 CROWDS = (30, 100)
 CROWD_NUMBER = 300
 
@@ -188,7 +187,8 @@ class RandomClient(_Client):
         """Perform operations until `Clients.stop`."""
         options = self.cluster.options
         pause = options.clients / options.rate
-        methods = [getattr(self, "_" + name) for name, weight in WEIGHTS.items() for _ in range(weight)]
+        weights = {**WEIGHTS, "compact": options.compactions}
+        methods = [getattr(self, "_" + name) for name, weight in weights.items() for _ in range(weight)]
         while not self.clients.stopping:
             await asyncio.sleep(self.rng.expovariate(1 / pause))
             await self.rng.choice(methods)()
@@ -429,6 +429,8 @@ class RandomWatcher(_Client):
         self._segment = WatchSegment(1, 0)
         self.record.segments.append(self._segment)
         self.problem = ""
+        self.damage_met = 0
+        """Number of times that it was canceled because a member's store was damaged."""
         self._ended = self.cluster.client_loop.create_future()
 
     async def run(self) -> None:
@@ -497,6 +499,8 @@ class RandomWatcher(_Client):
             self._segment = WatchSegment(response.compact_revision, response.compact_revision - 1)
             self.record.segments.append(self._segment)
             self.record.gaps.append((self._request.start_revision, response.compact_revision))
+        elif self.cluster.machines[self.member].names_damage(response.cancel_reason):
+            self.damage_met += 1
         else:
             self.problem = f"was canceled: {response.cancel_reason!r}, compact revision {response.compact_revision}"
         self._stream_ended(None, "canceled")

@@ -2,12 +2,14 @@
 
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from raftkv.checkers.violation import Violation
 from raftkv.config import Config
 from raftkv.member.identity import member_id
 from raftkv.pb import peer_pb2
 from raftkv.raft import Message, NodeId, Role
+from raftkv.replica.changes import EntryChanges
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.invariants import VOTES, Invariants
 from raftkv.simulation.machine import Machine, Process
@@ -18,6 +20,8 @@ from raftkv.simulation.trigger import Trigger
 
 CLIENTS = 1000
 """Number of the event loop that all clients share. Their endpoints are negative."""
+RESTART_SECONDS = 1.0
+"""Delay after which a member that its disk has stopped is started again, as a service manager would."""
 
 
 class SimulatedCluster:
@@ -35,6 +39,10 @@ class SimulatedCluster:
         """Fires for every Raft message."""
         self.on_vote: Trigger[int] = Trigger()
         """Fires with the number of a member that sends its vote or requests one."""
+        self.on_paused_entry: Trigger[Process] = Trigger()
+        """Fires when an event loop iteration ends in the middle of an entry."""
+        self.paused_entries = self.paused_notifications = 0
+        """Number of iterations that ended in the middle of an entry, and of the work for watchers."""
 
         self._dead: list[Process] = []
         self.stops = 0
@@ -141,7 +149,17 @@ class SimulatedCluster:
         self.kill(number, power=True)
         self.scheduler.after(seconds, self.start, number)
 
-    def member_stopped(self, number: int, reason: str) -> None:
+    def member_started(self, process: Process) -> None:
+        if self.options.compares_changes:
+            process.replica.state.subscribe(partial(self._entry_applied, process))
+
+    def _entry_applied(self, process: Process, changes: EntryChanges) -> None:
+        try:
+            self.invariants.check_changes(process.replica.node.id, changes)
+        except Violation as violation:
+            self.fail(str(violation))
+
+    def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
         """Record that a member has stopped by itself, which only a removal or a failed disk may cause."""
         machine = self.machines[number]
         if machine.process is not None:
@@ -150,8 +168,10 @@ class SimulatedCluster:
         if any(self.members.get(member) == number for member in self.invariants.removed):
             if number in self.in_service:
                 self.in_service.remove(number)
-        elif not machine.disk.failed and machine.flipped is None:
+        elif not machine.explains(error):
             self.fail(f"I24: member {number} stopped by itself: {reason}")
+        elif machine.process is not None:
+            self.scheduler.after(RESTART_SECONDS, self.start, number)
         self.stops += 1
         self.kill(number, power=False)
 
@@ -198,6 +218,10 @@ class SimulatedCluster:
             self.invariants.check(process)
         except Violation as violation:
             self.fail(str(violation))
+        self.paused_notifications += process.replica.parts.watches.busy
+        if process.replica.state.applying:
+            self.paused_entries += 1
+            self.on_paused_entry.fire(process)
 
     def message_sent(self, message: Message) -> None:
         """Check a Raft message, and pass it to faults and to the trace."""

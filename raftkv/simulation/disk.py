@@ -10,12 +10,23 @@ import errno
 import os
 import random
 from collections.abc import Callable, Iterable
+from functools import partial
+from typing import NamedTuple
 
 SECTOR_BYTES = 512
 
 
 class PowerCut(Exception):
     """The power failed during a disk operation. Not an `OSError`, because no program can handle it."""
+
+
+class Outage(NamedTuple):
+    """Operations on the files of one directory that keep failing with an errno, each with a probability."""
+
+    directory: str
+    operations: tuple[str, ...]
+    error: int
+    chance: float
 
 
 class Inode:
@@ -42,6 +53,11 @@ class Inode:
             span = slice(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES)
             self.durable[span] = self.cached[span]
 
+    def replace(self, image: bytes) -> None:
+        """Replace the contents durably."""
+        self.dirty.clear()
+        self.cached, self.durable = bytearray(image), bytearray(image)
+
 
 class FaultyFile:
     """An open file of one process."""
@@ -64,7 +80,8 @@ class FaultyFile:
     def read_cached(self, offset: int, length: int) -> bytes | None:
         self._check()
         data = bytes(self._inode.cached[offset : offset + length])
-        return data if len(data) == length and self._disk.rng.random() >= self._disk.cold else None
+        cold = self._disk.in_outage("read", self._path) or self._disk.rng.random() < self._disk.cold
+        return None if cold or len(data) < length else data
 
     def write(self, offset: int, data: bytes) -> None:
         self._check()
@@ -95,7 +112,7 @@ class FaultyDisk:
     """Files in memory, with faults that tests plan (`fail`, `cut_power`) or cause (`crash`, `kill`, `flip`).
 
     Invariants:
-    1. Synced data is on disk, unless `flip` damages it.
+    1. Synced data is on disk, unless `flip`, `damage` or `lose` destroys it.
     2. Disks with equal seeds and equal calls have equal contents.
     """
 
@@ -104,13 +121,21 @@ class FaultyDisk:
         self.life = 0
         self.cold = 0.0
         """Probability that a read would have to wait for the disk."""
-        self.failed = False
-        """Whether the last operation of the current process failed because of `fail`."""
+        self.outage: Outage | None = None
+        self.failures: list[OSError] = []
+        """The errors that `fail` and `outage` have caused in the current process."""
+        self.damaged: set[str] = set()
+        """Paths of all files that have ever been damaged or unreadable."""
         self._cached: dict[str, Inode] = {}
         self._durable: dict[str, Inode] = {}
         self._changes: list[dict[str, Inode | None]] = []
         self._faults: dict[str, tuple[int, int]] = {}
         self._operations_left: int | None = None
+
+    @property
+    def failed(self) -> bool:
+        """Whether there are `failures`."""
+        return bool(self.failures)
 
     # The Disk port
 
@@ -144,9 +169,12 @@ class FaultyDisk:
 
     def sync_directory(self, path: str) -> None:
         self.perform("sync_directory", path)
-        for change in self._changes:
-            _apply(change, self._durable)
-        self._changes.clear()
+        changes, self._changes = self._changes, []
+        for change in changes:
+            if any(os.path.dirname(changed) == path for changed in change):
+                _apply(change, self._durable)
+            else:
+                self._changes.append(change)
 
     def salt(self) -> int:
         return self.rng.getrandbits(32)
@@ -169,7 +197,7 @@ class FaultyDisk:
     def kill(self) -> None:
         """Close all files as when the process dies, and cancel planned faults. The page cache survives."""
         self.life += 1
-        self.failed = False
+        self.failures = []
         self.calm()
 
     def crash(self) -> None:
@@ -192,12 +220,12 @@ class FaultyDisk:
             if offset < len(image):
                 image[offset] ^= 1 << bit
 
-    def flip_somewhere(self, rng: random.Random) -> tuple[str, int, int]:
+    def flip_somewhere(self, rng: random.Random, directory: str) -> tuple[str, int, int]:
         """Flip a bit in the first half of a file's data, and return the arguments for `flip` to undo it.
 
         A flipped bit in the marker of the last group is indistinguishable from a torn write in any format.
         """
-        path = rng.choice(sorted(self._cached))
+        path = os.path.join(directory, rng.choice(self.list(directory)))
         used = len(bytes(self._cached[path].cached).rstrip(b"\0"))
         position = path, rng.randrange(max(1, used // 2)), rng.randrange(8)
         self.flip(*position)
@@ -205,15 +233,36 @@ class FaultyDisk:
 
     def restore(self, path: str, image: bytes) -> None:
         """Replace the contents of a file durably, as from a backup."""
+        self._cached[path].replace(image)
+
+    def synced_files(self, directory: str) -> dict[str, bytes]:
+        """Return the contents of the files in a directory that have been written and synced, by path."""
+        inodes = {path: inode for path, inode in sorted(self._cached.items()) if os.path.dirname(path) == directory}
+        return {path: bytes(inode.cached) for path, inode in inodes.items() if inode.durable and not inode.dirty}
+
+    def damage(self, path: str, image: bytes) -> Callable[[], None]:
+        """Replace the contents of a file that is never written again. Return a function that repairs it."""
         inode = self._cached[path]
-        inode.dirty.clear()
-        inode.cached, inode.durable = bytearray(image), bytearray(image)
+        repair = partial(inode.replace, bytes(inode.cached))
+        inode.replace(image)
+        self.damaged.add(path)
+        return repair
+
+    def lose(self, path: str) -> Callable[[], None]:
+        """Remove a file durably, directly after `crash`. Return a function that puts it back."""
+        inode = self._cached.pop(path)
+        del self._durable[path]
+        self.damaged.add(path)
+
+        def put_back() -> None:
+            self._cached[path] = self._durable[path] = inode
+
+        return put_back
 
     # For FaultyFile
 
     def perform(self, operation: str, path: str, half: Callable[[], None] = lambda: None) -> None:
         """Raise the planned fault of an operation, if any, after calling `half` for its partial effect."""
-        self.failed = False
         if self._operations_left is not None:
             self._operations_left -= 1
             if self._operations_left < 0:
@@ -224,9 +273,23 @@ class FaultyDisk:
             self._faults[operation] = (after - 1, error)
         elif after == 0:
             del self._faults[operation]
-            self.failed = True
-            half()
-            raise OSError(error, os.strerror(error), path)
+            self._raise(error, path, half)
+        outage = self.outage
+        if outage is not None and self.in_outage(operation, path) and self.rng.random() < outage.chance:
+            if operation == "read":
+                self.damaged.add(path)
+            self._raise(outage.error, path, half)
+
+    def in_outage(self, operation: str, path: str) -> bool:
+        """Return whether `outage` applies to an operation."""
+        outage = self.outage
+        return outage is not None and operation in outage.operations and os.path.dirname(path) == outage.directory
+
+    def _raise(self, error: int, path: str, half: Callable[[], None]) -> None:
+        # Not the raised error, whose traceback would keep files open.
+        self.failures.append(OSError(error, os.strerror(error), path))
+        half()
+        raise OSError(error, os.strerror(error), path)
 
     def survivors(self, inode: Inode) -> Iterable[int]:
         """Draw which unsynced sectors of a file reach the disk."""

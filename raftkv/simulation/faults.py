@@ -9,12 +9,12 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from raftkv.member.data_dir import DataDir
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import SYNC_SECONDS, Process
 from raftkv.simulation.options import ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES, Options, generator
 from raftkv.simulation.scheduler import ITERATION_NS
-from raftkv.simulation.staged import FAULTS, StagedFaults, fault
+from raftkv.simulation.staged import FAULTS, fault
+from raftkv.simulation.store_faults import StoreFaults
 from raftkv.wal import votes
 
 STATIC = frozenset({ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES})
@@ -60,7 +60,7 @@ def plan_faults(options: Options) -> list[Fault]:
     return faults
 
 
-class Nemesis(StagedFaults):
+class Nemesis(StoreFaults):
     """Applies a plan of faults to a cluster."""
 
     def __init__(
@@ -87,6 +87,7 @@ class Nemesis(StagedFaults):
         cluster = self._cluster
         cluster.on_vote.disarm()
         cluster.on_message.disarm()
+        cluster.on_paused_entry.disarm()
         cluster.invariants.on_leader.disarm()
         cluster.network.cuts.clear()
         cluster.network.held.clear()
@@ -107,13 +108,6 @@ class Nemesis(StagedFaults):
         member = FAULTS[planned.kind](self, rng, planned.seconds)
         if self._trace is not None:
             self._trace(planned.kind, member, planned.seconds)
-
-    def _any(self, rng: random.Random) -> int:
-        """Draw a member. The leader has a probability of at least one half."""
-        leader = self._cluster.leader()
-        if leader is not None and rng.random() < 0.5:
-            return leader.number
-        return self._cluster.any_member(rng)
 
     # Processes
 
@@ -327,7 +321,7 @@ class Nemesis(StagedFaults):
         if machine.process is None:
             return number
         self._cluster.kill(number, power=True)
-        disk, directory = machine.disk, DataDir(machine.config.data_dir).wal
+        disk, directory = machine.disk, machine.data_dir.wal
         (path, vote, _), other = rng.sample(votes.read_copies(disk, directory), 2)
         # The power failure may have torn a copy already.
         if vote is not None and other.vote is not None:

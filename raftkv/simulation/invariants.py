@@ -19,16 +19,20 @@ from raftkv.raft import (
     RequestVoteResponse,
     Role,
 )
+from raftkv.replica.changes import EntryChanges, hash_state
 from raftkv.replica.replica import Replica
 from raftkv.simulation.machine import Process
 from raftkv.simulation.scheduler import Scheduler
 from raftkv.simulation.trigger import Trigger
+from raftkv.storage import META
 
 VOTES = (RequestVote, RequestVoteResponse)
 _REVEALING = frozenset((AppendEntries, AppendEntriesResponse, Heartbeat, HeartbeatResponse, *VOTES))
 """Messages whose term must survive a restart of the sender."""
 LOOK_BACK = 20
 """Number of committed entries that are compared again in each check."""
+HASH_INTERVAL = 8
+"""Number of entries between two hashes of the whole state. Hashing after every entry would be too slow."""
 
 
 class Progress(NamedTuple):
@@ -64,6 +68,8 @@ class Invariants:
         self._progress: dict[NodeId, Progress] = {}
         """Progress of each running member at its last check."""
         self._states: dict[int, tuple[object, ...]] = {}
+        self._hashes: dict[int, bytes] = {}
+        self._changes: dict[int, tuple[object, ...]] = {}
         self._leaders: dict[int, NodeId] = {}
         self._entries: dict[tuple[int, int], tuple[Entry, int]] = {}
         self._terms: dict[NodeId, int] = {}
@@ -106,8 +112,10 @@ class Invariants:
         replica = process.replica
         node = replica.node
         log = node.log
-        now = Progress(node.term, log.last_index, log.commit, replica.state.index, node.role)
         before = self._progress.get(node.id, _UNKNOWN)
+        # In the middle of an entry, the state belongs to no index.
+        applied = before.applied if replica.state.applying else replica.state.index
+        now = Progress(node.term, log.last_index, log.commit, applied, node.role)
         if now == before or replica.lifecycle.failed.done():
             return
         self._progress[node.id] = now
@@ -127,6 +135,36 @@ class Invariants:
             self._check_committed(replica, before.commit)
         if now.applied != before.applied:
             self._check_applied(process)
+            if now.applied % HASH_INTERVAL == 0:
+                self.check_hash(replica)
+
+    def check_hash(self, replica: Replica) -> None:
+        """Compare all replicated state of a member that is between two entries, unless it is compacting.
+
+        Raises:
+            Violation: another member, or an earlier process, had a different state at the same applied index.
+        """
+        store, index = replica.state.store, replica.state.index
+        if not store.compacting:
+            digest = hash_state(store.view(), index).digest
+            if self._hashes.setdefault(index, digest) != digest:
+                raise Violation(f"I5 state: after entry {index}, the hash of {replica.node.id:x} differs from another")
+
+    def check_changes(self, member: NodeId, changes: EntryChanges) -> None:
+        """Compare the effects of an entry that a member has just applied.
+
+        Raises:
+            Violation: the entry had other effects on another member, or in an earlier process.
+        """
+        # The history of members has parts of each member's own. The hash covers the rest of it.
+        tables = [change for change in changes.tables if change[:2] != (META, b"member_history")]
+        found = (list(changes.records.records()), tables)
+        known = self._changes.setdefault(changes.applied_index, found)
+        if known != found:
+            raise Violation(
+                f"I5 changes: entry {changes.applied_index} changes {found!s:.500} on {member:x}, but {known!s:.500} "
+                "on another member"
+            )
 
     def _check_role(self, process: Process) -> None:
         replica, node = process.replica, process.replica.node

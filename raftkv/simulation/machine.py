@@ -6,9 +6,11 @@ belongs in a thread is an event that takes some time, and the process may die in
 The log and the store are on the simulated disk, which loses unsynced data.
 """
 
+import errno
 import hashlib
+import os
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -45,7 +47,8 @@ from raftkv.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, Sched
 from raftkv.simulation.trigger import Trigger
 from raftkv.status import Code, StatusError
 from raftkv.steps import SLICE_ITEMS
-from raftkv.wal import RefusedLog, Wal, WalContents
+from raftkv.storage import StoreDamaged
+from raftkv.wal import RefusedLog, Wal, WalContents, WalError
 from raftkv.wal.log import EntryLike, RecordGroup
 
 SYNC_SECONDS = 0.0008
@@ -54,6 +57,8 @@ SNAPSHOT_SECONDS = 20.0
 CONNECT_SECONDS = 1.0
 LOST_SECONDS = 0.05
 """Time until a sender notices that a connection is broken."""
+THREADS = {"wal": 5, "flush": 12, "background": 12, "reclaim": 5, "read": 1, "auth": 1}
+"""The threads of a process, each with the number of disk operations within which a crash may interrupt its job."""
 
 
 class Supervisor(Protocol):
@@ -75,8 +80,11 @@ class Supervisor(Protocol):
     def kill_and_restart(self, number: int, seconds: float) -> None:
         """Cut the power of a machine, and start it again after a delay."""
 
-    def member_stopped(self, number: int, reason: str) -> None:
-        """Record that a member has stopped by itself."""
+    def member_started(self, process: "Process") -> None:
+        """Begin to observe a process, which has not applied anything yet."""
+
+    def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
+        """Record that a member has stopped by itself, or has refused to start."""
 
     def after_iteration(self, process: "Process") -> None:
         """Check a process after an iteration of its event loop."""
@@ -91,9 +99,12 @@ class Supervisor(Protocol):
 class SimulatedThread:
     """Runs jobs one after another, each of which takes virtual time."""
 
-    def __init__(self, machine: "Machine", loop: ProcessLoop) -> None:
+    def __init__(self, machine: "Machine", loop: ProcessLoop, name: str, on_job: Callable[[str], None]) -> None:
+        """`on_job` is called with `name` whenever a job begins."""
         self._machine = machine
         self._loop = loop
+        self.name = name
+        self._on_job = on_job
         self.jobs: deque[tuple[Work, Done]] = deque()
 
     def run(self, work: Work, done: Done) -> None:
@@ -106,6 +117,7 @@ class SimulatedThread:
         if not self._loop.dead:
             when = self._loop.scheduler.now + int(self._machine.disk_seconds() * SECOND)
             self._loop.scheduler.plan(when, ScheduledEvent(self._loop, self._finish, ()))
+            self._on_job(self.name)
 
     def _finish(self) -> None:
         work, done = self.jobs.popleft()
@@ -169,6 +181,7 @@ class Machine:
     ) -> None:
         self.number = number
         self.config = config
+        self.data_dir = DataDir(config.data_dir)
         self.url = config.initial_advertise_peer_urls[0]
         """The only address at which other members reach this one."""
         self.options = options
@@ -177,13 +190,21 @@ class Machine:
         self.supervisor = supervisor
         self.rng = random.Random(f"{options.seed}/machine/{number}")
         self.disk = FaultyDisk(f"{options.seed}/{number}")
-        self.disk.cold = self.rng.choice((0.0, 0.0, 0.2, 1.0))
+        self.disk.cold = self.rng.choice((0.0, 0.3, 1.0))
         self.process: Process | None = None
         self.iteration_ns = ITERATION_NS
         self._sync_seconds = SYNC_SECONDS
         self._stall_until = 0
         self.lives = 0
         """Number of processes started so far."""
+        self.starts = 0
+        """Number of those that did not refuse to start."""
+        self.jobs: Counter[str] = Counter()
+        """Number of jobs, by the name of their thread."""
+        self.on_store_job: Trigger[Process] = Trigger()
+        """Fires when a thread begins to flush, to rewrite a segment or to transfer a snapshot."""
+        self.repairs: list[Callable[[], None]] = []
+        """Undo the current damage to the store."""
         self.snapshots = 0
         """Number of snapshots received completely."""
         self.on_snapshot_received: Trigger[Process] = Trigger()
@@ -203,6 +224,7 @@ class Machine:
     def _boot(self, process: "Process") -> None:
         if process.start():
             self.flipped = None
+            self.starts += 1
             self.process = process
 
     def kill(self, *, power: bool) -> None:
@@ -235,7 +257,7 @@ class Machine:
 
     def flip_bit(self, rng: random.Random) -> None:
         """Flip a random bit in the log."""
-        self.flipped = self.disk.flip_somewhere(rng)
+        self.flipped = self.disk.flip_somewhere(rng, self.data_dir.wal)
 
     def restore_bit(self) -> None:
         """Undo `flip_bit`, unless a process has started despite it."""
@@ -243,11 +265,36 @@ class Machine:
         if self.process is None and flipped is not None:
             self.disk.flip(*flipped)
 
+    def repair_store(self) -> None:
+        """Undo all damage to the files of the store."""
+        while self.repairs:
+            self.repairs.pop()()
+
+    def names_damage(self, message: str) -> bool:
+        """Return whether a message names a file of this machine that a fault has damaged."""
+        return any(f"{path} " in message for path in self.disk.damaged)
+
+    def explains(self, error: BaseException | None) -> bool:
+        """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
+        store = self.data_dir.store
+        if self.process is None:
+            return self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
+        if isinstance(error, StoreDamaged):
+            return error.path in self.disk.damaged
+        # A member must survive a full disk, as long as it can write its log.
+        return isinstance(error, (OSError, WalError)) and any(
+            failure.errno != errno.ENOSPC or os.path.dirname(failure.filename) != store
+            for failure in self.disk.failures
+        )
+
     def calm(self) -> None:
         """End all faults of the disk and the processor, except a flipped bit."""
         self._sync_seconds = SYNC_SECONDS
         self._stall_until = 0
         self.disk.calm()
+        self.disk.outage = None
+        self.repair_store()
+        self.on_store_job.disarm()
         self.on_snapshot_received.disarm()
         self.set_iteration_ns(ITERATION_NS)
 
@@ -262,13 +309,13 @@ class Machine:
         seconds = self._sync_seconds * (0.5 + self.rng.random())
         return seconds + max(0, self._stall_until - self.scheduler.now) / SECOND
 
-    def _interrupt(self, work: Work) -> None:
+    def _interrupt(self, work: Work, operations: int) -> None:
         """Run all, none or a part of a job."""
         chance = self.rng.random()
         if chance < 0.3:
             return
         if chance < 0.8:
-            self.disk.cut_power(after=self.rng.randrange(5))
+            self.disk.cut_power(after=self.rng.randrange(operations))
             countdown = iter(range(self.rng.randrange(4)))
 
             def reached(failpoint: str) -> None:
@@ -306,7 +353,7 @@ class Process:
         )
         self.server = Server(self.loop)
         self._caller = supervisor.caller(self.number, self.loop)
-        self._threads = [SimulatedThread(machine, self.loop) for _ in range(6)]
+        self._threads = [SimulatedThread(machine, self.loop, name, self._job_began) for name in THREADS]
         self._disconnected: set[int] = set()
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
@@ -315,6 +362,11 @@ class Process:
     def idle(self) -> bool:
         """Whether no thread has a job."""
         return not any(thread.jobs for thread in self._threads)
+
+    def _job_began(self, thread: str) -> None:
+        self.machine.jobs[thread] += 1
+        if thread in ("flush", "background", "reclaim"):
+            self.machine.on_store_job.fire(self)
 
     def known_members(self) -> peer_pb2.KnownMembers:
         """Return the members as this one describes them to a member that joins."""
@@ -328,7 +380,7 @@ class Process:
             self._start()
         except (StartError, OSError, RefusedLog) as error:
             self.kill()
-            self._supervisor.member_stopped(self.number, f"refused to start: {error}")
+            self._supervisor.member_stopped(self.number, f"refused to start: {error}", error)
         except PowerCut:
             self.kill()
             self._supervisor.kill_and_restart(self.number, 0.5)
@@ -340,22 +392,22 @@ class Process:
         if self is self.machine.process:
             self._supervisor.after_iteration(self)
 
-    def stopped(self, reason: str) -> None:
+    def stopped(self, reason: str, error: BaseException | None = None) -> None:
         """Report that this process stops by itself."""
         if self is self.machine.process:
-            self._supervisor.member_stopped(self.number, reason)
+            self._supervisor.member_stopped(self.number, reason, error)
 
-    def kill(self, interrupt: Callable[[Work], None] = lambda work: None) -> None:
+    def kill(self, interrupt: Callable[[Work, int], None] = lambda work, operations: None) -> None:
         """Stop immediately. `interrupt` is called with each thread's job in progress."""
         self.loop.kill()
         for thread in self._threads:
             if thread.jobs:
-                interrupt(thread.jobs[0][0])
+                interrupt(thread.jobs[0][0], THREADS[thread.name])
                 thread.jobs.clear()
 
     def _start(self) -> None:
         config, disk, segment_bytes = self.machine.config, self.machine.disk, self.machine.options.segment_bytes
-        data_dir = DataDir(config.data_dir)
+        data_dir = self.machine.data_dir
         slice_keys = min(SLICE_ITEMS, self.machine.options.large_keys)
         contents: WalContents | None = None
         if any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
@@ -404,8 +456,9 @@ class Process:
         self.server.apps["client"] = App(client_methods(config, replica.api))
         calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica.api)
         self.server.apps["peer"] = App({SNAPSHOT: Method.client_stream(self._receive_snapshot), **calls})
-        replica.lifecycle.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result())))
+        replica.lifecycle.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result()), failed.result()))
         replica.lifecycle.removed.add_done_callback(lambda _: self.stopped("it was removed"))
+        self._supervisor.member_started(self)
         replica.start()
         if MEMBER_CHANGES in drawn.faults:
             self._connect()

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from raftkv.replica.ports import APPLY_BUDGET
 from raftkv.replica.read_scheduler import READ_BUDGET
+from raftkv.simulation.limits import LIMITS
 from raftkv.simulation.network import LinkConditions
 
 T = TypeVar("T")
@@ -51,6 +52,8 @@ class Options:
     """Clients that keep a lease alive at a single member."""
     roles: bool = False
     """Whether a client adds and deletes roles."""
+    compactions: int = 1
+    """Relative frequency of compactions, among about a hundred other operations."""
     value_bytes: int = 300
     heartbeat_ms: int = 100
     election_ticks: int = 10
@@ -61,6 +64,10 @@ class Options:
     """Operations that a member applies in one event loop iteration."""
     large_keys: int = READ_BUDGET
     """Keys that a member reads in one event loop iteration."""
+    limits: dict[str, float] = field(default_factory=dict)
+    """Constants of the store that are smaller than in a real member, as in `LIMITS`."""
+    compares_changes: bool = True
+    """Whether the changes of each entry are compared. A member records them only while it has a subscriber."""
     on_wire: bool = False
     """Whether messages between members are encoded and decoded."""
     message_bytes: int = 1 << 20
@@ -96,6 +103,8 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "lockers": (0, 0, 2),
     "renewers": (0, 1, 2),
     "roles": (False, False, True),
+    "compactions": (1, 1, 8),
+    "compares_changes": (False, True),
     "value_bytes": (20, 300, 5000),
     "heartbeat_ms": (50, 100, 100, 200),
     "election_ticks": (3, 5, 10, 10),
@@ -162,6 +171,9 @@ def draw(
         ),
         **{name: choose(name, choices) for name, choices in CHOICES.items()},
     )
+    for name, (_, small) in LIMITS.items():
+        if (value := choose(name, (*small, None))) is not None:
+            options.limits[name] = value
     if rate is not None:
         options.rate = rate
     if CLOCK_SKEW in faults:

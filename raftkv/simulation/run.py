@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import logging
+import os
 import traceback
 import warnings
 from collections.abc import Callable
@@ -10,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv.checkers import guarantees, linearizability, responses
-from raftkv.checkers.history import History
+from raftkv.checkers.history import ClientOperation, History
 from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
 from raftkv.mvcc.hashing import hash_history
@@ -20,10 +21,14 @@ from raftkv.replica.replica import Replica
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.faults import Fault, Nemesis, OnFault, plan_faults
+from raftkv.simulation.limits import limited
+from raftkv.simulation.machine import Process
 from raftkv.simulation.members import MembershipModel
 from raftkv.simulation.options import LONG_STALL, Options, generator
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.stalls import StallTrial
+from raftkv.status import Code
+from raftkv.storage import MANIFEST
 
 ELECTIONS_TO_COMMIT = 12
 """Election timeouts within which a healthy cluster must commit a write, in addition to `STRAGGLING_SECONDS`."""
@@ -68,6 +73,10 @@ class Simulation:
 
     def run(self) -> Result:
         """Run to the end or to the first violation. Any exception counts as one."""
+        with limited(self.options.limits):
+            return self._run()
+
+    def _run(self) -> Result:
         cluster, violation, details = self.cluster, "", ""
         try:
             for number in range(self.options.nodes):
@@ -102,6 +111,12 @@ class Simulation:
             "lives": sum(machine.lives for machine in cluster.machines),
             "stops": cluster.stops,
             "snapshots": sum(machine.snapshots for machine in cluster.machines),
+            "flushes": sum(machine.jobs["flush"] for machine in cluster.machines),
+            "cold_reads": sum(machine.jobs["read"] for machine in cluster.machines),
+            "paused_entries": cluster.paused_entries,
+            "paused_notifications": cluster.paused_notifications,
+            # Requests that failed, and watchers that were canceled, because of a damaged store.
+            "data_loss": len(self._data_loss()) + sum(watcher.damage_met for watcher in self.clients.watchers),
             "messages": cluster.network.sent,
             "lost": cluster.network.lost,
             # Member changes.
@@ -192,6 +207,8 @@ class Simulation:
         self._check_states(model)
         self._check_members()
         self._check_registers()
+        self._check_data_loss()
+        self._check_files()
 
     def replay(self) -> Model:
         """Return the state that follows from the committed entries."""
@@ -220,6 +237,9 @@ class Simulation:
             while store.compaction_step():
                 pass
             hashes.add(hash_history(store.view()))
+            self.cluster.invariants.check_hash(process.replica)
+            # Reading verifies the old versions too.
+            list(store.view().records())
         if len(hashes) > 1:
             raise Violation(f"I19: members have different histories: {sorted(hashes)}")
 
@@ -243,6 +263,22 @@ class Simulation:
             if urls != model.urls:
                 raise Violation(f"I22: member {process.number} has the peer URLs {urls}; the log says {model.urls}")
 
+    def _data_loss(self) -> list[ClientOperation]:
+        return [op for op in self.history.operations if op.error is not None and op.error.code is Code.DATA_LOSS]
+
+    def _check_data_loss(self) -> None:
+        """Check that members report only damage that a fault has done to their own disk (I28)."""
+        for op in self._data_loss():
+            if op.error is not None and not self.cluster.machines[op.member].names_damage(op.error.message):
+                raise Violation(f"I28: member {op.member} reports damage that no fault caused: {op.error.message}")
+
+    def _check_files(self) -> None:
+        """Check that every store soon consists of its manifest and the segments that it names (I29)."""
+        cluster = self.cluster
+        if not cluster.run_until(lambda: not any(map(_stray_files, cluster.serving())), CONVERGE_SECONDS):
+            stray = {process.number: _stray_files(process) for process in cluster.serving()}
+            raise Violation(f"I29: files are left over or missing, by member: {stray}")
+
     def _check_registers(self) -> None:
         for key, accesses in sorted(self.clients.accesses.items()):
             verdict = linearizability.linearizable(accesses)
@@ -250,6 +286,13 @@ class Simulation:
                 self._undecided += 1
             elif not verdict:
                 raise Violation(f"I11: the accesses to {key!r} are not linearizable; see --trace")
+
+
+def _stray_files(process: Process) -> list[str]:
+    """Return the names that are only in the directory of a store, or only in its last flush."""
+    machine, segments = process.machine, process.replica.state.store.backend.durable[1]
+    named = {os.path.basename(segment.file.path) for segment in segments if segment.file is not None}
+    return sorted({MANIFEST, *named} ^ set(machine.disk.list(machine.data_dir.store)))
 
 
 def _describe(error: BaseException) -> tuple[str, str]:

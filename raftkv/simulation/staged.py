@@ -57,6 +57,13 @@ class StagedFaults:
 
         self._cluster.scheduler.after(seconds, call)
 
+    def _any(self, rng: random.Random) -> int:
+        """Draw a member. The leader has a probability of at least one half."""
+        leader = self._cluster.leader()
+        if leader is not None and rng.random() < 0.5:
+            return leader.number
+        return self._cluster.any_member(rng)
+
     def _leader(self) -> int:
         leader = self._cluster.leader()
         return -1 if leader is None else leader.number

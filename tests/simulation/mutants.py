@@ -4,7 +4,6 @@
 docs/guarantees.md lists how many seeds it takes to find each of them.
 """
 
-import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
@@ -15,8 +14,7 @@ from unittest.mock import patch
 
 from raftkv.api.lock_queue import QueuePlace
 from raftkv.lease import Lessor
-from raftkv.mvcc import META, LmdbBackend
-from raftkv.mvcc.store import Store
+from raftkv.mvcc.keyspace import Keyspace
 from raftkv.mvcc.txn import Txn
 from raftkv.mvcc.view import ReadView
 from raftkv.pb import log_pb2
@@ -26,6 +24,7 @@ from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.raft.read_only import Read, ReadRounds
+from raftkv.replica.applier import Applier
 from raftkv.replica.flush import Flusher
 from raftkv.replica.leases import LeaseManager
 from raftkv.replica.log_writer import LogWriter
@@ -33,16 +32,21 @@ from raftkv.replica.member_changes import MemberChanges
 from raftkv.replica.membership import Membership
 from raftkv.replica.pump import Pump
 from raftkv.replica.reads import LinearizableReads
-from raftkv.replica.snapshot_files import SENDING
+from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
-from raftkv.replica.state import _APPLIED, _APPLIED_FORMAT, ReplicatedState, applied_position, set_applied_position
+from raftkv.replica.state import _APPLIED, ReplicatedState, applied_position, set_applied_position
 from raftkv.simulation.command import main
+from raftkv.simulation.disk import FaultyFile
+from raftkv.storage import META, Backend, Flush, Rewrite, StoreDamaged
+from raftkv.storage.files import Files
+from raftkv.storage.segment import Segment
 from raftkv.wal import Wal
 from raftkv.wal import format as wal_format
 from raftkv.wal import log as wal_log
 from raftkv.wal.votes import VoteFiles
 from raftkv.watch import Hub
+from raftkv.watch.history import HistorySlice
 
 MUTANTS: dict[str, Callable[[], None]] = {}
 """Name of each mutant and the function that installs it."""
@@ -372,26 +376,30 @@ def reads_before_applying(original: Any) -> Any:
 # Applying
 
 
-@_replaces(ReplicatedState, "apply")
+@_replaces(Applier, "_run_steps")
 def applied_index_ahead(original: Any) -> Any:
     """The stored applied index is one entry ahead of the stored data (etcd 3.5.0, #13766)."""
 
-    def apply(self: Any, entries: Sequence[Entry], **options: Any) -> None:
-        store = self.store
-        if len(entries) > 1:
-            original(self, entries[:-1])
-            store.set_meta(_APPLIED, _APPLIED_FORMAT.pack(entries[-1].index, entries[-1].term))
-            flush = store.begin_flush() if not store.backend._frozen[b"meta"] else None
-            if flush is not None:
-                flush.write()
-                store.backend.end_flush(flush)
-            entries = entries[-1:]
-        original(self, entries)
+    def run_steps(self: Any) -> Any:
+        state = self._state
+        if not state.applying and len(self._committed) > 1:
+            entry = self._committed[0]
+            set_applied_position(state.store, entry.index, entry.term)
+            if not flushers[state].busy:
+                flushers[state].begin()
+        return original(self)
 
-    return apply
+    def remember(self: Any, state: Any, **options: Any) -> None:
+        create(self, state, **options)
+        flushers[state] = self
+
+    flushers: dict[ReplicatedState, Flusher] = {}
+    create = Flusher.__init__
+    Flusher.__init__ = remember  # type: ignore[method-assign]
+    return run_steps
 
 
-@_replaces(Store, "begin_flush")
+@_replaces(Keyspace, "begin_flush")
 def revision_not_persisted(original: Any) -> Any:
     """A restarted member takes its revision from the newest record, which may be compacted (etcd #17780)."""
     return lambda self: self.backend.begin_flush()
@@ -420,50 +428,155 @@ def unchecked_txn_ranges(original: Any) -> Any:
     return check_range
 
 
-@_replaces(ReadView, "slice")
+@_replaces(Keyspace, "slice_at")
 def inconsistent_range_slices(original: Any) -> Any:
     """A range that is read in slices includes writes made after its first slice."""
+    views: list[Any] = []
+    open_view = ReadView.__init__
 
-    def read_slice(self: Any, span: Any, position: Any, *arguments: Any) -> Any:
-        return original(self, span, (self.keyspace.revision + 1, 0) if position == self.now else position, *arguments)
+    def remember(self: Any, *arguments: Any) -> None:
+        open_view(self, *arguments)
+        views.append((self._keyspace, self.now))
 
-    return read_slice
+    def slice_at(self: Any, span: Any, position: int, *arguments: Any) -> Any:
+        return original(self, span, self.position if (self, position) in views[-3:] else position, *arguments)
+
+    ReadView.__init__ = remember  # type: ignore[assignment, method-assign]
+    return slice_at
+
+
+@_replaces(ReadView, "__init__")
+def reads_see_part_of_a_revision(original: Any) -> Any:
+    """A read includes the records of a write that is still in progress."""
+
+    def init(self: Any, keyspace: Any, *arguments: Any) -> None:
+        original(self, keyspace, *arguments)
+        self.now = keyspace.history.end
+
+    return init
+
+
+@_replaces(Flusher, "begin")
+def flushes_part_of_a_revision(original: Any) -> Any:
+    """A flush does not wait for the end of the entry in progress."""
+
+    def begin(self: Any) -> None:
+        state = self._state
+        with patch.object(state, "_applying", None), patch.object(state.store, "position", state.store.history.end):
+            original(self)
+
+    return begin
+
+
+# The store's files
+
+
+@_replaces(Rewrite, "write")
+def does_not_sync_segments(original: Any) -> Any:
+    """A manifest names a segment that is not synced."""
+
+    def write(self: Any) -> None:
+        with patch.object(FaultyFile, "sync", lambda _: None):
+            original(self)
+
+    return write
+
+
+def _skips_directory_sync(original: Any, skipped: int) -> Any:
+    def commit(self: Any, *arguments: Any) -> None:
+        syncs = [self.disk.sync_directory] * 2
+        syncs[skipped] = lambda _: None
+        with patch.object(self.disk, "sync_directory", lambda path: syncs.pop(0)(path)):
+            original(self, *arguments)
+
+    return commit
+
+
+@_replaces(Files, "commit")
+def no_directory_sync_before_rename(original: Any) -> Any:
+    """A manifest may become durable before the names of its new segments."""
+    return _skips_directory_sync(original, 0)
+
+
+@_replaces(Files, "commit")
+def no_directory_sync_after_rename(original: Any) -> Any:
+    """A flush ends before the rename of its manifest is durable."""
+    return _skips_directory_sync(original, 1)
+
+
+@_replaces(Flush, "write")
+def removes_segments_early(original: Any) -> Any:
+    """Segments are removed before the manifest without them is durable."""
+
+    def write(self: Any) -> None:
+        for path in self.obsolete:
+            self._files.remove(path)
+        original(self)
+
+    return write
+
+
+@_replaces(Files, "remove_others")
+def leaves_files_behind(original: Any) -> Any:
+    """A start does not remove the files of an interrupted flush or snapshot."""
+    return lambda self, serials: None
+
+
+@_replaces(Segment, "verified")
+def does_not_verify_values(original: Any) -> Any:
+    """A value is used without comparing its checksum."""
+    return lambda self, row, value: value
+
+
+@_replaces(ReplicatedState, "_apply_batch")
+def damage_becomes_a_result(original: Any) -> Any:
+    """A write that needs a damaged value fails on that member, which continues with the next entry."""
+
+    def apply_batch(self: Any, proposals: Sequence[Any], term: int) -> Any:
+        for proposal in proposals:
+            try:
+                yield from original(self, [proposal], term)
+            except StoreDamaged as error:
+                self._proposals.reject(proposal.id, error)
+
+    return apply_batch
 
 
 # Snapshots and defragmentation
 
 
-@_replaces(Flusher, "_defragment")
-def defragments_over_snapshot(original: Any) -> Any:
-    """A defragmented copy replaces the store that a snapshot installed in the meantime (etcd #20271)."""
+@_replaces(Files, "give_way")
+def flushes_over_snapshot(original: Any) -> Any:
+    """A flush of the previous store replaces the manifest of one that was received in the meantime."""
+    return lambda self: None
 
-    async def defragment(self: Any) -> tuple[int, int]:
-        await self.flushed()
-        while self.busy:
-            await self.flushed()
-        self.busy = True
-        backend, data_dir = self._state.store.backend, self._data_dir
-        try:
-            copied = await self._aside(partial(backend.copy_compacted, os.path.join(data_dir, SENDING)))
-            await self._settle(backend.switch_to(copied, os.path.join(data_dir, "store")))
-        finally:
-            self._end(backend)
-        return backend.size_bytes, backend.size_bytes
+
+@_replaces(Reclaimer, "_defragment")
+def defragments_over_snapshot(original: Any) -> Any:
+    """A defragmented store replaces the one that a snapshot installed in the meantime (etcd #20271)."""
+
+    async def defragment(self: Any) -> Any:
+        backend = self._store.backend
+        manifest, _ = backend.durable
+        sizes = await original(self)
+        if backend is not self._store.backend:
+            await self._jobs.in_thread(self._flush_thread, partial(self._store.backend.files.commit, manifest))
+        return sizes
 
     return defragment
 
 
-@_replaces(LmdbBackend, "copy_compacted")
+@_replaces(Backend, "begin_flush")
 def defragments_without_applied_index(original: Any) -> Any:
-    """A defragmented copy lacks the applied index (etcd PR 14685)."""
+    """The flush that commits rewritten segments lacks the applied index (etcd PR 14685)."""
 
-    def copy_compacted(self: Any, scratch: str) -> Any:
-        copied = original(self, scratch)
-        with copied.begin(write=True, db=copied.open_db(META)) as transaction:
-            transaction.delete(_APPLIED)
-        return copied
+    def begin_flush(self: Any) -> Any:
+        flush = original(self)
+        if flush.obsolete:
+            flush.tables[META] = {key: value for key, value in self.scan(META) if key != _APPLIED}
+        return flush
 
-    return copy_compacted
+    return begin_flush
 
 
 @_replaces(ReplicatedState, "apply")
@@ -476,15 +589,11 @@ def role_changes_keep_applied_index(original: Any) -> Any:
         proposals = log_pb2.Batch.FromString(entry.data).proposals
         return all(proposal.WhichOneof("operation") in ("role_add", "role_delete") for proposal in proposals)
 
-    def apply(self: Any, entries: Sequence[Entry], **options: Any) -> int:
+    def apply(self: Any, entry: Entry) -> Any:
         stored = applied_position(self.store.backend)
-        count: int = original(self, entries, **options)
-        for entry in entries[:count]:
-            if not changes_only_roles(entry):
-                stored = entry.index, entry.term
-        if count:
+        yield from original(self, entry)
+        if changes_only_roles(entry):
             set_applied_position(self.store, *stored)
-        return count
 
     return apply
 
@@ -548,18 +657,14 @@ def future_watches_start_early(original: Any) -> Any:
     return lambda self, watcher, start: original(self, watcher, start if start <= self.revision else 0)
 
 
-@_replaces(Hub, "replace_store")
+@_replaces(Hub, "store_replaced")
 def watches_skip_snapshot(original: Any) -> Any:
     """Watchers do not receive the changes that a snapshot contains (etcd #15271)."""
 
-    def replace_store(self: Any, store: Any) -> None:
-        self._store.unsubscribe(self.committed)
-        self._store = store
-        store.subscribe(self.committed)
-        self._committed.clear()
-        self.revision = store.revision
+    def store_replaced(self: Any) -> None:
+        self.revision, self._position = self._store.revision, self._store.position
 
-    return replace_store
+    return store_replaced
 
 
 @_replaces(Hub, "_cancel_compacted")
@@ -573,19 +678,16 @@ def silent_gaps_after_compaction(original: Any) -> Any:
     return cancel_compacted
 
 
-@_replaces(Store, "_compact_key")
+@_replaces(HistorySlice, "__init__")
 def compaction_drops_deletions(original: Any) -> Any:
     """A deletion at the compacted revision is missing for watchers that start there (etcd #18089, #19179)."""
 
-    def compact_key(self: Any, key: bytes) -> Any:
-        revision, self.compacted_revision = self.compacted_revision, self.compacted_revision + 1
-        try:
-            # The method is a generator, which must run while the revision is changed.
-            return iter(list(original(self, key)))
-        finally:
-            self.compacted_revision = revision
+    def init(self: Any, store: Any, first: int, *arguments: Any) -> None:
+        if first == store.compacted_revision < store.revision:
+            first += any(deleted for _, _, deleted in store.backend.view().changes(first, first + 1))
+        original(self, store, first, *arguments)
 
-    return compact_key
+    return init
 
 
 # Leases and locks
@@ -636,10 +738,7 @@ def leases_expire_early(original: Any) -> Any:
 def accepts_old_lease_expiries(original: Any) -> Any:
     """An expiry that was proposed by a deposed leader is applied (etcd #15247)."""
 
-    def expire(self: Any, request: Any) -> None:
-        self.leases.expire(request.ids, request.grants)
-
-    return expire
+    return lambda self, request: self.leases.expire(request.ids, request.grants)
 
 
 @_replaces(QueuePlace, "wait")

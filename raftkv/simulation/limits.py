@@ -1,0 +1,33 @@
+"""Small limits for the store, so that a few hundred operations split pages, merge segments and flush often."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import ModuleType
+
+from raftkv.mvcc import index
+from raftkv.replica import flush
+from raftkv.storage import history, reclaim, segment_file
+
+LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
+    "PAGE_KEYS": (index, (2, 5)),
+    "SEGMENT_RECORDS": (history, (2, 7)),
+    "SMALL_BYTES": (reclaim, (0, 2000)),
+    "PIECE_BYTES": (segment_file, (300,)),
+    "FLUSH_SECONDS": (flush, (0.5,)),
+    "FLUSH_BYTES": (flush, (300,)),
+    "MAX_PENDING_BYTES": (flush, (1000,)),
+}
+"""The module of each constant, and the values that a seed may choose instead of the real one."""
+
+
+@contextmanager
+def limited(limits: dict[str, float]) -> Iterator[None]:
+    """Replace some of these constants for the whole process."""
+    real = {name: getattr(LIMITS[name][0], name) for name in limits}
+    try:
+        for name, value in limits.items():
+            setattr(LIMITS[name][0], name, value)
+        yield
+    finally:
+        for name, value in real.items():
+            setattr(LIMITS[name][0], name, value)
