@@ -158,7 +158,7 @@ def _results(options: DrawOptions, seeds: range, jobs: int) -> Iterator[Result]:
     # The pool waits for workers that it terminates. With our handler, one that is still starting would ignore SIGTERM.
     system.register_at_fork(after_in_child=_die_on_sigterm)
     with multiprocessing.get_context("fork").Pool(jobs, _start_worker, maxtasksperchild=runs) as pool:
-        yield from pool.imap_unordered(_run_seed, map(options, seeds))
+        yield from pool.imap_unordered(run, map(options, seeds))
         # Workers exit by themselves, instead of being terminated by the pool.
         pool.close()
         pool.join()
@@ -170,13 +170,8 @@ def _start_worker() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-def _run_seed(options: Options) -> Result:
-    _exit_on_sigterm()
-    return run(options)
-
-
 def _exit_on_sigterm() -> None:
-    """Exit through an exception on SIGTERM, so that a run deletes its temporary files."""
+    """Exit through an exception on SIGTERM, so that the pool terminates its workers."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 
 

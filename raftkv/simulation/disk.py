@@ -14,6 +14,8 @@ from functools import partial
 from typing import NamedTuple
 
 SECTOR_BYTES = 512
+POWER_CUT = 0
+"""In place of an errno: the operation is hit by a power failure."""
 
 
 class PowerCut(Exception):
@@ -278,6 +280,9 @@ class FaultyDisk:
         if outage is not None and self.in_outage(operation, path) and self.rng.random() < outage.chance:
             if operation == "read":
                 self.damaged.add(path)
+            if outage.error == POWER_CUT:
+                self.cut_power(after=0)
+                self.perform(operation, path, half)
             self._raise(outage.error, path, half)
 
     def in_outage(self, operation: str, path: str) -> bool:

@@ -4,7 +4,7 @@ import errno
 import random
 from collections.abc import Callable
 
-from raftkv.simulation.disk import SECTOR_BYTES, Outage
+from raftkv.simulation.disk import POWER_CUT, SECTOR_BYTES, Outage
 from raftkv.simulation.machine import Process
 from raftkv.simulation.staged import StagedFaults, fault
 
@@ -25,6 +25,11 @@ class StoreFaults(StagedFaults):
             machine.on_store_job.arm(began)
             self._later(seconds, machine.on_store_job.disarm)
         return -1
+
+    @fault
+    def torn_commit(self, rng: random.Random, seconds: float) -> int:
+        """Cut the power of a member again and again, around the rename of its manifest."""
+        return self._outage(rng, seconds, rng.choice((("sync_directory",), ("rename", "remove"))), POWER_CUT)
 
     @fault
     def slow_entry(self, rng: random.Random, seconds: float) -> int:
@@ -66,7 +71,9 @@ class StoreFaults(StagedFaults):
     def _outage(self, rng: random.Random, seconds: float, operations: tuple[str, ...], error: int) -> int:
         number = self._any(rng)
         machine = self._cluster.machines[number]
-        machine.disk.outage = Outage(machine.data_dir.store, operations, error, rng.choice((0.3, 1.0)))
+        machine.disk.outage = Outage(
+            machine.data_dir.store, operations, error, 0.4 if error == POWER_CUT else rng.choice((0.3, 1.0))
+        )
 
         def end() -> None:
             machine.disk.outage = None

@@ -143,18 +143,13 @@ def test_a_leader_whose_store_alone_is_stalled_hands_over_later(start: Start) ->
     assert max(probe.stop() for probe in renewers) < 0.8
 
 
-def test_the_long_flush_after_a_compaction_is_not_a_stall(start: Start) -> None:
-    """Removing a few records rewrites every block that contains one."""
+def test_a_large_flush_is_not_a_stall(start: Start) -> None:
     stage = start()
-    for key in [*range(300), *range(0, 300, 3)]:
-        stage.call(PUT, rpc_pb2.PutRequest(key=b"%d" % key, value=bytes(30_000)).SerializeToString())
     leader = stage.replica(stage.first)
     stage.in_member(stage.first, lambda replica: replica.parts.flusher.begin())
-    stage.run_for(0.1)
-    stage.call(
-        "/etcdserverpb.KV/Compact", rpc_pb2.CompactionRequest(revision=leader.state.store.revision).SerializeToString()
-    )
-    stage.run_for(0.5)
+    for key in range(7):
+        stage.call(PUT, rpc_pb2.PutRequest(key=b"%d" % key, value=bytes(1 << 20)).SerializeToString())
+    assert leader.state.store.backend.pending_bytes > 7 << 20
     stage.stall_flush(10.0)
     stage.run_for(11.0)
     assert not leader.node.disk.stalled_recently

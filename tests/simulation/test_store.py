@@ -1,0 +1,86 @@
+"""The simulation reaches the rare paths of the store, and excuses only what a fault of the disk explains."""
+
+import errno
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from raftkv.checkers.violation import Violation
+from raftkv.mvcc.index import KeyIndex
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.disk import FaultyDisk, Outage
+from raftkv.simulation.options import Options
+from raftkv.simulation.run import run
+from raftkv.storage import Backend, StoreDamaged
+from tests.simulation.calls import get, put
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    cluster = SimulatedCluster(Options(seed=7, nodes=1))
+    cluster.start(0)
+    put(cluster, 0, b"a", b"1")
+    yield cluster
+    cluster.close()
+
+
+@pytest.mark.plain_python("replaces methods")
+def test_small_limits_reach_the_rare_paths(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen: Counter[str] = Counter()
+    split, replace = KeyIndex._split, Backend._replace
+
+    def counted_split(self: KeyIndex, number: int) -> None:
+        seen["splits"] += 1
+        split(self, number)
+
+    def counted_replace(self: Backend, sources: Any, written: Any) -> None:
+        seen["drops" if written is None else "merges" if len(sources) > 1 else "rewrites"] += 1
+        replace(self, sources, written)
+
+    monkeypatch.setattr(KeyIndex, "_split", counted_split)
+    monkeypatch.setattr(Backend, "_replace", counted_replace)
+    for seed, small_bytes in enumerate((0, 2000)):
+        limits = {"PAGE_KEYS": 2, "SEGMENT_RECORDS": 2, "SMALL_BYTES": small_bytes, "FLUSH_SECONDS": 0.5}
+        options = Options(seed=seed, seconds=8, rate=20, compactions=8, apply_budget=1, large_keys=1, limits=limits)
+        result = run(options)
+        assert result.violation == ""
+        seen.update(result.statistics)
+    for path in ("splits", "merges", "rewrites", "drops", "cold_reads", "paused_entries", "paused_notifications"):
+        assert seen[path] > 0, path
+
+
+def test_syncing_a_directory_does_not_sync_another() -> None:
+    survived = set()
+    for seed in range(20):
+        disk = FaultyDisk(seed)
+        disk.create("/one/file", 0)
+        disk.create("/other/file", 0)
+        disk.sync_directory("/one")
+        disk.crash()
+        assert disk.list("/one") == ["file"]
+        survived.add(len(disk.list("/other")))
+    assert survived == {0, 1}
+
+
+def test_a_full_store_neither_stops_a_member_nor_justifies_a_stop(cluster: SimulatedCluster) -> None:
+    machine = cluster.machines[0]
+    machine.disk.outage = Outage(machine.data_dir.store, ("write",), errno.ENOSPC, 1.0)
+    cluster.run_for(5.0)
+    assert machine.disk.failed
+    assert get(cluster, 0, b"a") == b"1"
+    assert machine.process is not None
+    machine.process.stopped("full", machine.disk.failures[0])
+    with pytest.raises(Violation, match="I24"):
+        cluster.run_for(1.0)
+
+
+def test_damage_justifies_a_stop_only_in_the_file_that_a_fault_has_damaged(cluster: SimulatedCluster) -> None:
+    cluster.run_for(3.0)
+    machine = cluster.machines[0]
+    damaged, intact = machine.disk.synced_files(machine.data_dir.store)
+    machine.disk.damage(damaged, b"")
+    assert machine.explains(StoreDamaged(damaged, "is truncated"))
+    assert not machine.explains(StoreDamaged(intact, "is truncated"))
+    assert not machine.explains(AssertionError())
