@@ -2,12 +2,14 @@
 
 This record distinguishes a member that starts for the first time from one that has lost its data
 (`raftkv.member.rejoin_check`). It has a file of its own, written at most once for each other member: 16 hexadecimal
-digits per line, replaced as a whole.
+digits per line, then a line with their checksum. It is replaced as a whole.
 """
 
 import asyncio
 import os
 from collections.abc import Iterable
+
+import google_crc32c
 
 from raftkv.config import StartError
 from raftkv.disk import Disk
@@ -16,9 +18,21 @@ from raftkv.raft import NodeId
 FILE = "heard"
 
 
+def _encode(members: Iterable[NodeId]) -> bytes:
+    lines = "".join(f"{member:016x}\n" for member in sorted(members)).encode()
+    return lines + b"crc32c %08x\n" % google_crc32c.value(lines)
+
+
+def _decode(data: bytes) -> frozenset[NodeId]:
+    members = frozenset(int(line, 16) for line in data.splitlines()[:-1])
+    if _encode(members) != data:
+        raise ValueError("the checksum is wrong")
+    return members
+
+
 def note_heard(disk: Disk, directory: str, members: Iterable[NodeId]) -> None:
     """Replace the file in a data directory, durably. Blocks."""
-    data = "".join(f"{member:016x}\n" for member in sorted(members)).encode()
+    data = _encode(members)
     path = os.path.join(directory, FILE)
     file = disk.create(path + ".tmp", len(data))
     try:
@@ -49,7 +63,7 @@ class KnownPeers:
         path = os.path.join(directory, FILE)
         if FILE in disk.list(directory):
             try:
-                self._durable = frozenset(int(line, 16) for line in disk.read(path).decode("ascii").split())
+                self._durable = _decode(disk.read(path))
             except ValueError as error:
                 raise StartError(f"{path} is damaged: restore it, or replace this member") from error
         self._noted = set(self._durable)

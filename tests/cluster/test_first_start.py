@@ -176,9 +176,11 @@ def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
     assert 3 in again
     assert 1 << 63 in again
     assert 4 not in again
-    (tmp_path / "heard").write_text("nonsense\n")
-    with pytest.raises(StartError, match="is damaged"):
-        KnownPeers(OsDisk(), str(tmp_path))
+    intact = (tmp_path / "heard").read_bytes()
+    for damaged in (b"nonsense\n", b"", intact[:17], intact[17:], intact.replace(b"3\n", b"2\n", 1)):
+        (tmp_path / "heard").write_bytes(damaged)
+        with pytest.raises(StartError, match="is damaged"):
+            KnownPeers(OsDisk(), str(tmp_path))
 
 
 def test_a_cancelled_call_does_not_affect_the_next_one(tmp_path: Path) -> None:
