@@ -254,7 +254,7 @@ class Config:
         if self.quota_backend_bytes > RECOMMENDED_QUOTA_BYTES:
             found.append(
                 f"--quota-backend-bytes {self.quota_backend_bytes} is above the recommended limit of "
-                f"{RECOMMENDED_QUOTA_BYTES}: snapshots and restarts take long"
+                f"{RECOMMENDED_QUOTA_BYTES}: a backup, or sending the store to a member, takes minutes"
             )
         return tuple(found)
 
