@@ -15,6 +15,10 @@ from typing import BinaryIO
 from raftkv.backup.bbolt import pages
 
 PAGE_BYTES = 4096
+LEAF_ITEMS = 8
+LEAF_BYTES = 32 << 10
+"""A leaf grows into overflow pages until it reaches one of these. With one value of a few kilobytes in each leaf, a
+third of the file would be padding."""
 _FREE_LIST_PAGE = 2
 _ROOM = PAGE_BYTES - pages.HEADER.size
 _ELEMENT_BYTES = pages.LEAF_ELEMENT.size
@@ -81,7 +85,7 @@ class Writer:
             last = key
             key_size, value_size = len(key), len(value)
             size = key_size + value_size
-            if size + _ELEMENT_BYTES > free and data:
+            if size + _ELEMENT_BYTES > free and (len(data) >= 2 * LEAF_ITEMS or _ROOM - free >= LEAF_BYTES):
                 yield self._write_leaf(numbers, data)
                 numbers, data, free, distance = [], [], _ROOM, 0
             numbers += (flags, distance, key_size, value_size)

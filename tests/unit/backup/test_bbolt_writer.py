@@ -54,6 +54,11 @@ def test_every_key_can_be_read_and_every_page_is_used_once(seed: int, tmp_path: 
         assert sorted(used_pages(database, meta.root)) == [*range(3, meta.high_water)]
 
 
+def test_values_of_a_few_kilobytes_need_little_padding(tmp_path: Path) -> None:
+    write_buckets(tmp_path / "db", {b"key": ((b"%08d" % number, bytes(4200)) for number in range(1000))})
+    assert (tmp_path / "db").stat().st_size < 1.15 * 1000 * 4200
+
+
 def test_writing_takes_the_memory_of_a_few_pages(tmp_path: Path) -> None:
     tracemalloc.start()
     write_buckets(tmp_path / "db", {b"key": ((b"%08d" % number, b"v" * 100) for number in range(100_000))})
