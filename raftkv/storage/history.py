@@ -36,8 +36,17 @@ class _ColdRead:
 
     def run(self) -> None:
         try:
+            # Each miss makes the kernel start a read, so the disk works on all of them at once.
+            missed = []
             for at, segment, row in self.wanted:
-                self._values[at] = segment.read(row)
+                value = segment.cached(row)
+                if value is None:
+                    missed.append((at, segment, row))
+                else:
+                    self._values[at] = value
+            for at, segment, row in missed:
+                # Only `read` releases the interpreter, and getting it back takes long on a busy member.
+                self._values[at] = segment.cached(row) or segment.read(row)
         except StoreDamaged as error:
             self.error = error
         self.wanted = []
