@@ -86,7 +86,7 @@ $(PROTOC)/ready: requirements/protoc.lock | $(RUNS)
 	@$(BIN)/python -m pip --python $(PROTOC) install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
 	@touch $@
 
-# The compiled wheel and its unpacked files, rebuilt when a source changes.
+# The compiled wheel and its unpacked files, with the bytecode that pip would add. They are rebuilt when a source changes.
 $(COMPILED_TREE)/made: $(SOURCES) $(if $(wildcard dist/raftkv-*-cp3*.whl),,no-wheel) | $(READY)
 	@echo "building the compiled wheel; this takes a minute or two …"
 	@rm -f dist/raftkv-*-cp3*.whl
@@ -94,6 +94,7 @@ $(COMPILED_TREE)/made: $(SOURCES) $(if $(wildcard dist/raftkv-*-cp3*.whl),,no-wh
 	@test -e dist/raftkv-*-cp3*.whl || { echo "cannot compile: install a C compiler and Python's header files" >&2; exit 1; }
 	@rm -rf $(@D)
 	@$(BIN)/python -m zipfile --extract dist/raftkv-*-cp3*.whl $(@D)
+	@$(BIN)/python -m compileall -q $(@D)
 	@touch $@
 
 .PHONY: wheel no-wheel
