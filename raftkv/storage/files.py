@@ -45,6 +45,8 @@ class SegmentFile:
         self.values_bytes = self.index_bytes = self.index_checksum = 0
         self.is_damaged = False
         """Whether a read has failed."""
+        self.is_loading = False
+        """Whether its store is being opened. Damage then makes that fail, and the caller reports it."""
         self._on_unused = on_unused
 
     def __del__(self) -> None:
@@ -67,7 +69,7 @@ class SegmentFile:
     def damaged(self, problem: str) -> StoreDamaged:
         """Return the error for damage in this file, and log the first one."""
         error = StoreDamaged(self.path, problem)
-        if not self.is_damaged:
+        if not self.is_damaged and not self.is_loading:
             self.is_damaged = True
             logger.error("%s", error.message)
         return error

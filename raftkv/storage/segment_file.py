@@ -80,6 +80,7 @@ def load_segment(files: Files, entry: storage_pb2.SegmentEntry) -> Segment:
         StoreDamaged: the file is missing or truncated, or its index is damaged or does not match the entry.
     """
     file = files.open_segment(entry.serial)
+    file.is_loading = True
     file.values_bytes, file.index_bytes = entry.values_bytes, entry.index_bytes
     file.index_checksum = entry.index_checksum
     if file.file.size() < (end := file.values_bytes + file.index_bytes):
@@ -96,6 +97,7 @@ def load_segment(files: Files, entry: storage_pb2.SegmentEntry) -> Segment:
     if segment.offset[-1] != file.values_bytes or int.from_bytes(entry.dead, "big") >> rows:
         raise file.damaged("does not match its entry in the manifest")
     segment.set_dead(unpack_flags(entry.dead, len(segment.keys)))
+    file.is_loading = False
     return segment
 
 
