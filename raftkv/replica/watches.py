@@ -11,13 +11,16 @@ from raftkv.watch import Hub
 
 WATCH_BUDGET = 8_000
 """Cost of the steps in one event loop iteration. This suffices for the events of all writes in one."""
+PATIENCE_SECONDS = 0.1
+"""Longest time for which entries wait while history is read from the disk."""
 
 
 class Watches:
     """Notifies synced watchers after writes, and gives unsynced ones a slice of history in each event loop iteration.
 
     Both may take several iterations, for a large revision or a cold disk. No entry may be applied meanwhile. So the hub
-    is never more than one batch of entries behind, and a watcher that reads history can catch up.
+    is never more than one batch of entries behind, and a watcher that reads history can catch up. The exception is a
+    slice of history that waits long for the disk. It is parked, because otherwise one watcher could stop all writes.
     """
 
     def __init__(
@@ -33,6 +36,10 @@ class Watches:
         self._steps: Steps[None] | None = None
         self._sync_due = False
         """Whether unsynced watchers wait for the steps in progress."""
+        self._parked: Steps[None] | None = None
+        """The steps of a slice of history that entries no longer wait for."""
+        self._reading = False
+        """Whether they still wait for the disk."""
         self._waiting: Callable[[], None] | None = None
         unsynced.subscribe(self._sync)
 
@@ -53,22 +60,30 @@ class Watches:
 
     def store_replaced(self) -> None:
         """Abandon the steps in progress, and call `Hub.store_replaced`."""
-        if self._steps is not None:
-            self._steps.close()
+        for steps in (self._steps, self._parked):
+            if steps is not None:
+                steps.close()
+        self._parked, self._reading = None, False
         self._hub.store_replaced()
         self._end()
 
     def _sync(self) -> None:
+        if self._reading:
+            return
         self._sync_due = self._steps is not None
         if self._steps is None:
-            steps = self._steps = self._hub.sync()
+            steps = self._steps = self._parked or self._hub.sync()
+            self._parked = None
             self._continue(steps, False)
 
     def _continue(self, steps: Steps[None], notifying: bool) -> None:
         if steps is not self._steps:
             return
         left, job = advance(steps, self._budget)
-        if job is not None:
+        if job is not None and not notifying:
+            timer = self._loop.call_later(PATIENCE_SECONDS, self._lifecycle.run, self._park, steps)
+            self._run_job(job, lambda: self._lifecycle.run(self._history_read, steps, timer))
+        elif job is not None:
             self._run_job(job, lambda: self._lifecycle.run(self._continue, steps, notifying))
         elif left is None:
             self._loop.call_soon(self._lifecycle.run, self._continue, steps, notifying)
@@ -78,6 +93,19 @@ class Watches:
             self._sync()
         else:
             self._end()
+
+    def _park(self, steps: Steps[None]) -> None:
+        if steps is self._steps:
+            self._parked, self._reading, self._sync_due = steps, True, False
+            self._end()
+
+    def _history_read(self, steps: Steps[None], timer: asyncio.TimerHandle) -> None:
+        timer.cancel()
+        if steps is self._parked:
+            self._reading = False
+            self._sync()
+        else:
+            self._continue(steps, False)
 
     def _end(self) -> None:
         self._steps = None

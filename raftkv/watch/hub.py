@@ -5,8 +5,9 @@ applied. A watcher that starts in the past, or whose stream has a full queue, is
 until it has caught up with the store. Watchers change between the two states only between two changes of the store, so
 no event is lost or repeated.
 
-`notify` and `sync` take steps (`raftkv.steps`), because a revision may be large and values may be on a cold disk. Only
-one of them is in progress at a time, and the store gets no new revision meanwhile. Clients come and go between steps.
+`notify` and `sync` take steps (`raftkv.steps`), because a revision may be large and values may be on a cold disk. While
+`notify` is in progress, the store gets no new revision, and `sync` takes no step. While `sync` waits for a job, the
+store may change and `notify` may run. Clients come and go between any two steps.
 
 Unsynced watchers share slices. Streams are served in rotation: a slice starts where the first unsynced watcher of the
 next stream continues, and also serves all others that continue within it. A watcher that is far behind therefore does
