@@ -33,11 +33,11 @@ def full(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield running
 
 
-def fill(client: Client) -> int:
+def fill(client: Client, prefix: str = "key", size: int = 20_000) -> int:
     """Put keys until one is rejected, and return the number of accepted puts."""
     for number in range(100):
         try:
-            client.put(f"key{number}", os.urandom(20_000))
+            client.put(f"{prefix}{number}", os.urandom(size))
         except ClientError as error:
             assert (error.code, error.message) == NO_SPACE
             return number
@@ -52,11 +52,6 @@ def is_rejected(member: Process, *, put: bool = True) -> bool:
             assert (error.code, error.message) == NO_SPACE
             return True
     return False
-
-
-def size_on_disk(member: Process) -> int:
-    with member.client() as client:
-        return client.admin.status().db_size
 
 
 def health(member: Process, query: str = "") -> tuple[int, bytes]:
@@ -126,15 +121,16 @@ def test_the_alarm_survives_a_crash(full: Cluster) -> None:
 
 def test_a_disarmed_alarm_is_raised_again_while_the_quota_is_exceeded(full: Cluster) -> None:
     deadline = time.monotonic() + START_SECONDS
-    for member in full.members:
-        # A put without a value is still accepted until the store is flushed. Only then does the file exceed the quota.
-        while size_on_disk(member) < QUOTA:
-            assert time.monotonic() < deadline
+    # The quota counts the data in use, and another test has freed some.
+    with full.client() as client:
+        client.admin.disarm()
+        fill(client, "more", 1_000)
     assert b"NOSPACE" in run_command(RAFTCTL, full.endpoints, "alarm", "disarm")
     assert run_command(RAFTCTL, full.endpoints, "alarm", "list") == b""
     while health(full.members[0])[0] != 200:
         assert time.monotonic() < deadline
-    assert is_rejected(full.members[0])
+    with full.members[0].client() as client:
+        assert fill(client, "again", 1_000) == 0
     assert b"NOSPACE" in run_command(RAFTCTL, full.endpoints, "alarm", "list")
 
 
@@ -173,12 +169,9 @@ def test_a_member_raises_the_alarm_if_writes_through_other_members_exceed_its_qu
 
 
 def free_space(client: Client) -> None:
-    """Delete the keys of `fill`, and free the space of some of them."""
-    # A compaction keeps the values that its own revision has deleted (docs/decisions/0013).
-    for prefix in ("key1", "key"):
-        client.delete(prefix=prefix)
-    client.admin.compact(client.admin.status().revision, physical=True)
-    client.admin.defragment()
+    """Delete the keys of `fill`, and compact the history."""
+    client.delete(prefix="key")
+    client.admin.compact(client.admin.status().revision)
 
 
 def restart(running: Cluster, member: Process) -> None:
@@ -228,9 +221,10 @@ def test_an_alarm_stays_once_an_operator_has_raised_it_too(tmp_path: Path) -> No
             assert len(until(client.admin.alarms)) == 2
             free_space(client)
         with other.client() as client:
-            client.admin.defragment()
-            # The other member had room later, so the first one has had time to clear its alarm if it could.
             until(lambda: Alarm(other.member_id, "NOSPACE") not in client.admin.alarms(), "one alarm is cleared")
+            until(lambda: held.status().db_size_in_use < QUOTA // 2, "the first member has room too")
+            # It would propose to clear its alarm at its next tick.
+            time.sleep(0.3)
             assert is_rejected(other)
             assert client.admin.disarm() == [Alarm(held.member_id, "NOSPACE")]
             assert not is_rejected(other)

@@ -361,7 +361,7 @@ def test_the_json_gateway_checks_permissions(one: Process) -> None:
 def test_cve_2021_28235_no_password_reaches_the_log_or_the_disk(one: Process) -> None:
     """The member's output contains no tokens either. The write-ahead log does, as in etcd."""
     token = token_of(one.endpoint, "ann")
-    files = [path for path in one.data.rglob("*") if path.is_file() and path.name != "lock.mdb"]
+    files = [path for path in one.data.rglob("*") if path.is_file()]
     assert len(files) >= 2
     for path in files:
         assert PASSWORD.encode() not in path.read_bytes()

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import ETCD_API_VERSION, testing
+from tests.cluster.store_files import wait_tidy
 from tests.support.processes import CALL_SECONDS, Cluster, cluster
 from tests.support.restoring import history_of
 
@@ -48,7 +49,7 @@ def test_a_backup_contains_the_history_of_the_member(one: Cluster, tmp_path: Pat
     assert (tmp_path / "s.db").stat().st_mode & 0o777 == 0o600
     assert [entry.name for entry in tmp_path.iterdir()] == ["s.db"]
     # No temporary file is left in the member's directory either.
-    assert list((one.members[0].data / "member/snapshot.sending").iterdir()) == []
+    wait_tidy(one.members[0])
 
 
 def test_a_backup_during_writes_is_consistent(one: Cluster, tmp_path: Path) -> None:

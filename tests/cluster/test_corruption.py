@@ -1,13 +1,18 @@
-"""A member whose store was modified on disk is found and reported."""
+"""A member whose history differs from that of the others is found and reported."""
 
+import shutil
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from raftkv.client import Alarm
-from raftkv.mvcc import REVISIONS, LmdbBackend
+from raftkv.mvcc import Importer
+from raftkv.mvcc.encoding import decode_kv
 from raftkv.replica.corruption import divergent, majority
+from raftkv.storage import AUTH, LEASES, META, Backend
+from tests.cluster.store_files import store_of
 from tests.support.membership import FAST, add, served, wait_until
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
 
@@ -46,21 +51,20 @@ def flush(member: Process) -> int:
 
 
 def change(member: Process) -> None:
-    """Change one record in the store of a stopped member, like a disk or memory error."""
-    backend = LmdbBackend(str(member.data / "member/store"))
-    key, record = next((key, record) for key, record in backend.scan(REVISIONS) if b"value" in record)
-    backend.delete(REVISIONS, key)
-    _write(backend)
-    backend.put(REVISIONS, key, record.replace(b"value", b"vaLue"))
-    _write(backend)
-    backend.close()
-
-
-def _write(backend: LmdbBackend) -> None:
-    flush = backend.begin_flush()
-    assert flush is not None
-    flush.write()
-    backend.end_flush(flush)
+    """Change one value in the store of a stopped member, like a memory error before its checksum was computed."""
+    store, changed = store_of(member), member.directory / "changed"
+    with closing(Backend(str(store))) as old, closing(Backend(str(changed))) as new:
+        new.tidy()
+        for table in (META, LEASES, AUTH):
+            for key, value in old.scan(table):
+                new.put(table, key, value)
+        importer = Importer(new)
+        for main, sub, _, record in old.view().records():
+            importer.version(main, sub, decode_kv(record.replace(b"value", b"vaLue") if main == 2 else record))
+        assert new.view().digest() != old.view().digest()
+        new.flush()
+    shutil.rmtree(store)
+    changed.rename(store)
 
 
 def wait_alarms(three: Cluster) -> list[Alarm]:

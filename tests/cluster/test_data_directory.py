@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster.store_files import contents
 from tests.support.processes import Cluster, Process
 from tests.support.restoring import raftctl, restore_flags
 
@@ -22,10 +23,10 @@ def exchange(new_one: Cluster, value: str) -> bytes | None:
 
 
 def refusal(member: Process) -> str:
-    before = sorted(member.data.rglob("*"))
+    before = contents(member.data)
     member.start()
     assert member.wait() == 1
-    assert sorted(member.data.rglob("*")) == before
+    assert contents(member.data) == before
     return member.log().splitlines()[-1]
 
 
@@ -49,11 +50,11 @@ def test_moving_member_away_resets_a_member_and_moving_it_back_restores_it(new_o
 
 
 def test_a_restored_member_directory_replaces_the_data(new_one: Cluster, tmp_path: Path) -> None:
-    data, copy = new_one.members[0].data, tmp_path / "copy.mdb"
+    data, copy = new_one.members[0].data, tmp_path / "copy"
     exchange(new_one, "good")
-    shutil.copy(data / "member/store/data.mdb", copy)
+    shutil.copytree(data / "member/store", copy)
     exchange(new_one, "bad")
-    flags = (*restore_flags(new_one, 0), "--data-dir", str(tmp_path / "restored"), "--skip-hash-check")
+    flags = (*restore_flags(new_one, 0), "--data-dir", str(tmp_path / "restored"))
     assert raftctl("snapshot", "restore", str(copy), *flags).returncode == 0
     shutil.rmtree(data / "member")
     (tmp_path / "restored/member").rename(data / "member")
@@ -85,15 +86,13 @@ def test_the_data_of_etcd_is_refused_beside_that_of_raftkv(new_one: Cluster) -> 
     assert "`raftctl snapshot restore " in line
 
 
-def test_the_layout_of_older_versions_is_used_unless_there_is_a_member_directory(new_one: Cluster) -> None:
+@pytest.mark.parametrize("place", ["member", "."])
+def test_the_data_of_versions_with_lmdb_is_refused_with_the_commands_that_move_it(new_one: Cluster, place: str) -> None:
+    """The earliest versions had no directory `member`."""
     member = new_one.members[0]
-    exchange(new_one, "value")
-    for part in list((member.data / "member").iterdir()):
-        part.rename(member.data / part.name)
-    assert "contains another directory `member`" in refusal(member)
-    create(member.data, "member/snap/db")
-    assert "holds etcd's data as well as that of raftkv" in refusal(member)
-    shutil.rmtree(member.data / "member")
-    assert exchange(new_one, "") == b"value"
-    assert not (member.data / "member").exists()
-    assert "has the layout of an older version" in member.log()
+    create(member.data / place, "store/data.mdb", "store/lock.mdb", f"wal/{ETCD_SEGMENT}", "heard")
+    line = refusal(member)
+    assert member.log() == f"{line}\n"
+    assert line.startswith(f"raftkv: {member.data / place}/store/data.mdb has the format of an earlier version")
+    assert "`raftctl snapshot save FILE`" in line
+    assert "`raftctl snapshot restore FILE`" in line

@@ -1,7 +1,6 @@
-"""Defragmentation while a member serves requests."""
+"""Reclaiming space while a member serves requests: by itself after a compaction, and by defragmentation."""
 
 import contextlib
-import glob
 import random
 import re
 import signal
@@ -9,6 +8,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -16,125 +16,149 @@ import pytest
 from raftkv.client import Client, ClientError
 from raftkv.client.rpcs import DEFRAGMENT, DOWNGRADE
 from raftkv.pb import rpc_pb2
+from raftkv.testing import until
 from tests.cluster.agreement import check_agreement, check_writes
+from tests.cluster.store_files import Failpoints, flush, leftovers, segments, size_of_files, wait_tidy
 from tests.support.etcd_programs import missing
 from tests.support.objects import Writers
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.processes import Cluster, Process, cluster
 from tests.support.raftctl import ETCDCTL
 from tests.support.terminal import CURSOR_UP, ERASE_LINE, run_on_terminal
 
 RAFTCTL = [sys.executable, "-m", "raftctl"]
 
 
-def test_defragmentation_frees_space_and_keeps_writes_made_during_it(tmp_path: Path) -> None:
+VALUE_BYTES = 20_000
+
+
+def replace_keys(client: Client, numbers: range) -> None:
+    """Replace the values of keys with empty ones, and compact the history."""
+    for number in numbers:
+        client.put(f"key{number}", "")
+    client.admin.compact(client.put("last", ""), physical=True)
+
+
+def fill(member: Process, client: Client, keys: int) -> None:
+    for number in range(keys):
+        client.put(f"key{number}", bytes([number]) * VALUE_BYTES)
+    flush(member)
+    assert size_of_files(member) > keys * VALUE_BYTES
+
+
+def test_files_shrink_after_a_compaction_without_any_command(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as one, one.client() as client:
-        for number in range(600):
-            client.put(f"key{number % 3}", bytes([number % 256]) * 20_000)
-        last = client.put("kept", random.Random(0).randbytes(1_000_000))
-        client.admin.compact(last, physical=True)
-        client.admin.defragment()
-        full = client.admin.status().db_size
-        stop, written, put_during_copy = threading.Event(), [], threading.Event()
+        (member,) = one.members
+        fill(member, client, 200)
+        # Every tenth value stays, so the segments must be rewritten.
+        for first in range(1, 10):
+            replace_keys(client, range(first, 200, 10))
+        until(lambda: size_of_files(member) < 2 * 21 * VALUE_BYTES, "the files are at most twice the data in use")
+        status = client.admin.status()
+        assert 20 * VALUE_BYTES < status.db_size_in_use <= status.db_size < 2 * 21 * VALUE_BYTES
+        kept = {item.key: item.value for item in client.range(prefix="key").items if item.value}
+        assert kept == {f"key{number}": bytes([number]) * VALUE_BYTES for number in range(0, 200, 10)}
 
-        def write() -> None:
-            with one.client() as writer:
-                while not stop.is_set():
-                    copies = unfinished_copies(one.members[0])
-                    written.append(writer.put("busy", f"{len(written)}"))
-                    if copies & unfinished_copies(one.members[0]):
-                        put_during_copy.set()
 
-        thread = threading.Thread(target=write)
-        thread.start()
-        try:
-            finished = rf"Finished defragmenting etcd member\[{one.endpoints}\]\. took \d[\d.]*m?s\n".encode()
-            # Not every copy takes long enough for a put to start and end within it.
-            deadline = time.monotonic() + START_SECONDS
-            while not put_during_copy.is_set():
-                assert time.monotonic() < deadline, f"none of the {len(written)} puts was acknowledged during a copy"
-                client.admin.defragment()
-            done = subprocess.run(
-                [*RAFTCTL, "--command-timeout", "60s", "--endpoints", one.endpoints, "defrag"],
-                capture_output=True,
-                timeout=180,
-            )
-            if not missing():
-                theirs = subprocess.run(
-                    [ETCDCTL, "--command-timeout", "60s", "--endpoints", one.endpoints, "defrag"],
-                    capture_output=True,
-                    timeout=60,
-                )
-                assert re.fullmatch(finished, theirs.stdout)
-        finally:
-            stop.set()
-            thread.join()
+def test_defragmentation_frees_space_and_keeps_writes_made_during_it(new_one: Cluster) -> None:
+    one, (member,) = new_one, new_one.members
+    failpoints = Failpoints(member)
+    one.start()
+    with one.client() as client, ThreadPoolExecutor(1) as pool:
+        fill(member, client, 100)
+        # Too few for the member to reclaim their space by itself.
+        replace_keys(client, range(0, 100, 5))
+        original = set(segments(member))
+        failpoints.set("segment-written=delay(0.5)")
+        defragmenting = pool.submit(client.admin.defragment)
+        until(
+            lambda: any(size_of(path) > VALUE_BYTES for path in leftovers(member)), "a segment is copied", pause=0.005
+        )
+        written = client.put("key1", "during")
+        assert not defragmenting.done()
+        failpoints.set("")
+        defragmenting.result()
+        assert original - set(segments(member))
+        assert size_of_files(member) < 82 * VALUE_BYTES
+        wait_tidy(member)
+        finished = rf"Finished defragmenting etcd member\[{one.endpoints}\]\. took \d[\d.]*m?s\n".encode()
+        arguments = ["--command-timeout", "60s", "--endpoints", one.endpoints, "defrag"]
+        done = subprocess.run([*RAFTCTL, *arguments], capture_output=True, timeout=180)
         assert re.fullmatch(finished, done.stdout), done.stderr
         assert b" before, " in done.stderr
-        size = (one.members[0].data / "member/store" / "data.mdb").stat().st_size
-        assert size < 3_000_000, (size, full)
-        assert list((one.members[0].data / "member/snapshot.sending").iterdir()) == []
-        before = client.admin.hash_keys(revision=written[-1])
-        one.members[0].kill()
-        one.members[0].start()
-        one.wait_ready(one.members[0])
-        after = client.admin.hash_keys(revision=written[-1])
-        assert (after.hash, after.compact_revision) == (before.hash, before.compact_revision)
-        found = client.get("busy")
-        assert found is not None
-        assert found.revision == written[-1]
-
-
-def unfinished_copies(member: Process) -> set[str]:
-    """Return the copies that have not replaced the store yet."""
-    return set(glob.glob(str(member.data / "member/snapshot.sending" / "defragment-*" / "data.mdb")))
-
-
-STEPS = ("defragment-copied", "defragment-synced", "defragment-moved", "defragment-durable")
-
-
-def leftovers(member: Process) -> list[str]:
-    scratch = member.data / "member/snapshot.sending"
-    return [entry.name for entry in scratch.iterdir()] if scratch.exists() else []
-
-
-def start_with_failpoint(one: Cluster, step: str | None) -> None:
-    """Start the only member with a failpoint at `step`."""
-    (member,) = one.members
-    member.set_variable("RAFTKV_FAILPOINTS", f"{step}=exit" if step else "")
-    member.start()
-    one.wait_ready(member)
-
-
-def test_a_member_killed_at_each_step_restarts_with_the_same_state(tmp_path: Path) -> None:
-    with cluster(tmp_path, 1) as one:
-        (member,) = one.members
-        with one.client() as client:
-            for number in range(60):
-                client.put(f"key{number % 3}", bytes([number]) * 20_000)
-            lease = client.lease(600).id
-            client.put("leased", "x", lease=lease)
-            client.admin.compact(40, physical=True)
-            before = client.admin.hash_keys()
-            applied = client.admin.status().raft_applied_index
+        if not missing():
+            assert re.fullmatch(finished, subprocess.run([ETCDCTL, *arguments], capture_output=True, timeout=60).stdout)
+        before = client.admin.hash_keys()
         member.kill()
-        start_with_failpoint(one, STEPS[0])
-        for step, following in zip(STEPS, (*STEPS[1:], None), strict=True):
-            with Client(one.endpoints, timeout=20.0) as client, pytest.raises(ClientError):
-                client.admin.defragment(timeout=20.0)
-            assert member.wait() == -signal.SIGKILL, step
-            start_with_failpoint(one, following)
-            assert leftovers(member) == [], step
-            with one.client() as client:
-                after = client.admin.hash_keys()
-                assert (after.hash, after.compact_revision) == (before.hash, before.compact_revision), step
-                # Entries that were applied before are not applied again: the revision is unchanged.
-                assert after.revision == before.revision, step
-                assert client.admin.status().raft_applied_index >= applied, step
-                assert list(client.keys()) == ["key0", "key1", "key2", "leased"]
-        with one.client() as client:
-            client.admin.defragment()
-            client.revoke_lease(lease)
-            assert client.put("more", "x") == before.revision + 2
+        one.start()
+        after = client.admin.hash_keys()
+        assert (after.hash, after.compact_revision) == (before.hash, before.compact_revision)
+        found = client.get("key1")
+        assert found is not None
+        assert (found.value, found.revision) == (b"during", written)
+
+
+def size_of(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
+@pytest.mark.parametrize("step", ["segment-written", "manifest-committed"])
+def test_a_member_killed_at_each_step_of_a_rewrite_restarts_with_the_same_state(new_one: Cluster, step: str) -> None:
+    one, (member,) = new_one, new_one.members
+    failpoints = Failpoints(member)
+    one.start()
+    with one.client() as client:
+        lease = client.lease(600).id
+        client.put("leased", "x", lease=lease)
+        fill(member, client, 30)
+        client.put("key1", "")
+        revision = client.put("key2", "")
+        flush(member)
+        # A compaction adds no record, so the next segment that is written is a rewrite.
+        client.admin.compact(revision, physical=True)
+        before, keys, applied = client.admin.hash_keys(), list(client.scan()), client.admin.status().raft_applied_index
+    # The first flush of a defragmentation precedes the rewrite, so the failpoint is armed after that has begun.
+    failpoints.set("store-sync=delay(0.3)")
+    defragmenting = threading.Thread(target=defragment_repeatedly, args=(member,))
+    defragmenting.start()
+    until(lambda: any(path.suffix == ".seg" for path in leftovers(member)), "a segment is copied", pause=0.005)
+    failpoints.set(f"{step}=exit")
+    assert member.wait() == -signal.SIGKILL
+    defragmenting.join()
+    # Either the copy or its original.
+    assert leftovers(member)
+    failpoints.set("")
+    one.start()
+    wait_tidy(member)
+    with one.client() as client:
+        after = client.admin.hash_keys()
+        assert (after.hash, after.compact_revision) == (before.hash, before.compact_revision)
+        # Entries that were applied before are not applied again: the revision is unchanged.
+        assert after.revision == before.revision
+        assert client.admin.status().raft_applied_index >= applied
+        assert list(client.scan()) == keys
+        client.admin.defragment()
+        client.revoke_lease(lease)
+        assert client.put("more", "x") == before.revision + 2
+
+
+@pytest.mark.parametrize("step", ["segment-written", "manifest-committed"])
+def test_a_member_killed_at_each_step_of_a_flush_loses_nothing(new_one: Cluster, step: str) -> None:
+    (member,) = new_one.members
+    failpoints = Failpoints(member)
+    new_one.start()
+    writers = Writers([member.endpoint], 100_000)
+    writers.wait(100)
+    failpoints.set(f"{step}=exit")
+    assert member.wait() == -signal.SIGKILL
+    failpoints.set("")
+    new_one.start()
+    writers.wait(writers.acknowledged + 20)
+    writers.end()
+    wait_tidy(member)
+    check_writes(check_agreement(new_one), writers)
 
 
 def test_a_member_killed_during_defragmentation_loses_nothing(tmp_path: Path) -> None:
@@ -152,7 +176,7 @@ def test_a_member_killed_during_defragmentation_loses_nothing(tmp_path: Path) ->
             defragmenting.join()
             member.start()
             one.wait_ready(member)
-            assert leftovers(member) == []
+            wait_tidy(member)
         writers.end()
         check_writes(check_agreement(one), writers)
 

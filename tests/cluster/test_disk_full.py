@@ -159,7 +159,7 @@ def test_no_acknowledged_write_is_lost_if_the_disk_becomes_completely_full_durin
         check(client, written)
         with pytest.raises(ClientError, match=r"No space left|database space exceeded"):
             client.admin.save_snapshot(tmp_path / "s.db")
-        assert not [name for _, _, names in os.walk(member.data / "member/snapshot.sending") for name in names]
+        assert sorted(os.listdir(member.data / "member")) == ["store", "wal"]
         (disk / "ballast").unlink()
         assert client.admin.save_snapshot(tmp_path / "s.db").size > 50 * len(VALUE)
         wait_cleared(client)

@@ -22,10 +22,11 @@ from raftkv.member.first_start import bootstrap
 from raftkv.member.identity import first_members
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.rejoin_check import check_rejoin, may_start
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb.peer_pb2 import Acquaintance
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
+from raftkv.storage import Backend
 from tests.support import virtual
 from tests.support.disk import WrappedDisk
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
@@ -117,7 +118,8 @@ def create_initial_data(member: Process) -> None:
     identity, members = first_members(parse(member.arguments, {}))
     directory = DataDir(str(member.data))
     directory.lock()
-    backend = LmdbBackend(directory.store)
+    backend = Backend(directory.store)
+    backend.tidy()
     bootstrap(OsDisk(), directory, Store(backend), identity, members).close()
     backend.close()
     directory.close()

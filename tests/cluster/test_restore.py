@@ -1,5 +1,7 @@
 """Restoring a backup to a cluster with raftctl."""
 
+import os
+import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -7,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, Put, WatchCompacted
+from tests.cluster.store_files import flip_bit
 from tests.support.membership import add
 from tests.support.processes import Cluster, cluster, wait_log
 from tests.support.restoring import all_keys, changes, raftctl, restore_flags, restored
@@ -27,7 +30,7 @@ class Saved:
             with running.client() as client:
                 self._fill(running, client, keys)
             running.members[0].stop()
-            self.store = running.members[0].data / "member/store/data.mdb"
+            self.store = running.members[0].data / "member/store"
 
     def _fill(self, running: Cluster, client: Client, keys: int) -> None:
         fill(client, keys)
@@ -83,7 +86,7 @@ def check(running: Cluster, saved: Saved) -> None:
 
 
 def test_the_store_of_a_stopped_member_is_restored(saved: Saved, tmp_path: Path) -> None:
-    with restored(tmp_path, 1, saved.store, "--skip-hash-check") as running:
+    with restored(tmp_path, 1, saved.store) as running:
         check(running, saved)
 
 
@@ -202,17 +205,22 @@ def damaged(data: bytes) -> bytes:
     return data[:5_000] + bytes([data[5_000] ^ 1]) + data[5_001:]
 
 
-NAMES = ("good", "damaged", "cut", "no-hash", "short", "store", "short-store", "text", "empty")
+NAMES = ("good", "damaged", "cut", "no-hash", "short", "text", "empty")
+STORES = ("damaged-store", "short-store")
 
 
 @pytest.fixture
 def files(saved: Saved, tmp_path: Path) -> Path:
     data = saved.file.read_bytes()
-    store = saved.store.read_bytes()
     snapshots = (data, damaged(data), data[:-4096], data[:-32], data[: -32 - 4096])
-    contents = (*snapshots, store, store[: len(store) // 2], b"hello", b"")
+    contents = (*snapshots, b"hello", b"")
     for name, content in zip(NAMES, contents, strict=True):
         (tmp_path / name).write_bytes(content)
+    for name in STORES:
+        shutil.copytree(saved.store, tmp_path / name)
+    segment = max(saved.store.glob("*.seg"), key=lambda path: path.stat().st_size)
+    flip_bit(tmp_path / "damaged-store" / segment.name, segment.read_bytes().index(b"value 1999"))
+    os.truncate(tmp_path / "short-store" / segment.name, segment.stat().st_size // 2)
     (tmp_path / "used").mkdir()
     (tmp_path / "used" / "precious").write_text("x")
     return tmp_path
@@ -226,8 +234,8 @@ ERRORS = [
     (["empty"], "expected sha256 at the end"),
     (["nothing"], "no such file or directory"),
     (["short", "--skip-hash-check"], "it is truncated"),
-    (["store"], "expected sha256 at the end"),
-    (["short-store", "--skip-hash-check"], "is truncated"),
+    (["damaged-store", "--skip-hash-check"], ".seg fails a checksum"),
+    (["short-store"], ".seg is truncated"),
     (["text", "--skip-hash-check"], "is not an etcd snapshot"),
     (["empty", "--skip-hash-check"], "is not an etcd snapshot"),
     (["good", "--data-dir", "used"], "holds other files"),
@@ -256,7 +264,7 @@ def zygote() -> Iterator[Zygote]:
 )
 def test_a_failed_restore_changes_no_files(files: Path, arguments: list[str], error: str, zygote: Zygote) -> None:
     before = sorted((path.name, path.stat().st_size) for path in files.rglob("*"))
-    found = [str(files / word) if word in (*NAMES, "used", "nothing") else word for word in arguments]
+    found = [str(files / word) if word in (*NAMES, *STORES, "used", "nothing") else word for word in arguments]
     directory = [] if "--data-dir" in arguments else ["--data-dir", str(files / "d")]
     done = zygote.raftctl("snapshot", "restore", *found, *directory)
     assert done.status in (1, 128)

@@ -13,6 +13,7 @@ import pytest
 
 from raftkv.client import Client
 from tests.cluster.agreement import check_agreement, check_writes
+from tests.cluster.store_files import wait_tidy
 from tests.support.membership import wait_until
 from tests.support.objects import Writers
 from tests.support.processes import STABLE_LEADER, START_SECONDS, Cluster, Process, cluster, wait_log
@@ -24,7 +25,6 @@ COMPACTED = "compacted the log up to"
 DECISIVE_STEPS = ("snapshot-aside", "snapshot-recorded", "snapshot-moved")
 OTHER_STEPS = ("snapshot-receiving", "snapshot-received", "snapshot-in-place")
 """tests/unit/replica/test_snapshots.py also stops at every step, but much faster."""
-SENDER_STEPS = ("snapshot-copied", "snapshot-sending")
 SENT_IN_PART = "snapshot-sent-in-part"
 
 
@@ -116,14 +116,13 @@ def test_a_follower_killed_at_each_step_of_receiving_a_snapshot_recovers(
         arm(follower)
         follower.start()
         three.wait_ready(follower)
-        left = {name for name in os.listdir(follower.data / "member") if name.startswith("snapshot")}
-        assert not left - {"snapshot.receiving"}, left
+        wait_tidy(follower)
     writers.end()
     check_writes(check_agreement(three), writers)
     print(f"killed at {', '.join(steps)}: {writers.acknowledged} acknowledged writes, none lost")
 
 
-@pytest.mark.parametrize("step", [*(pytest.param(step, marks=pytest.mark.soak) for step in SENDER_STEPS), SENT_IN_PART])
+@pytest.mark.parametrize("step", [pytest.param("snapshot-sending", marks=pytest.mark.soak), SENT_IN_PART])
 def test_the_next_leader_sends_a_snapshot_if_a_leader_is_killed_while_sending_one(three: Cluster, step: str) -> None:
     writers = Writers([member.endpoint for member in three.members], 100_000)
     writers.wait(100)
@@ -149,6 +148,8 @@ def test_the_next_leader_sends_a_snapshot_if_a_leader_is_killed_while_sending_on
         member.start()
     wait_log(follower, INSTALLED)
     writers.end()
+    for member in three.members:
+        wait_tidy(member)
     check_writes(check_agreement(three), writers)
 
 

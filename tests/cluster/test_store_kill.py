@@ -8,10 +8,10 @@ import time
 from pathlib import Path
 from typing import Any
 
-from raftkv.mvcc import LmdbBackend, Store
-from raftkv.mvcc.encoding import decode_kv
+from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2 as pb
-from tests.support.store_writer import KEYS, MAP_BYTES, applied, key
+from raftkv.storage import Backend
+from tests.support.store_writer import KEYS, applied, key
 
 ROOT = Path(__file__).parents[2]
 ROUNDS = 8
@@ -40,7 +40,7 @@ def test_a_store_is_consistent_after_a_kill_during_a_flush(tmp_path: Path) -> No
     found = []
     for _ in range(ROUNDS):
         durable, begun = flush_and_die(tmp_path, rng.randrange(3), rng.choice((0.0, 0.001, 0.005)))
-        backend = LmdbBackend(str(tmp_path), map_bytes=MAP_BYTES)
+        backend = Backend(str(tmp_path))
         store = Store(backend)
         count = applied(store)
         assert max(durable, found[-1] if found else 0) <= count <= begun
@@ -55,7 +55,7 @@ def check_contents(store: Store, count: int) -> None:
     earlier revisions."""
     assert store.revision == count + 1
     newest = {key(number): number for number in range(count)}
-    kvs = [decode_kv(encoded_kv) for encoded_kv in store.select((b"", None))]
+    kvs = read(store, key=b"\0", range_end=b"\0", limit=0).kvs
     assert {kv.key: int(kv.value.split()[0]) for kv in kvs} == newest
     for revision in range(2, count + 2, 97):
         number = revision - 2
@@ -64,5 +64,5 @@ def check_contents(store: Store, count: int) -> None:
         assert kv.mod_revision == revision
 
 
-def read(store: Store, **fields: Any) -> pb.RangeResponse:
-    return pb.RangeResponse.FromString(b"".join(store.range(pb.RangeRequest(limit=1, **fields))))
+def read(store: Store, limit: int = 1, **fields: Any) -> pb.RangeResponse:
+    return pb.RangeResponse.FromString(b"".join(store.range(pb.RangeRequest(limit=limit, **fields))))

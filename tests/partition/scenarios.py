@@ -220,7 +220,7 @@ def snapshot_installed(cluster: FaultyCluster, recorder: Recorder) -> None:
     for member in cluster.others(first, away):
         until(partial(log_begins_after, member, known), "the log begins after the follower's")
     wait_writes(recorder, "without one member")
-    receiving = away.data / "member/snapshot.receiving"
+    received = away.log().count(RECEIVING)
     cluster.note(f"start {away}")
     away.start()
 
@@ -228,13 +228,14 @@ def snapshot_installed(cluster: FaultyCluster, recorder: Recorder) -> None:
         # After an election, the leader may have the whole log. Then no snapshot is needed.
         return INSTALLED in away.log() or cluster.leader() is first
 
-    until(lambda: receiving.exists() or installed(), "a snapshot is received", pause=0.001)
+    until(lambda: away.log().count(RECEIVING) > received or installed(), "a snapshot is received", pause=0.001)
     cluster.isolate(away)
     wait_writes(recorder, "while a snapshot is delayed")
     cluster.reconnect()
     until(installed, "the snapshot is installed")
 
 
+RECEIVING = "receiving a snapshot from"
 INSTALLED = "continues from a snapshot"
 
 

@@ -30,6 +30,8 @@ def applied(store: Store) -> int:
 def main(directory: str) -> None:
     backend = open_backend(directory)
     store = Store(backend)
+    # As at the first start of a member, a manifest precedes all segments.
+    store.flush()
     number = applied(store)
     while True:
         for _ in range(PUTS_PER_FLUSH):
