@@ -45,7 +45,7 @@ async def idle_replica(**options: Any) -> Replica:
 
 
 async def leading_replica(directory: Path, store: Store, **options: Any) -> Replica:
-    """Return the started replica of a cluster of one. It reads and writes the disk without threads, and it never ticks."""
+    """Return the started replica of a cluster of one. It uses the disk without threads, and never ticks."""
 
     def at_once(work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
         work()

@@ -17,13 +17,14 @@ from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.replica import Replica
-from raftkv.storage import Backend
 from raftkv.wal import Wal
+from tests.support.store_steps import open_backend
 from tests.unit.replica.ports import make_ports
+from tests.unit.replica.threads import Thread
 
 
 def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> Replica:
-    store = Store(Backend())
+    store = Store(open_backend(directory / "store"))
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=number) for number in (1, 2, 3)])
     rng = random.Random(1)
@@ -33,6 +34,6 @@ def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> 
         store=store,
         membership=membership,
         headers=HeaderEncoder(1, 1),
-        ports=make_ports(rng, send=sent.extend, wal_thread=run_wal),
+        ports=make_ports(rng, send=sent.extend, wal_thread=run_wal, flush_thread=Thread().run),
         options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
     )

@@ -1,16 +1,20 @@
 """Stores on disk, and the snapshots that replicas make of them."""
 
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 
-from raftkv.mvcc import LmdbBackend, Store
-from raftkv.mvcc.encoding import decode_kv
-from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.mvcc import Store
+from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, InstallSnapshot
 from raftkv.replica import snapshot_files as snapshots
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
-from raftkv.replica.snapshot_files import SnapshotReceiver, StoreCopy, copy_store
+from raftkv.replica.snapshot_files import SnapshotReceiver, StoreCopy
 from raftkv.replica.state import ReplicatedState
+from raftkv.steps import finish
+from raftkv.storage import Backend
+from tests.support.store_steps import open_backend
 from tests.unit.replica.idle import idle_proposals
 
 OLD, NEW = 3, 40
@@ -18,7 +22,7 @@ OLD, NEW = 3, 40
 
 def make_store(directory: Path, entries: int, term: int) -> None:
     """Create a store that has applied this number of entries: a lease and puts, one of them with the lease."""
-    backend = LmdbBackend(str(directory / "store"))
+    backend = open_backend(directory / "store")
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
@@ -30,32 +34,41 @@ def make_store(directory: Path, entries: int, term: int) -> None:
         for number in range(2, entries + 1)
     ]
     batches = [log_pb2.Batch(proposals=[proposal]).SerializeToString() for proposal in (grant, *puts)]
-    state.apply([Entry(term, index, EntryKind.NORMAL, data) for index, data in enumerate(batches, 1)])
-    flush = store.begin_flush()
-    assert flush is not None
-    flush.write()
+    for index, data in enumerate(batches, 1):
+        finish(state.apply(Entry(term, index, EntryKind.NORMAL, data)))
+    store.flush()
     backend.close()
 
 
-def copy_of(directory: Path) -> StoreCopy:
-    backend = LmdbBackend(str(directory / "store"))
-    try:
-        return copy_store(backend, str(directory), 2)
-    finally:
-        backend.close()
+@contextmanager
+def copy_of(directory: Path) -> Iterator[StoreCopy]:
+    with closing(open_backend(directory / "store")) as backend, closing(StoreCopy(backend)) as copy:
+        yield copy
 
 
-def receive(directory: Path, copy: StoreCopy) -> SnapshotReceiver:
-    receiver = SnapshotReceiver(str(directory), InstallSnapshot(1, 2, 5, copy.metadata))
-    for offset in range(0, copy.size_bytes, 10_000):
-        receiver.write(copy.read(offset, 10_000))
+def receive(current: Backend, leader: Path) -> SnapshotReceiver:
+    """Write the store of a leader beside the current one."""
+    with copy_of(leader) as copy:
+        receiver = SnapshotReceiver(current, InstallSnapshot(1, 2, 5, copy.metadata()))
+        for offset in range(0, copy.size_bytes, 500):
+            receiver.write(copy.read(offset, 500))
     return receiver
 
 
+def generations(directory: Path) -> set[str]:
+    """Return the generations that have files in a store's directory, and the names of its manifests."""
+    return {path.name.partition("-")[0].lstrip("0") for path in (directory / "store").iterdir()}
+
+
+def all_keys(store: Store) -> Sequence[kv_pb2.KeyValue]:
+    body = store.range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0"))
+    return rpc_pb2.RangeResponse.FromString(b"".join(body)).kvs
+
+
 def contents(directory: Path) -> tuple[int, int, set[bytes]]:
-    backend = LmdbBackend(str(directory / "store"))
+    backend = open_backend(directory / "store")
     store = Store(backend)
     index = snapshots.metadata_of(backend).index
-    values = {decode_kv(encoded_kv).value for encoded_kv in store.select((b"", None))}
+    values = {kv.value for kv in all_keys(store)}
     backend.close()
     return index, store.count((b"", None)), values

@@ -10,7 +10,7 @@ import pytest
 from raftkv import errors
 from raftkv.auth import MEMBER, Caller
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.alarms import ACTIVATE, CORRUPT, DEACTIVATE, NOSPACE, Alarms, stored_alarms
@@ -19,7 +19,9 @@ from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.proposals import encode_proposal
 from raftkv.replica.quota import MEASURE_SECONDS, Quota
 from raftkv.replica.state import ReplicatedState
+from raftkv.steps import finish
 from raftkv.storage import Backend
+from tests.support.store_steps import open_backend
 from tests.unit.replica.alone import in_virtual_time, new_state, settle
 from tests.unit.replica.threads import Thread
 
@@ -28,7 +30,7 @@ MIB = 1 << 20
 
 
 def commit(state: ReplicatedState, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> None:
-    assert state.apply([Entry(1, state.index + 1, kind, data)]) == 1
+    finish(state.apply(Entry(1, state.index + 1, kind, data)))
 
 
 def request(state: ReplicatedState, caller: Caller | None, action: Any, member: int = 1, kind: Any = NOSPACE) -> None:
@@ -67,16 +69,15 @@ def test_a_member_clears_only_an_alarm_that_no_operator_has_raised(history: list
 
 
 def test_who_raised_an_alarm_survives_a_restart_and_is_not_part_of_backups(tmp_path: Path) -> None:
-    backend = LmdbBackend(str(tmp_path / "store"))
+    backend = open_backend(tmp_path / "store")
     state = new_state(Store(backend))
     request(state, MEMBER, ACTIVATE, 1)
     request(state, OPERATOR, ACTIVATE, 2)
     snapshot = state.snapshot()
-    assert snapshot is not None
     snapshot.changes.write()
     backend.end_flush(snapshot.changes)
     backend.close()
-    backend = LmdbBackend(str(tmp_path / "store"))
+    backend = open_backend(tmp_path / "store")
     alarms = Alarms(Store(backend))
     assert (alarms.is_automatic(1), alarms.is_automatic(2)) == (True, False)
     assert [one.SerializeToString() for one in stored_alarms(backend)] == [b"\x08\x01\x10\x01", b"\x08\x02\x10\x01"]
@@ -121,7 +122,7 @@ class Member:
 
     def __init__(self, max_bytes: int = 1000, used_bytes: int = 0, free_bytes: int = 1 << 40) -> None:
         self.state = new_state(Store(Backend()))
-        self.backend = SimpleNamespace(quota_bytes=used_bytes, pending_bytes=0)
+        self.backend = SimpleNamespace(size_in_use_bytes=used_bytes, pending_bytes=0)
         self.free_bytes = free_bytes
         self.thread = Thread()
         self.proposed: list[int] = []
@@ -185,7 +186,7 @@ async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
     member = Member(used_bytes=1000)
     member.quota.raise_alarm()
     for used_bytes, alarmed in ((900, True), (899, False), (999, False)):
-        member.backend.quota_bytes = used_bytes
+        member.backend.size_in_use_bytes = used_bytes
         assert await member.alarmed() == alarmed
     assert member.proposed == [ACTIVATE, DEACTIVATE]
 

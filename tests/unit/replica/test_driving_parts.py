@@ -51,12 +51,14 @@ from raftkv.replica.pump import Pump
 from raftkv.replica.quota import Quota
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.reads import LinearizableReads
+from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.snapshot_files import LoadedStore
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.ticker import Ticker
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.replica.wakeup import Wakeup
+from raftkv.replica.watches import Watches
 from raftkv.storage import Backend
 from raftkv.wal import Wal
 from raftkv.watch import Hub
@@ -114,11 +116,14 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         thread=pytest.fail,
         lifecycle=one.lifecycle,
     )
+    hub = Hub(store, lambda revision: b"", rng=random.Random(1))
     return Applier(
         one.node,
         one.state,
         budget=1,
-        hub=Hub(store, lambda revision: b"", rng=random.Random(1)),
+        watches=Watches(hub, Wakeup(one.lifecycle), run_job=pytest.fail, lifecycle=one.lifecycle),
+        run_job=pytest.fail,
+        held_back=bool,
         reads=one.reads,
         proposals=one.proposals,
         quota=quota,
@@ -267,7 +272,7 @@ async def test_a_snapshot_message_counts_only_with_its_store() -> None:
 class InMemory(LoadedStore):
     """A received store that has no file to move."""
 
-    def move_into_place(self) -> None:
+    def move_into_place(self, previous: Backend) -> None:
         pass
 
 
@@ -280,7 +285,7 @@ async def test_the_state_changes_only_after_the_log_has_recorded_the_snapshot(tm
     installer = SnapshotInstaller(
         one.state, writer, offer=inbox.offer_snapshot, on_received=lambda: None, on_restored=replaced.append
     )
-    loaded = InMemory(store=received, leases=LeaseStore(received), data_dir="")
+    loaded = InMemory(store=received, leases=LeaseStore(received))
     installed = asyncio.create_task(installer.install(SNAPSHOT, loaded))
     await settle()
     thread.held = True
@@ -350,21 +355,23 @@ async def test_only_a_serializable_read_is_served_before_the_leader_confirms(ran
 async def test_a_hash_waits_briefly_for_a_revision_that_is_not_applied_yet(tmp_path: Path) -> None:
     one = Follower()
     flusher = Flusher(
-        one.state,
-        installing=bool,
-        on_flushed=pytest.fail,
-        jobs=one.jobs,
-        flush_thread=pytest.fail,
-        background_thread=pytest.fail,
-        lifecycle=one.lifecycle,
-        disk=one.disk,
-        timings=Timings(),
-        data_dir=str(tmp_path),
+        one.state, on_flushed=pytest.fail, jobs=one.jobs, thread=pytest.fail, lifecycle=one.lifecycle, disk=one.disk
     )
-    maintenance = Maintenance(
+    reclaimer = Reclaimer(
         one.state.store,
         flusher,
-        wait_for_compaction=pytest.fail,
+        disk_full=bool,
+        jobs=one.jobs,
+        thread=pytest.fail,
+        flush_thread=pytest.fail,
+        lifecycle=one.lifecycle,
+        timings=Timings(),
+    )
+    maintenance = Maintenance(
+        one.state,
+        reclaimer,
+        wait_for_compaction=settle,
+        lifecycle=one.lifecycle,
         jobs=one.jobs,
         thread=Thread().run,
         timings=Timings(),
@@ -372,8 +379,8 @@ async def test_a_hash_waits_briefly_for_a_revision_that_is_not_applied_yet(tmp_p
         data_dir=str(tmp_path),
     )
     asyncio.get_running_loop().call_later(1, lambda: apply(one.state, put=PUT))
-    hashed, crc = await maintenance.hash_once_applied(2)
-    assert (hashed.revision, crc) == (2, hash_history(one.state.store).compute())
+    hashed = await maintenance.hash_once_applied(2)
+    assert (hashed.revision, hashed) == (2, hash_history(one.state.store.view(), 0))
     with pytest.raises(errors.FutureRev):
         await maintenance.hash_once_applied(3)
 
@@ -445,8 +452,8 @@ async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None
 async def test_members_that_differ_from_the_majority_get_the_alarm(crcs: tuple[int, ...], corrupt: list[int]) -> None:
     alarms = Alarms(Store(Backend()))
 
-    async def own_hash(revision: int) -> tuple[HistoryHash, int]:
-        return HistoryHash(9, 4, int), crcs[0]
+    async def own_hash(revision: int) -> HistoryHash:
+        return HistoryHash(crcs[0], 9, 4)
 
     async def call_peer(member: int, path: str, request: bytes, seconds: float) -> bytes:
         assert rpc_pb2.HashKVRequest.FromString(request).revision == 9

@@ -1,9 +1,10 @@
 """Regression tests for bugs of etcd with snapshots, defragmentation, membership and the applied index."""
 
 import asyncio
-import os
 import random
+import shutil
 from collections.abc import Callable, Coroutine
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -12,7 +13,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.disk import OsDisk
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, InstallSnapshot, RaftNode
 from raftkv.replica.headers import HeaderEncoder
@@ -23,10 +24,13 @@ from raftkv.replica.snapshot_files import LoadedStore
 from raftkv.replica.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.state import ReplicatedState, applied_position
 from raftkv.status import Code, StatusError
+from raftkv.steps import finish
+from raftkv.storage import Backend
 from raftkv.wal import Wal
+from tests.support.store_steps import compact, open_backend
 from tests.unit.replica.idle import idle_proposals
 from tests.unit.replica.ports import make_ports
-from tests.unit.replica.stores import OLD, contents, copy_of, make_store, receive
+from tests.unit.replica.stores import OLD, contents, copy_of, generations, make_store, receive
 from tests.unit.replica.threads import Thread
 
 LEADER, FOLLOWER, TERM = 1, 2, 5
@@ -37,8 +41,8 @@ class Follower:
 
     def __init__(self, directory: Path, *, snapshot_count: int = 10_000) -> None:
         self.directory = directory
-        self.flushes, self.background = Thread(), Thread()
-        self.store = Store(LmdbBackend(str(directory / "store")))
+        self.flushes, self.rewrites = Thread(), Thread()
+        self.store = Store(open_backend(directory / "store"))
         membership = Membership(self.store)
         rng = random.Random(1)
         self.server = Replica(
@@ -56,7 +60,7 @@ class Follower:
             membership=membership,
             headers=HeaderEncoder(1, FOLLOWER),
             ports=make_ports(
-                rng, wal_thread=Thread().run, flush_thread=self.flushes.run, background_thread=self.background.run
+                rng, wal_thread=Thread().run, flush_thread=self.flushes.run, reclaim_thread=self.rewrites.run
             ),
             options=ReplicaOptions(
                 tick_seconds=1.0,
@@ -69,11 +73,13 @@ class Follower:
 
     def load(self, leader: Path) -> tuple[InstallSnapshot, LoadedStore]:
         """Receive and load the store of a leader."""
-        copy = copy_of(leader)
-        message = InstallSnapshot(LEADER, FOLLOWER, TERM, copy.metadata)
-        receiver = receive(self.directory, copy)
-        copy.close()
-        return message, receiver.keep()
+        receiver = receive(self.store.backend, leader)
+        return receiver.message, receiver.keep()
+
+    def leave_a_dead_record(self) -> None:
+        put(self.store, b"k3")
+        put(self.store, b"k2")
+        compact(self.store, self.store.revision)
 
     async def close(self) -> None:
         await self.server.close()
@@ -114,27 +120,26 @@ def test_defragmentation_keeps_changes_flushed_at_the_same_time(
 
     async def scenario() -> None:
         member = Follower(place)
-        member.background.held = True
-        defragmenting = asyncio.ensure_future(member.server.parts.flusher.defragment())
+        member.leave_a_dead_record()
+        member.rewrites.held = True
+        defragmenting = asyncio.ensure_future(member.server.parts.reclaimer.defragment())
         await run_iterations()
-        ((copying, copied),) = member.background.waiting
-        member.background.waiting.clear()
+        ((copying, copied),) = member.rewrites.waiting
+        member.rewrites.waiting.clear()
         copying()
         put(member.store, b"meanwhile")
-        # The flush must wait for the defragmentation.
         member.server.parts.flusher.begin()
         await run_iterations()
-        member.background.held = False
+        member.rewrites.held = False
         copied(None)
         await defragmenting
-        assert member.store.newest(b"meanwhile") is not None
+        assert member.store.newest(b"meanwhile")
         put(member.store, b"later")
         await member.server.parts.flusher.flushed()
         await member.close()
 
     run(scenario)
     assert contents(place)[:2] == (OLD, OLD - 1 + 2)
-    assert os.listdir(place / "snapshot.sending") == []
 
 
 def test_defragmentation_does_not_undo_a_snapshot_installed_at_the_same_time(
@@ -146,14 +151,15 @@ def test_defragmentation_does_not_undo_a_snapshot_installed_at_the_same_time(
     async def scenario() -> None:
         member = Follower(place)
         message, loaded = member.load(leader)
-        member.background.held = True
-        defragmenting = asyncio.ensure_future(member.server.parts.flusher.defragment())
+        member.leave_a_dead_record()
+        member.rewrites.held = True
+        defragmenting = asyncio.ensure_future(member.server.parts.reclaimer.defragment())
         await run_iterations()
-        copying, copied = member.background.waiting.pop()
+        copying, copied = member.rewrites.waiting.pop()
         copying()
         assert await member.server.parts.installer.install(message, loaded)
         copied(None)
-        member.background.resume()
+        member.rewrites.resume()
         with pytest.raises(errors.Stopped):
             await defragmenting
         assert member.server.state.index == 40
@@ -162,7 +168,7 @@ def test_defragmentation_does_not_undo_a_snapshot_installed_at_the_same_time(
 
     run(scenario)
     assert contents(place)[:2] == (40, 39 + 1)
-    assert os.listdir(place / "snapshot.sending") == []
+    assert generations(place) == {"manifest", "2"}
 
 
 def test_the_log_is_compacted_only_after_the_store_is_flushed(directories: tuple[Path, Path, Path]) -> None:
@@ -237,29 +243,30 @@ def test_a_snapshot_is_refused_while_another_one_arrives(directories: tuple[Path
     place, leader, _ = directories
 
     async def scenario() -> None:
-        copy = copy_of(leader)
-        message = InstallSnapshot(LEADER, FOLLOWER, TERM, copy.metadata)
-        copy.close()
-        transfers = IncomingSnapshots(install=Mock(), thread=Thread().run, data_dir=str(place))
+        with copy_of(leader) as copy:
+            message = InstallSnapshot(LEADER, FOLLOWER, TERM, copy.metadata())
+            part = copy.read(0, copy.size_bytes - 1)
+        transfers = IncomingSnapshots(Store(backend), install=Mock(), thread=Thread().run)
         first = transfers.begin(message)
-        await first.write(b"part")
+        await first.write(part)
         with pytest.raises(StatusError) as refused:
             transfers.begin(message)
         assert refused.value.code is Code.UNAVAILABLE
-        assert (place / "snapshot.receiving" / "data.mdb").read_bytes() == b"part"
+        assert generations(place) == {"manifest", "1", "2"}
         first.abandon()
         await run_iterations()
         second = transfers.begin(message)
         second.abandon()
         await run_iterations()
 
-    run(scenario)
-    assert not (place / "snapshot.receiving").exists()
+    with closing(open_backend(place / "store")) as backend:
+        run(scenario)
+    assert generations(place) == {"manifest", "1"}
 
 
 def test_a_flush_contains_the_applied_index_and_the_effects_of_the_same_entry(tmp_path: Path) -> None:
     """etcd 13766: a commit between the two made the member skip an entry after a restart."""
-    backend = LmdbBackend(str(tmp_path / "store"))
+    backend = open_backend(tmp_path / "store")
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
@@ -267,12 +274,9 @@ def test_a_flush_contains_the_applied_index_and_the_effects_of_the_same_entry(tm
     for index in range(1, 9):
         put_key = log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k%d" % index))
         batch = log_pb2.Batch(proposals=[put_key]).SerializeToString()
-        state.apply([Entry(1, index, EntryKind.NORMAL, batch)])
+        finish(state.apply(Entry(1, index, EntryKind.NORMAL, batch)))
         if index % 3 == 2:
-            flush = store.begin_flush()
-            assert flush is not None
-            flush.write()
-            backend.end_flush(flush)
+            store.flush()
             assert durable(backend, tmp_path / f"copy-{index}") == (index, index + 1, index)
     backend.close()
 
@@ -298,8 +302,8 @@ def test_an_operation_without_keys_advances_the_stored_applied_index(
 ) -> None:
     """etcd 11651: after a restart, changes of users and roles were applied again, and members differed unnoticed."""
     backend, state = new_member(tmp_path / "store")
-    state.apply([entry_of(1, operation)])
-    flush(backend, state)
+    finish(state.apply(entry_of(1, operation)))
+    state.store.flush()
     assert durable(backend, tmp_path / "copy") == (1, 1, 0)
     backend.close()
 
@@ -307,10 +311,11 @@ def test_an_operation_without_keys_advances_the_stored_applied_index(
 def test_a_promotion_survives_a_restart(tmp_path: Path) -> None:
     """etcd 19557: after a restart, the member list showed a learner, but the others treated the member as a voter."""
     backend, state = new_member(tmp_path / "store")
-    state.apply([entry_of(1, log_pb2.ConfChange(add=ADDED)), entry_of(2, log_pb2.ConfChange(promote=2))])
-    flush(backend, state)
+    finish(state.apply(entry_of(1, log_pb2.ConfChange(add=ADDED))))
+    finish(state.apply(entry_of(2, log_pb2.ConfChange(promote=2))))
+    state.store.flush()
     backend.close()
-    again = LmdbBackend(str(tmp_path / "store"))
+    again = open_backend(tmp_path / "store")
     membership = Membership(Store(again))
     assert [(member.ID, member.isLearner) for member in membership.members] == [(1, False), (2, False)]
     assert membership.conf_state.voters == (1, 2)
@@ -321,10 +326,11 @@ def test_the_id_of_a_removed_member_is_never_used_again(tmp_path: Path) -> None:
     """This also applies after a restart: a vote or acknowledgement of a removed member must never count for another
     one."""
     backend, state = new_member(tmp_path / "store")
-    state.apply([entry_of(1, log_pb2.ConfChange(add=ADDED)), entry_of(2, log_pb2.ConfChange(remove=2))])
-    flush(backend, state)
+    finish(state.apply(entry_of(1, log_pb2.ConfChange(add=ADDED))))
+    finish(state.apply(entry_of(2, log_pb2.ConfChange(remove=2))))
+    state.store.flush()
     backend.close()
-    again = LmdbBackend(str(tmp_path / "store"))
+    again = open_backend(tmp_path / "store")
     membership = Membership(Store(again))
     with pytest.raises(errors.MemberExist):
         membership.apply(log_pb2.ConfChange(add=ADDED), 3)
@@ -332,9 +338,9 @@ def test_the_id_of_a_removed_member_is_never_used_again(tmp_path: Path) -> None:
     again.close()
 
 
-def new_member(path: Path) -> tuple[LmdbBackend, ReplicatedState]:
+def new_member(path: Path) -> tuple[Backend, ReplicatedState]:
     """Return the store of a sole member that has applied nothing, and its state."""
-    backend = LmdbBackend(str(path))
+    backend = open_backend(path)
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1, peerURLs=["http://n1:2380"])])
@@ -349,18 +355,10 @@ def entry_of(index: int, operation: log_pb2.Proposal | log_pb2.ConfChange | None
     return Entry(1, index, EntryKind.NORMAL, data)
 
 
-def flush(backend: LmdbBackend, state: ReplicatedState) -> None:
-    pending = state.store.begin_flush()
-    assert pending is not None
-    pending.write()
-    backend.end_flush(pending)
-
-
-def durable(backend: LmdbBackend, directory: Path) -> tuple[int, int, int]:
+def durable(backend: Backend, directory: Path) -> tuple[int, int, int]:
     """Return what a crash would leave: applied index, revision and number of keys."""
-    directory.mkdir()
-    backend.copy_to(str(directory))
-    copy = LmdbBackend(str(directory))
+    shutil.copytree(backend.files.directory, directory)
+    copy = open_backend(directory)
     store = Store(copy)
     found = applied_position(copy)[0], store.revision, store.count((b"", None))
     copy.close()

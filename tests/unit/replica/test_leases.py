@@ -22,6 +22,7 @@ from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.state import ReplicatedState
+from raftkv.steps import finish
 from raftkv.storage import Backend
 from tests.support import virtual
 
@@ -83,7 +84,8 @@ class Member:
         return future
 
     def catch_up(self) -> None:
-        self.state.apply(self.group.log[self.state.index :])
+        for entry in self.group.log[self.state.index :]:
+            finish(self.state.apply(entry))
         self.leases.observe(self.state.term)
 
 
@@ -390,7 +392,7 @@ async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals(g
     follower.leases.observe(follower.state.term)
     group._append(b"")
     for entry in group.log[follower.state.index :]:
-        follower.state.apply([entry])
+        finish(follower.state.apply(entry))
         follower.leases.observe(follower.state.term)
     assert group.remaining(7) >= 40
 

@@ -8,7 +8,7 @@ import pytest
 from raftkv import errors
 from raftkv.disk import OsDisk
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Message, RequestVote
 from raftkv.replica.alarms import ACTIVATE, NOSPACE
@@ -23,12 +23,14 @@ from raftkv.replica.log_writer import LogWriter
 from raftkv.replica.member_changes import MemberChanges
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState, applied_position
-from raftkv.replica.timings import Timings
 from raftkv.replica.wakeup import Wakeup
+from raftkv.steps import finish
 from raftkv.storage import Backend
 from raftkv.wal import Wal
+from tests.support.store_steps import open_backend
 from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
 from tests.unit.replica.idle import idle_proposals
+from tests.unit.replica.stores import all_keys
 from tests.unit.replica.threads import Thread
 
 # Wakeup
@@ -117,10 +119,10 @@ def test_restore_replaces_keys_leases_users_members_and_alarms() -> None:
     assert (follower.index, list(follower.leases.leases), list(follower.auth.users)) == (5, [7], ["ann"])
     assert follower.membership.get(1).name == "one"
     assert follower.alarms.is_on(NOSPACE, 1)
-    assert follower.store.newest(b"a") is not None
+    assert follower.store.newest(b"a")
     assert not follower.store.leases.exists(8)
     apply(follower, lease_revoke=rpc_pb2.LeaseRevokeRequest(ID=7))
-    assert follower.store.newest(b"a") is None
+    assert not follower.store.newest(b"a")
 
 
 # Flusher
@@ -128,19 +130,15 @@ def test_restore_replaces_keys_leases_users_members_and_alarms() -> None:
 
 @in_virtual_time
 async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path) -> None:
-    backend = LmdbBackend(str(tmp_path / "store"))
+    backend = open_backend(tmp_path / "store")
     state, lifecycle, thread, flushed = new_state(Store(backend)), Lifecycle(1), Thread(), list[int]()
     flusher = Flusher(
         state,
-        installing=bool,
         on_flushed=flushed.append,
         jobs=BackgroundJobs(lifecycle),
-        flush_thread=thread.run,
-        background_thread=thread.run,
+        thread=thread.run,
         lifecycle=lifecycle,
         disk=DiskMonitor(election_ticks=10, tick_seconds=0.1),
-        timings=Timings(),
-        data_dir=str(tmp_path),
     )
     apply(state, put=rpc_pb2.PutRequest(key=b"before"))
     thread.held = True
@@ -151,8 +149,8 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
     await settle()
     assert flushed == [1]
     backend.close()
-    reopened = Store(LmdbBackend(str(tmp_path / "store")))
-    assert (applied_position(reopened.backend), reopened.keys((b"", None))) == ((1, 1), [b"before"])
+    reopened = Store(open_backend(tmp_path / "store"))
+    assert (applied_position(reopened.backend), [kv.key for kv in all_keys(reopened)]) == ((1, 1), [b"before"])
     reopened.backend.close()
 
 
@@ -173,7 +171,8 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
         while node.has_ready():
             ready = node.ready()
             node.advance(ready)
-            state.apply(ready.committed)
+            for entry in ready.committed:
+                finish(state.apply(entry))
             node.applied_to(state.index)
 
     changes = MemberChanges(

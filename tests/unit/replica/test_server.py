@@ -219,7 +219,6 @@ def test_a_full_member_raises_its_alarm_once_the_proposal_queue_has_room(tmp_pat
             done(None)
 
         server = member_of_three(tmp_path, [], run_wal)
-        # A store in memory counts as empty.
         server.api.quota.bytes = 0
         batch = log_pb2.Batch(proposals=[log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k"))]).SerializeToString()
         entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in (1, 2, 3)]

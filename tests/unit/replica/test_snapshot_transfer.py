@@ -5,11 +5,12 @@ from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from pathlib import Path
 
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.raft import InstallSnapshot
 from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.replica.snapshot_transfer import HOLD_SECONDS, RETRY_SECONDS, OutgoingSnapshots
 from tests.support import virtual
+from tests.support.store_steps import open_backend
 from tests.unit.replica.stores import NEW, copy_of, make_store
 from tests.unit.replica.threads import Thread
 
@@ -21,10 +22,9 @@ class Sender:
 
     def __init__(self, directory: Path, failures: int) -> None:
         make_store(directory, NEW, 5)
-        copy = copy_of(directory)
-        self.message = InstallSnapshot(1, PEER, 5, copy.metadata)
-        copy.close()
-        self.backend = LmdbBackend(str(directory / "store"))
+        with copy_of(directory) as copy:
+            self.message = InstallSnapshot(1, PEER, 5, copy.metadata())
+        self.backend = open_backend(directory / "store")
         self.failures = failures
         self.matched: int | None = 0
         self.reported: list[tuple[float, bool]] = []
@@ -35,7 +35,6 @@ class Sender:
             send=self._send,
             report=self.report_snapshot,
             thread=Thread().run,
-            data_dir=str(directory),
         )
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
@@ -79,7 +78,6 @@ def test_a_failed_transfer_is_repeated_after_growing_pauses(tmp_path: Path) -> N
         sender.failures = 1
         await sender.transfer()
         assert round(sender.reported[-1][0] - sender.reported[-2][0]) == first
-        assert list((tmp_path / "snapshot.sending").iterdir()) == []
         times = sender.transfers.sent[PEER]
         assert (times.successes, times.failures, times.under_way, sum(times.seconds.counts)) == (1, 8, 0, 1)
         await sender.close()

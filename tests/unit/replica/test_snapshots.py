@@ -1,21 +1,24 @@
 """Installing a received store. After a crash at any step, the next start finds one complete store."""
 
 import contextlib
-import os
+from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
-import lmdb
 import pytest
 
+from raftkv.disk import OsDisk
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
+from raftkv.observe import failpoints
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, InstallSnapshot
 from raftkv.replica import snapshot_files as snapshots
 from raftkv.replica.log_retention import LogRetention
-from raftkv.replica.snapshot_files import SnapshotReceiver, settle_at_start
-from tests.unit.replica.stores import NEW, OLD, contents, copy_of, make_store, receive
+from raftkv.replica.snapshot_files import SnapshotReceiver
+from raftkv.storage import Backend
+from tests.support.store_steps import open_backend
+from tests.unit.replica.stores import NEW, OLD, contents, copy_of, generations, make_store, receive
 
 
 class Died(BaseException):
@@ -32,12 +35,10 @@ def directories(tmp_path: Path) -> tuple[Path, Path]:
 
 
 def test_a_copy_has_the_metadata_of_its_own_index_and_leaves_no_files(directories: tuple[Path, Path]) -> None:
-    copy = copy_of(directories[0])
-    assert (copy.metadata.index, copy.metadata.term) == (NEW, 5)
-    assert copy.metadata.conf_state == ConfState(voters=(1, 2))
-    assert sorted(os.listdir(directories[0])) == ["snapshot.sending", "store"]
-    assert os.listdir(directories[0] / "snapshot.sending") == []
-    copy.close()
+    files = set(directories[0].rglob("*"))
+    with copy_of(directories[0]) as copy:
+        assert copy.metadata() == snapshots.SnapshotMetadata(index=NEW, term=5, conf_state=ConfState(voters=(1, 2)))
+        assert set(directories[0].rglob("*")) == files
 
 
 @pytest.mark.parametrize(
@@ -61,62 +62,70 @@ def test_the_next_start_finds_one_complete_store_after_a_crash_at_any_step(
         if name == step:
             raise Died
 
-    monkeypatch.setattr(snapshots, "failpoint", die)
+    monkeypatch.setattr(failpoints, "on_reached", die)
     recorded = 0
     with contextlib.ExitStack() as process:
         process.enter_context(contextlib.suppress(Died))
-        loaded = receive(follower, copy_of(leader)).keep()
+        current = process.enter_context(contextlib.closing(open_backend(follower / "store")))
+        receiver = receive(current, leader)
+        loaded = receiver.keep()
         process.callback(loaded.store.backend.close)
         die("loaded")
         recorded = NEW
-        loaded.move_into_place()
+        loaded.move_into_place(current)
         pytest.fail(f"the installation has no step {step}")
-    settle_at_start(str(follower), recorded)
-    assert os.listdir(follower) == ["store"]
-    assert contents(follower) == ((NEW, NEW - 1, {b"5"}) if recorded else (OLD, OLD - 1, {b"1"}))
-    assert not settle_at_start(str(follower), recorded)
+    monkeypatch.undo()
+    for _ in range(2):
+        with contextlib.closing(snapshots.open_backend(OsDisk(), str(follower / "store"), recorded)) as backend:
+            backend.tidy()
+        assert generations(follower) == {"manifest", "2" if recorded else "1"}
+        assert contents(follower) == ((NEW, NEW - 1, {b"5"}) if recorded else (OLD, OLD - 1, {b"1"}))
 
 
-def test_a_store_that_does_not_match_its_message_is_refused(directories: tuple[Path, Path]) -> None:
+@pytest.fixture
+def current(directories: tuple[Path, Path]) -> Iterator[Backend]:
+    """Return the open store of the follower."""
+    with contextlib.closing(open_backend(directories[1] / "store")) as backend:
+        yield backend
+
+
+def test_a_store_that_does_not_match_its_message_is_refused(directories: tuple[Path, Path], current: Backend) -> None:
     leader, follower = directories
-    copy = copy_of(leader)
-    receiver = receive(follower, copy)
+    receiver = receive(current, leader)
     other = InstallSnapshot(1, 2, 5, snapshots.SnapshotMetadata(index=NEW + 1, term=5, conf_state=ConfState(voters=())))
     receiver.message = other
     with pytest.raises(ValueError, match="the snapshot corresponds to"):
         receiver.keep()
     receiver.discard()
+    assert generations(follower) == {"manifest", "1"}
 
 
-def test_an_incomplete_store_is_refused(directories: tuple[Path, Path]) -> None:
+def test_an_incomplete_store_is_refused(directories: tuple[Path, Path], current: Backend) -> None:
     leader, follower = directories
-    copy = copy_of(leader)
-    receiver = SnapshotReceiver(str(follower), InstallSnapshot(1, 2, 5, copy.metadata))
-    receiver.write(copy.read(0, copy.size_bytes // 2))
-    with pytest.raises(lmdb.CorruptedError, match="is truncated"):
+    with copy_of(leader) as copy:
+        receiver = SnapshotReceiver(current, InstallSnapshot(1, 2, 5, copy.metadata()))
+        receiver.write(copy.read(0, copy.size_bytes // 2))
+    with pytest.raises(ValueError, match="is incomplete"):
         receiver.keep()
     receiver.discard()
+    assert generations(follower) == {"manifest", "1"}
 
 
-def test_a_received_store_replaces_the_running_one(directories: tuple[Path, Path]) -> None:
+def test_a_received_store_replaces_the_running_one(directories: tuple[Path, Path], current: Backend) -> None:
     leader, follower = directories
-    loaded = receive(follower, copy_of(leader)).keep()
-    backend = LmdbBackend(str(follower / "store"))
-    store = Store(backend)
+    loaded = receive(current, leader).keep()
+    store = Store(current)
     leases = LeaseStore(store)
-    loaded.move_into_place()
+    loaded.move_into_place(current)
     store.replace(loaded.store)
     leases.replace(loaded.leases)
-    backend.close()
+    current.remove()
     assert store.count((b"", None)) == NEW - 1
     assert store.revision == NEW
     assert set(leases.leases[9].keys or ()) == {b"k2"}
     store.put(rpc_pb2.PutRequest(key=b"after", value=b"5", lease=9))
     assert set(leases.leases[9].keys or ()) == {b"k2", b"after"}
-    flush = store.begin_flush()
-    assert flush is not None
-    flush.write()
-    store.backend.end_flush(flush)
+    store.flush()
     store.backend.close()
     assert contents(follower)[1] == NEW
 

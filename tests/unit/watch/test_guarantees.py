@@ -173,7 +173,7 @@ def test_large_responses_are_fragmented_on_request(tmp_path: Path, fragment: boo
     world.settle()
     answers = [response for response in client.responses if response.events]
     if fragment:
-        assert [answer.fragment for answer in answers] == [True] * 3 + [False, True, False]
+        assert [answer.fragment for answer in answers] == [True] * 4 + [False, True, False]
         assert all(answer.ByteSize() < 1000 for answer in answers if len(answer.events) > 1)
     else:
         assert [len(answer.events) for answer in answers] == [30, 2]
@@ -455,13 +455,15 @@ def test_progress_does_not_overtake_events_that_are_sent_while_the_queue_fills(w
 
 
 def test_a_slice_ends_when_its_time_is_up(world: World) -> None:
-    for _ in range(100):
-        world.put(b"k")
-    client = world.client()
-    client.create(watching(b"k", start=1))
-    world.seconds_per_reading = watch_history.SLICE_SECONDS / 40
+    """The size of a slice does not count previous values."""
+    world.put_all({b"k%d" % number: bytes(150_000) for number in range(12)})
+    for number in range(12):
+        world.delete(b"k%d" % number)
+    client = world.client(prompt=True)
+    client.create(watching(b"k", b"l", start=3, prev_kv=True))
+    world.seconds_per_reading = watch_history.SLICE_SECONDS / 2.5
     world.catch_up()
-    assert 0 < world.hub.count().events <= 20
+    assert 0 < world.hub.count().events <= 6
     world.settle()
 
 
