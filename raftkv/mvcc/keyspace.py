@@ -303,6 +303,12 @@ class Keyspace:
         """Whether compacted history remains to be removed."""
         return self.history.swept < self._floor or self._trimmed < self._after
 
+    @property
+    def compaction_blocked(self) -> bool:
+        """Whether a read in progress keeps `compaction_step` from removing anything."""
+        swept = self.history.swept
+        return bool(self._readers) and min(self._readers) <= (swept if swept < self._floor else self._trimmed)
+
     def compaction_step(self, max_records: int = SLICE_ITEMS) -> bool:
         """Visit up to `max_records` changes below the compacted revision. Return whether any are left.
 

@@ -26,7 +26,7 @@ PAUSE = 3
 """Ratio of a pause to the step before it. Several members may share the processors of a machine, and all compact at the
 same time."""
 PAUSE_SECONDS_MAX = 0.02
-"""Longest pause, so that a compaction also finishes on a slow machine."""
+"""Longest pause, so that a compaction also finishes on a slow machine. Also the pause while a read blocks it."""
 STEP_RECORDS = 500
 """Changes visited per step on a member without writes: about a millisecond."""
 RECORDS_PER_PUT = 3
@@ -73,7 +73,8 @@ class CompactionTask:
             took = clock() - began
             times.compaction_pause_ms.observe(took * 1000)
             # On a busy machine steps take longer, and so do the pauses.
-            await asyncio.sleep(min(took * PAUSE, PAUSE_SECONDS_MAX))
+            blocked = store.compacting and store.compaction_blocked
+            await asyncio.sleep(PAUSE_SECONDS_MAX if blocked else min(took * PAUSE, PAUSE_SECONDS_MAX))
         times.compacted(started, clock())
 
     def _finished(self, task: "asyncio.Future[None]") -> None:
