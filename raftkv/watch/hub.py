@@ -43,6 +43,8 @@ CLOSEST_SLICES = 8
 """Maximum number of watchers that are offered the share of the closest one in one event loop iteration."""
 FAN_OUT = 5000
 """Maximum number of watchers notified while changes are applied. All others become unsynced."""
+MATCH_COST = 1024
+"""Cost after which a step of finding the watchers of changes ends. A key may have thousands of groups."""
 WATCHER_BYTES = 1 << 10
 """Memory of a watcher without its keys. Measured with many watchers on one stream: 0.9 KiB."""
 
@@ -377,6 +379,8 @@ class Hub:
                     cost += 1
                 number += 1
                 cost += 1
+                if cost >= MATCH_COST:
+                    break
             yield cost
         self._fan_out = FAN_OUT
         for group, changes in by_group.items():
@@ -386,13 +390,23 @@ class Hub:
                     try:
                         batch = yield from next_batch(events, changes, start, options, self.fragment_bytes)
                     except StatusError as error:
-                        _cancel(tuple(group.watchers.get(options, ())), error)
+                        revision = events.describe(changes[start], False)[0]
+                        self._failed(tuple(group.watchers.get(options, ())), revision, error)
                         break
                     start = batch.used
                     if batch.count:
                         batch.header = self._header(batch.last)
                         for watcher in tuple(group.watchers.get(options, ())):
                             self._send(watcher, batch)
+
+    def _failed(self, watchers: Iterable[Watcher], revision: int, error: StatusError) -> None:
+        """Cancel the watchers of a response that begins at `revision`. Those that start later may not need it."""
+        for watcher in watchers:
+            if watcher.next_revision <= revision:
+                _cancel(watcher, error)
+            else:
+                self._index.remove(watcher.span, watcher.options, watcher)
+                self._unsync(watcher, watcher.next_revision)
 
     def _send(self, watcher: Watcher, batch: EventBatch) -> None:
         if batch.last < watcher.next_revision:
@@ -542,7 +556,7 @@ class Hub:
             try:
                 batch, more = yield from history.batch(watcher.span, watcher.options, watcher.next_revision)
             except StatusError as error:
-                _cancel([watcher], error)
+                _cancel(watcher, error)
                 return
             if watcher not in stream.unsynced or stream.queue.full:
                 return
@@ -560,17 +574,15 @@ class Hub:
         if history.last < self.revision:
             watcher.next_revision = max(watcher.next_revision, history.last + 1)
         else:
-            del watcher.stream.unsynced[watcher]
-            self._unsynced -= 1
+            self.leave(watcher)
             watcher.next_revision = max(watcher.next_revision, self.revision + 1)
             self._index.add(watcher.span, watcher.options, watcher)
 
 
-def _cancel(watchers: Iterable[Watcher], error: StatusError) -> None:
-    """Cancel watchers whose next events cannot be sent, unless their clients have done so."""
-    for watcher in watchers:
-        if watcher.stream.watchers.get(watcher.id) is watcher:
-            watcher.stream.cancel(watcher.id, _reason(error.code, error.message))
+def _cancel(watcher: Watcher, error: StatusError) -> None:
+    """Cancel a watcher whose next events cannot be sent, unless its client has done so."""
+    if watcher.stream.watchers.get(watcher.id) is watcher:
+        watcher.stream.cancel(watcher.id, _reason(error.code, error.message))
 
 
 def _position(watcher: Watcher) -> int:

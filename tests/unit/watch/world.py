@@ -7,6 +7,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from raftkv.disk import Disk
 from raftkv.mvcc import Store
 from raftkv.mvcc.interval import contains, interval
 from raftkv.pb import kv_pb2
@@ -186,11 +187,13 @@ class Client:
 class World:
     """A store, its hub, and clients."""
 
-    def __init__(self, path: Path, *, fragment_bytes: int = 2 << 20, max_bytes: int = 1 << 62) -> None:
+    def __init__(
+        self, path: Path, *, disk: Disk | None = None, fragment_bytes: int = 2 << 20, max_bytes: int = 1 << 62
+    ) -> None:
         self.path = str(path)
         self.history = History()
         self.clients: list[Client] = []
-        self.backend = open_backend(path)
+        self.backend = open_backend(path, disk)
         self.store = Store(self.backend)
         headers = HeaderEncoder(1, 2)
         self.catching_up = False
