@@ -35,7 +35,7 @@ class Watches:
         self._budget = budget
         self._steps: Steps[None] | None = None
         self._sync_due = False
-        """Whether unsynced watchers wait for the steps in progress."""
+        """Whether unsynced watchers wait for the steps in progress, or for the caller of `when_idle`."""
         self._parked: Steps[None] | None = None
         """The steps of a slice of history that entries no longer wait for."""
         self._reading = False
@@ -49,7 +49,7 @@ class Watches:
         return self._steps is not None
 
     def when_idle(self, then: Callable[[], None]) -> None:
-        """Call `then` once, as soon as the steps in progress have ended."""
+        """Call `then` once, as soon as the steps in progress have ended, and before others begin."""
         self._waiting = then
 
     def notify(self, *, overloaded: bool) -> None:
@@ -70,11 +70,14 @@ class Watches:
     def _sync(self) -> None:
         if self._reading:
             return
-        self._sync_due = self._steps is not None
-        if self._steps is None:
-            steps = self._steps = self._parked or self._hub.sync()
-            self._parked = None
-            self._continue(steps, False)
+        self._sync_due = self._steps is not None or self._waiting is not None
+        if not self._sync_due:
+            self._start_sync()
+
+    def _start_sync(self) -> None:
+        steps = self._steps = self._parked or self._hub.sync()
+        self._parked, self._sync_due = None, False
+        self._continue(steps, False)
 
     def _continue(self, steps: Steps[None], notifying: bool) -> None:
         if steps is not self._steps:
@@ -89,8 +92,7 @@ class Watches:
             self._loop.call_soon(self._lifecycle.run, self._continue, steps, notifying)
         elif notifying and self._sync_due:
             # History and writes alternate, so that neither starves.
-            self._steps = None
-            self._sync()
+            self._start_sync()
         else:
             self._end()
 
@@ -109,8 +111,14 @@ class Watches:
 
     def _end(self) -> None:
         self._steps = None
+        if self._waiting is not None:
+            self._loop.call_soon(self._lifecycle.run, self._hand_over)
+        elif self._hub.can_sync:
+            self._unsynced.set()
+
+    def _hand_over(self) -> None:
         then, self._waiting = self._waiting, None
         if then is not None:
-            self._loop.call_soon(self._lifecycle.run, then)
-        if self._hub.can_sync:
+            then()
+        if self._sync_due or self._hub.can_sync:
             self._unsynced.set()

@@ -1,0 +1,87 @@
+"""History for watchers and writes take turns on the event loop."""
+
+import asyncio
+from pathlib import Path
+
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.watch import WatchStream
+from tests.unit.replica.alone import in_virtual_time
+from tests.unit.replica.controlled import ALL, Follower, follower, iterations, put, until
+from tests.unit.replica.stores import NEW, make_store
+
+
+def watch(member: Follower, **fields: int) -> WatchStream:
+    stream = member.api.hub.open(lambda: None)
+    stream.create(rpc_pb2.WatchCreateRequest(**ALL, **fields))  # type: ignore[arg-type]
+    return stream
+
+
+@in_virtual_time
+async def test_a_backlog_of_entries_does_not_starve_history(tmp_path: Path) -> None:
+    async with follower(tmp_path, apply_budget=1, watch_budget=1) as member:
+        await member.apply(put(b"old"))
+        watch(member)
+        member.commit(*[[put(b"k")]] * 100)
+        await until(lambda: member.state.index > 3)
+        late = watch(member, start_revision=1)
+        await until(lambda: not late.unsynced)
+        assert member.state.index < 10
+
+
+@in_virtual_time
+async def test_a_stream_of_new_watchers_does_not_starve_writes(tmp_path: Path) -> None:
+    async with follower(tmp_path, watch_budget=1) as member:
+        await member.apply(put(b"old"))
+        running = True
+
+        def arrive() -> None:
+            if running:
+                asyncio.get_running_loop().call_soon(arrive)
+                watch(member, start_revision=1).close()
+                if not member.api.hub.count().unsynced or not member.parts.watches.busy:
+                    watch(member, start_revision=1)
+
+        arrive()
+        await iterations(5)
+        for _ in range(3):
+            member.commit([put(b"new")])
+            await iterations(100)
+            assert member.caught_up
+        running = False
+
+
+@in_virtual_time
+async def test_a_compaction_in_the_same_batch_waits_for_the_events(tmp_path: Path) -> None:
+    async with follower(tmp_path) as member:
+        await member.apply(put(b"k", b"first"))
+        await member.flush()
+        stream = watch(member, prev_kv=True)
+        member.reads.held = True
+        compaction = log_pb2.Proposal(compaction=rpc_pb2.CompactionRequest(revision=5))
+        await member.apply(put(b"k", b"second"), put(b"k", b"third"), put(b"k"), compaction)
+        await asyncio.sleep(0.1)
+        assert member.store.counts.compacted == 0
+        member.reads.resume()
+        await until(lambda: stream.events_sent == 3)
+        assert b"first" in stream.take()
+        await member.parts.compaction.wait()
+        assert member.store.counts.compacted == 2
+
+
+@in_virtual_time
+async def test_a_snapshot_ends_a_notification_that_waits_for_the_disk(tmp_path: Path) -> None:
+    make_store(tmp_path / "leader", NEW, 5)
+    async with follower(tmp_path) as member:
+        await member.apply(put(b"k"))
+        await member.flush()
+        stream = watch(member, prev_kv=True)
+        member.reads.held = True
+        await member.apply(put(b"k"))
+        member.commit([put(b"waits")])
+        await iterations()
+        assert not member.caught_up
+        await member.install(tmp_path / "leader")
+        member.reads.resume()
+        await until(lambda: not stream.unsynced)
+        await iterations()
+        assert (stream.events_sent, member.state.index) == (NEW - 2, NEW)
