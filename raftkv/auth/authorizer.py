@@ -39,8 +39,8 @@ class Authorizer:
         self._lease_keys = lease_keys
         self._lease_span = lease_span
 
-    def check_proposal(self, name: str, proposal: log_pb2.Proposal) -> None:
-        """Check an operation that is about to be applied."""
+    def check_proposal(self, name: str, proposal: log_pb2.Proposal) -> Steps[None]:
+        """Check an operation that is about to be applied. No lease may change between the steps."""
         if proposal.caller.member or name in _INTERNAL:
             return
         caller = Caller(proposal.caller.user, proposal.caller.revision)
@@ -48,13 +48,13 @@ class Authorizer:
             permissions, put = self._auth.permissions(caller), proposal.put
             _put(permissions, put)
             if put.lease:
-                self._lease(permissions, put.lease)
+                yield from self._lease(permissions, put.lease)
         elif name == "txn":
-            finish(self.check_txn(caller, proposal.txn))
+            yield from self.check_txn(caller, proposal.txn)
         elif name == "delete_range":
             _delete_range(self._auth.permissions(caller), proposal.delete_range)
         elif name == "lease_revoke":
-            self._lease(self._auth.permissions(caller), proposal.lease_revoke.ID)
+            yield from self._lease(self._auth.permissions(caller), proposal.lease_revoke.ID)
         elif name == "lease_grant" or (name == "alarm" and proposal.alarm.action == rpc_pb2.AlarmRequest.GET):
             self._auth.check_user(caller)
         elif name in ("alarm", "compaction") or name.startswith(("auth_", "user_", "role_")):
@@ -66,18 +66,13 @@ class Authorizer:
     def check_range(self, caller: Caller, request: rpc_pb2.RangeRequest) -> None:
         self._auth.check_read(caller, interval(request.key, request.range_end))
 
-    def check_proposed_txn(self, proposal: log_pb2.Proposal) -> Steps[None]:
-        """Like `check_proposal` for a transaction, in steps. No lease may change between them."""
-        if not proposal.caller.member:
-            yield from self.check_txn(Caller(proposal.caller.user, proposal.caller.revision), proposal.txn)
-
     def check_txn(self, caller: Caller, request: rpc_pb2.TxnRequest) -> Steps[None]:
         """Check a transaction against the permissions that the caller has now."""
         return self._txn(self._auth.permissions(caller), request, set())
 
     def check_renewal(self, caller: Caller, lease_id: int) -> None:
         """Check that the caller may renew a lease, which keeps the attached keys alive."""
-        self._lease(self._auth.permissions(caller), lease_id)
+        finish(self._lease(self._auth.permissions(caller), lease_id))
 
     def check_keys_read(self, caller: Caller, keys: Iterable[bytes]) -> None:
         permissions = self._auth.permissions(caller)
@@ -99,10 +94,7 @@ class Authorizer:
                     _put(permissions, put)
                     if put.lease and put.lease not in leases:
                         leases.add(put.lease)
-                        keys = iter(self._doubtful_keys(permissions, put.lease))
-                        while some := list(islice(keys, _KEYS_PER_UNIT * SLICE_ITEMS)):
-                            _write_all(permissions, some)
-                            yield len(some) // _KEYS_PER_UNIT
+                        yield from self._lease(permissions, put.lease)
                 elif kind == "request_delete_range":
                     _delete_range(permissions, op.request_delete_range)
                 elif kind == "request_txn":
@@ -111,12 +103,13 @@ class Authorizer:
                     raise errors.PermissionDenied
                 yield OPERATION_COST
 
-    def _lease(self, permissions: Permissions, lease_id: int) -> None:
-        _write_all(permissions, self._doubtful_keys(permissions, lease_id))
-
-    def _doubtful_keys(self, permissions: Permissions, lease_id: int) -> Iterable[bytes]:
-        """Return the keys of a lease that must be checked one by one: none if one permitted range contains them all."""
-        return () if permissions.may_write(self._lease_span(lease_id)) else self._lease_keys(lease_id)
+    def _lease(self, permissions: Permissions, lease_id: int) -> Steps[None]:
+        """Check the keys of a lease: one by one, unless a single permitted range contains them all."""
+        if not permissions.may_write(self._lease_span(lease_id)):
+            keys = iter(self._lease_keys(lease_id))
+            while some := list(islice(keys, _KEYS_PER_UNIT * SLICE_ITEMS)):
+                _write_all(permissions, some)
+                yield len(some) // _KEYS_PER_UNIT
 
 
 def _put(permissions: Permissions, request: rpc_pb2.PutRequest) -> None:

@@ -17,7 +17,7 @@ from raftkv.replica.state import ReplicatedState
 from raftkv.replica.timings import SlowRequestLog
 from raftkv.replica.wakeup import Wakeup
 from raftkv.replica.watches import Watches
-from raftkv.steps import OPERATION_COST, Job, Steps, advance
+from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, Job, Steps, advance
 
 OVERLOADED_SECONDS = 0.5
 """Time that committed entries may wait to be applied before watchers lose their share for catching up."""
@@ -151,8 +151,7 @@ class Applier:
             if left is None:
                 return job
             self._steps = None
-            self._committed.popleft()
-            budget = left - OPERATION_COST
+            budget = left - OPERATION_COST - len(self._committed.popleft().data) // BYTES_PER_UNIT
         return None
 
     def _overloaded(self, now: float) -> bool:

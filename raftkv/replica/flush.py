@@ -131,7 +131,7 @@ class Flusher:
                     waiter.set_exception(error())
 
     def stop(self) -> None:
-        """End every wait for a flush with `Stopped`: the member has failed."""
+        """End every wait for a flush with `Stopped`: the member has failed or is closed."""
         self._wake(errors.Stopped)
 
     async def flushed(self) -> None:

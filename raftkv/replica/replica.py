@@ -65,6 +65,8 @@ class Replica:
         if not self.lifecycle.failed.done():
             parts.flusher.begin()
             await parts.jobs.until_idle()
+        # A flush that waits for the end of an entry never begins.
+        parts.flusher.stop()
 
     def _abort(self) -> None:
         self._end_requests()

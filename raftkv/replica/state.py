@@ -244,11 +244,11 @@ class ReplicatedState:
             name, simple = proposal.operation, proposal.compare_and_put
             body: Body | None = None
             try:
+                if self.auth.enabled:
+                    yield from self.authorizer.check_proposal(name, proposal.message)
                 if name == "txn" and simple is None:
-                    yield from self._check_txn(proposal.message)
+                    yield from self.alarms.check_in_steps(name, proposal.message)
                 else:
-                    if self.auth.enabled:
-                        self.authorizer.check_proposal(name, proposal.message)
                     self.alarms.check(name, proposal.message)
                 if simple is not None:
                     body = store.compare_and_put(simple)
@@ -268,11 +268,6 @@ class ReplicatedState:
                 self._respond(proposal.id, self._headers.encode(store.revision, term), body or b"")
             times[name, ok].observe(clock() - started)
             cost = OPERATION_COST
-
-    def _check_txn(self, proposal: log_pb2.Proposal) -> Steps[None]:
-        if self.auth.enabled:
-            yield from self.authorizer.check_proposed_txn(proposal)
-        yield from self.alarms.check_in_steps("txn", proposal)
 
     def _respond(self, proposal_id: int, header: bytes, body: Body) -> None:
         """Answer a call. A body that must be read delays no later entry."""

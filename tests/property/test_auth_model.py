@@ -10,6 +10,7 @@ from raftkv.auth.authorizer import Authorizer
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.steps import finish
 from raftkv.storage import Backend
 from tests.support.auth_cases import KEYS, Cases, Permission, Request, allowed
 
@@ -58,7 +59,7 @@ class World:
                 proposal.txn.CopyFrom(request)
             else:
                 proposal.lease_revoke.CopyFrom(request)
-            self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal)
+            finish(self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal))
         except errors.PermissionDenied:
             return False
         return True

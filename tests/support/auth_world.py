@@ -13,6 +13,7 @@ from raftkv.replica import proposals as p
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState
+from raftkv.steps import finish
 from raftkv.storage import Backend
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
@@ -53,7 +54,7 @@ class World:
         proposal = log_pb2.Proposal(**operation)
         proposal.caller.user, proposal.caller.revision = "u", self.auth.revision
         try:
-            self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal)
+            finish(self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal))
         except errors.PermissionDenied:
             return False
         return True

@@ -9,6 +9,7 @@ from raftkv.mvcc.validate import put_cost
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind
+from raftkv.steps import finish
 from raftkv.watch import watched_interval
 from tests.support.auth_world import READWRITE, World
 
@@ -95,31 +96,31 @@ def test_cve_2026_33413_operations_on_the_cluster_require_root(name: str) -> Non
     if name == "alarm":
         proposal.alarm.action = pb.AlarmRequest.DEACTIVATE
     with pytest.raises(errors.UserEmpty):
-        world.authorizer.check_proposal(name, proposal)
+        finish(world.authorizer.check_proposal(name, proposal))
     proposal.caller.user, proposal.caller.revision = "u", world.auth.revision
     with pytest.raises(errors.PermissionDenied):
-        world.authorizer.check_proposal(name, proposal)
+        finish(world.authorizer.check_proposal(name, proposal))
     proposal.caller.user = "root"
-    world.authorizer.check_proposal(name, proposal)
+    finish(world.authorizer.check_proposal(name, proposal))
 
 
 def test_cve_2026_33413_listing_alarms_requires_a_user() -> None:
     world = World()
     proposal = log_pb2.Proposal(alarm=pb.AlarmRequest(action=pb.AlarmRequest.GET))
     with pytest.raises(errors.UserEmpty):
-        world.authorizer.check_proposal("alarm", proposal)
+        finish(world.authorizer.check_proposal("alarm", proposal))
     proposal.caller.user, proposal.caller.revision = "nobody", world.auth.revision
     with pytest.raises(errors.PermissionDenied):
-        world.authorizer.check_proposal("alarm", proposal)
+        finish(world.authorizer.check_proposal("alarm", proposal))
     proposal.caller.user = "u"
-    world.authorizer.check_proposal("alarm", proposal)
+    finish(world.authorizer.check_proposal("alarm", proposal))
 
 
 def test_an_operation_without_a_rule_is_refused() -> None:
     proposal = log_pb2.Proposal()
     proposal.caller.user, proposal.caller.revision = "root", 1000
     with pytest.raises(errors.PermissionDenied):
-        World().authorizer.check_proposal("something_new", proposal)
+        finish(World().authorizer.check_proposal("something_new", proposal))
 
 
 def test_every_operation_of_the_log_has_a_rule() -> None:
@@ -131,7 +132,7 @@ def test_every_operation_of_the_log_has_a_rule() -> None:
         proposal = log_pb2.Proposal()
         getattr(proposal, field.name).SetInParent()
         try:
-            world.authorizer.check_proposal(field.name, proposal)
+            finish(world.authorizer.check_proposal(field.name, proposal))
         except errors.UserEmpty:
             continue
         passed.add(field.name)
