@@ -337,7 +337,7 @@ def test_compaction_pauses_between_its_steps_until_it_is_complete(
 
     async def scenario() -> None:
         store = Store(Backend())
-        for number in range(1000):
+        for number in range(2500):
             store.put(rpc_pb2.PutRequest(key=b"k%d" % (number % 500)))
         monkeypatch.setattr(asyncio, "sleep", pause)
         store.compact(store.revision)

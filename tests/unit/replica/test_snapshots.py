@@ -135,6 +135,7 @@ class Log:
 
     def __init__(self, snapshot_index: int) -> None:
         self.log = SimpleNamespace(snapshot_index=snapshot_index)
+        self.conf_state = ConfState(voters=(1, 2))
 
     def snapshot_point(self, index: int, *, max_entries: int, max_bytes: int) -> snapshots.SnapshotMetadata:
         return snapshots.SnapshotMetadata(index=index - max_entries, term=1, conf_state=ConfState(voters=(1,)))
