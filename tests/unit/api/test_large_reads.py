@@ -9,12 +9,10 @@ import pytest
 from raftkv import errors
 from raftkv.api.kv import KVService
 from raftkv.api.messages import RequestLimits
-from raftkv.lease import LeaseStore
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.read_scheduler import MAX_LARGE_READS, ReadScheduler
 from raftkv.replica.replica import Replica
-from raftkv.replica.state import set_applied_position
 from raftkv.rpc import Context
 from raftkv.steps import LARGE, Steps
 from raftkv.storage import Backend
@@ -134,35 +132,25 @@ async def test_reads_end_when_the_member_fails(world: World) -> None:
 
 
 @scenario
-async def test_no_part_of_an_entry_is_applied_while_a_compare_pauses(world: World) -> None:
-    """A flush at that moment would store writes of an entry that is applied again after a crash."""
+async def test_no_flush_begins_while_a_compare_pauses(world: World) -> None:
+    """It would store writes of an entry that is applied again after a crash."""
     state, store = world.replica.state, world.replica.state.store
     requests = [[put(b"before")], [put(b"guarded")], [put(b"k000001")]]
     calls = [world.txn(pb.TxnRequest(compare=[UNCHANGED] * (n == 1), success=ops)) for n, ops in enumerate(requests)]
-    revisions, pauses = {state.index: store.revision}, 0
+    flushable: list[tuple[int, int]] = []
+    iterations = pauses = 0
     while not all(call.done() for call in calls):
+        state.between_entries(lambda: flushable.append((state.index, store.revision)))
+        iterations += 1
+        pauses += len(flushable) < iterations
         await asyncio.sleep(0)
-        pauses += state.paused
-        assert revisions.setdefault(state.index, store.revision) == store.revision
     assert pauses > 10
+    assert len(set(flushable)) == len(dict(flushable)) == 2
     assert [(call.result().succeeded, call.result().header.revision - KEYS) for call in calls] == [
         (True, 2),
         (True, 3),
         (True, 4),
     ]
-
-
-@scenario
-async def test_a_snapshot_discards_a_paused_compare(world: World) -> None:
-    state = world.replica.state
-    call = world.txn(pb.TxnRequest(compare=[UNCHANGED], success=[put(b"guarded")]))
-    while not state.paused:
-        await asyncio.sleep(0)
-    newer = filled()
-    newer.put(pb.PutRequest(key=b"k000000"))
-    set_applied_position(newer, state.index, state.term)
-    state.restore(newer, LeaseStore(newer))
-    assert not (await call).succeeded
 
 
 @scenario
@@ -214,7 +202,7 @@ async def test_the_filtered_gets_of_a_write_are_read_in_steps(world: World) -> N
     """Unlike a plain get, each decodes its key and counts the changes that follow it."""
     get = pb.RequestOp(request_range=pb.RangeRequest(key=b"k000000", min_mod_revision=1))
     call = world.txn(pb.TxnRequest(success=[*[get] * 120, put(b"a")]))
-    while world.replica.state.store.newest(b"a") is None:
+    while not world.replica.state.store.newest(b"a"):
         await asyncio.sleep(0)
     for _ in range(10):
         await asyncio.sleep(0)

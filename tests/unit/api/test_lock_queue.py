@@ -16,6 +16,7 @@ from raftkv.api.lease import LeaseService
 from raftkv.api.lock import EXPIRED, LockService
 from raftkv.api.messages import RequestLimits
 from raftkv.auth import Caller
+from raftkv.lease import LeaseStore
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2, v3election_pb2, v3lock_pb2
 from raftkv.raft import Entry, EntryKind
@@ -27,6 +28,7 @@ from raftkv.replica.read_scheduler import READ_BUDGET, ReadScheduler
 from raftkv.replica.state import ReplicatedState
 from raftkv.rpc import Context
 from raftkv.status import StatusError
+from raftkv.steps import finish
 from raftkv.storage import Backend
 from raftkv.watch import Hub, WatchStream
 
@@ -50,15 +52,12 @@ class Member:
             rng=random.Random(7),
             max_bytes=max_watch_bytes,
         )
-        self.state = self._state(self.store)
+        self.state = ReplicatedState(self.store, Membership(self.store), self.proposals, self.headers)
         self.proposed = asyncio.Event()
         self.quota_bytes = 1 << 30
         self.scheduler = ReadScheduler()
         self.leases = SimpleNamespace(min_ttl_seconds=2)
         self.consensus = self.status = self.quota = self
-
-    def _state(self, store: Store) -> ReplicatedState:
-        return ReplicatedState(store, Membership(store), self.proposals, self.headers)
 
     def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
         self.proposed.set()
@@ -77,8 +76,8 @@ class Member:
     def commit(self) -> None:
         batches: list[bytes] = []
         self.proposals.hand_over(1, 1 << 20, batches.append)
-        self.state.apply([Entry(1, self.state.index + 1, EntryKind.NORMAL, batches[0])])
-        self.hub.notify()
+        finish(self.state.apply(Entry(1, self.state.index + 1, EntryKind.NORMAL, batches[0])))
+        finish(self.hub.notify())
         self.proposed.clear()
 
     async def do(self, operation: str, request: Any) -> None:
@@ -88,9 +87,8 @@ class Member:
 
     def install(self, store: Store) -> None:
         """Replace the store, as installing a snapshot does."""
-        self.store = store
-        self.hub.replace_store(store)
-        self.state = self._state(store)
+        self.state.restore(store, LeaseStore(store))
+        self.hub.store_replaced()
 
     def use_up_watch_limit(self, most: int) -> None:
         """Create watchers until the limit is reached, then fail if more than `most` others are opened."""
@@ -198,7 +196,7 @@ async def test_observe_continues_after_a_compaction(member: Member) -> None:
         newer.put(elect(b"second" if number == 4 else b"missed"))
     newer.compact(5)
     member.install(newer)
-    member.hub.sync()
+    finish(member.hub.sync())
     assert b"second" in await next_one
     next_one = asyncio.ensure_future(cast("asyncio.Future[bytes]", anext(responses)))
     await asyncio.sleep(0)

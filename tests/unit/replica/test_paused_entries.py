@@ -125,6 +125,25 @@ async def test_a_snapshot_leaves_no_part_of_an_entry(tmp_path: Path, deletion: l
     assert generations(tmp_path) == {"manifest", "2"}
 
 
+@in_virtual_time
+async def test_a_snapshot_discards_a_compare_that_waits_for_the_disk(tmp_path: Path) -> None:
+    make_store(tmp_path / "leader", NEW, 5)
+    async with follower(tmp_path) as member:
+        await member.apply(put(b"k", b"precious"))
+        await member.flush()
+        member.reads.held = True
+        call = await member.propose(
+            txn(compare=[{"key": b"k", "target": "VALUE", "value": b"precious"}], success=[OTHER])
+        )
+        await until(lambda: member.reads.waiting)
+        await member.install(tmp_path / "leader")
+        member.reads.resume()
+        with pytest.raises(errors.Timeout):
+            await call
+        await iterations()
+    assert contents(tmp_path) == (NEW, NEW - 1, {b"5"})
+
+
 # Work per iteration
 
 

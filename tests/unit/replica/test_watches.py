@@ -3,7 +3,10 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.replica.watches import PATIENCE_SECONDS
 from raftkv.watch import WatchStream
 from tests.unit.replica.alone import in_virtual_time
 from tests.unit.replica.controlled import ALL, Follower, follower, iterations, put, until
@@ -85,3 +88,23 @@ async def test_a_snapshot_ends_a_notification_that_waits_for_the_disk(tmp_path: 
         await until(lambda: not stream.unsynced)
         await iterations()
         assert (stream.events_sent, member.state.index) == (NEW - 2, NEW)
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+@in_virtual_time
+async def test_entries_do_not_wait_long_for_history_on_a_stalled_disk(tmp_path: Path, leaves: bool) -> None:
+    """The slice continues afterwards even without its watcher, because it holds back compaction."""
+    async with follower(tmp_path) as member:
+        await member.apply(put(b"k"), put(b"k"))
+        await member.flush()
+        member.reads.held = True
+        stream = watch(member, start_revision=1)
+        await until(lambda: member.reads.waiting)
+        member.commit([put(b"k"), log_pb2.Proposal(compaction=rpc_pb2.CompactionRequest(revision=4))])
+        await asyncio.sleep(2 * PATIENCE_SECONDS)
+        assert (member.caught_up, stream.events_sent, member.store.compacting) == (True, 0, True)
+        if leaves:
+            stream.close()
+        member.reads.resume()
+        await asyncio.sleep(1)
+        assert (stream.events_sent, member.store.compacting) == (0 if leaves else 3, False)

@@ -50,6 +50,21 @@ class Chaos:
             if not isinstance(step, int):
                 self.jobs += 1
                 step()
+                # Entries may be applied while `sync` waits for the disk.
+                if not self.calm and self.world.hub.revision == self.world.store.revision and self.rng.random() < 0.2:
+                    snapshots = self.snapshots
+                    self.commit()
+                    if snapshots != self.snapshots:
+                        return
+
+    def commit(self) -> None:
+        world, rng = self.world, self.rng
+        self.write(world, self.new_batch())
+        if rng.random() < 0.5:
+            world.flush()
+        if rng.random() < 0.15 and world.store.revision > max(1, world.store.compacted_revision):
+            world.store.compact(world.store.revision)
+        world.notify()
 
     def act(self) -> None:
         world, rng = self.world, self.rng
@@ -124,12 +139,7 @@ def test_clients_and_snapshots_between_steps_lose_nothing(
     chaos = Chaos(tmp_path, seed)
     world, rng = chaos.world, chaos.rng
     for _ in range(30):
-        chaos.write(world, chaos.new_batch())
-        if rng.random() < 0.5:
-            world.flush()
-        if rng.random() < 0.15 and world.store.revision > max(1, world.store.compacted_revision):
-            world.store.compact(world.store.revision)
-        world.notify()
+        chaos.commit()
         for _ in range(rng.randrange(3)):
             chaos.act()
             chaos.act()
