@@ -37,7 +37,7 @@ def run(tool: Tool, arguments: str, endpoints: str, stdin: bytes = b"") -> tuple
     # Replace values that differ between calls: revisions, log positions and sizes.
     output = re.sub(rb'"(revision|raftIndex|raftAppliedIndex|dbSize\w*)":\d+', rb'"\1":N', done.stdout)
     output = re.sub(
-        rb'"(Revision|RaftIndex|RaftAppliedIndex|(?:Prev)?(?:ModRevision|CreateRevision|Version)|DBSize)" : \d+',
+        rb'"(Revision|RaftIndex|RaftAppliedIndex|(?:Prev)?(?:ModRevision|CreateRevision|Version)|DBSize\w*)" : \d+',
         rb"\1 N",
         output,
     )

@@ -33,7 +33,7 @@ def history_of(file: Path) -> tuple[int, int]:
     backend = Backend()
     with EtcdFile(str(file)) as opened:
         convert(opened, backend)
-    hashed = hash_as_etcd(backend)
+    hashed = hash_as_etcd(backend.view())
     return hashed.crc, hashed.revision
 
 
