@@ -40,7 +40,7 @@ def test_a_leader_serves_writes_and_renewals_while_reads_wait_for_its_disk(new_t
         term = term_of(client)
         failpoints[leader].set(f"store-read=delay({READ_SECONDS})")
         started = time.monotonic()
-        stream.create(key=b"k/cold", start_revision=revision)
+        stream.create(key=b"k", range_end=b"x", start_revision=revision)
         assert stream.next().created
         is_value = [Key("k/cold").value == "value"]
         reads = [
@@ -55,10 +55,16 @@ def test_a_leader_serves_writes_and_renewals_while_reads_wait_for_its_disk(new_t
             rounds += 1
             time.sleep(0.02)
         assert rounds >= 3
-        assert all(read.result() for read in reads)
-        assert [event.kv.value for event in stream.next().events] == [b"value"]
         assert time.monotonic() - started >= READ_SECONDS
+        failpoints[leader].set("")
+        assert all(read.result() for read in reads)
+        last = client.put("warm", "")
+        events = [event for answer in stream.until(last) for event in answer.events]
+        assert [event.kv.mod_revision for event in events] == list(range(revision, last + 1))
+        assert events[0].kv.value == b"value"
 
+        stream.close()
+        failpoints[leader].set(f"store-read=delay({READ_SECONDS})")
         # Later entries wait for a write that compares by value, but heartbeats do not.
         with contextlib.suppress(OutcomeUnknown):
             client.txn(when=is_value, then=[Put("guarded", "")])
