@@ -1,0 +1,59 @@
+"""`system.read_cached` on real files."""
+
+import os
+import random
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv import system
+
+DATA = random.Random(0).randbytes(1 << 20)
+
+
+@pytest.fixture
+def fd(tmp_path: Path) -> Iterator[int]:
+    with (tmp_path / "file").open("w+b", buffering=0) as file:
+        file.write(DATA)
+        os.fsync(file.fileno())
+        yield file.fileno()
+
+
+def can_tell(fd: int) -> bool:
+    """Return whether the kernel says which parts of this file are cached."""
+    if sys.platform != "linux":
+        return False
+    try:
+        return os.preadv(fd, [bytearray(1)], 0, os.RWF_NOWAIT) == 1
+    except OSError:
+        return False
+
+
+@pytest.mark.parametrize(("offset", "length"), [(0, 1), (4090, 10), (5, len(DATA) - 5), (len(DATA) - 1, 1)])
+def test_cached_bytes_are_returned_where_the_kernel_can_tell(fd: int, offset: int, length: int) -> None:
+    assert system.read_cached(fd, length, offset) == (DATA[offset : offset + length] if can_tell(fd) else None)
+
+
+def test_a_read_beyond_the_end_returns_nothing_of_an_earlier_one(fd: int) -> None:
+    system.read_cached(fd, 100, 0)
+    for offset in (len(DATA) - 99, len(DATA), 1 << 40):
+        assert system.read_cached(fd, 100, offset) is None
+    assert system.read_cached(-1, 100, 0) is None
+
+
+def test_offsets_have_64_bits_and_the_buffer_has_a_limit(fd: int) -> None:
+    os.pwrite(fd, DATA * 3, 1 << 32)
+    assert system.read_cached(fd, 10, (1 << 32) + len(DATA) + 7) == (DATA[7:17] if can_tell(fd) else None)
+    assert system.read_cached(fd, 3 * len(DATA), 1 << 32) is None
+
+
+def test_evicted_bytes_are_not_waited_for(fd: int) -> None:
+    """A miss starts a read in the background, which a fast disk may complete in time. So this tries repeatedly."""
+    found = set()
+    for _ in range(10):
+        if sys.platform == "linux":
+            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        found.add(system.read_cached(fd, len(DATA), 0))
+    assert found - {DATA} == {None}
