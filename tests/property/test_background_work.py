@@ -1,6 +1,6 @@
 """Background work keeps up with generated writes that never pause, and no event loop iteration does too much of it.
 
-Every iteration applies writes, so background work gets no idle ones. Progress is counted in iterations, not in time.
+Writes wait only for the watch hub, so other work gets no idle iterations. Progress is counted in iterations, not in time.
 """
 
 import asyncio
@@ -33,6 +33,7 @@ from raftkv.replica.read_scheduler import READ_BUDGET
 from raftkv.replica.replica import Replica
 from raftkv.rpc import App, Method
 from raftkv.rpc.framing import Deframer, frame
+from raftkv.simulation.disk import FaultyDisk
 from raftkv.steps import Steps
 from raftkv.wal import Wal
 from raftkv.watch.queue import QUEUE_BYTES
@@ -46,6 +47,8 @@ WINDOW_BYTES = 8 << 20
 """Flow-control window of a client, which it renews once per iteration."""
 ITERATION_SECONDS = 0.01
 KEYS = 2000
+MAX_WAITS = 12
+"""Limit of consecutive iterations without writes."""
 
 
 @dataclass(frozen=True)
@@ -78,7 +81,7 @@ class Member:
         self.iterations = 0
         loop: Any = asyncio.get_running_loop()
         loop.time = lambda: self.iterations * ITERATION_SECONDS
-        self.store = Store(open_backend(str(directory / "store")))
+        self.store = Store(open_backend("store", FaultyDisk()))
         membership = Membership(self.store)
         membership.bootstrap([pb.Member(ID=number + 1) for number in range(voters)])
         self.replica = Replica(
@@ -87,7 +90,7 @@ class Member:
             store=self.store,
             membership=membership,
             headers=HeaderEncoder(1, 1),
-            ports=make_ports(rng, wal_thread=lambda work, done: asyncio.get_running_loop().call_soon(done, None)),
+            ports=make_ports(rng, wal_thread=lambda work, done: loop.call_soon(done, None)),
             options=ReplicaOptions(tick_seconds=0.1, election_ticks=10, quota_bytes=-1),
         )
         self.server_load = ServerLoad()
@@ -99,17 +102,26 @@ class Member:
     async def iterate(self, iterations: int = 1, lease: int = 0) -> None:
         """Write in each iteration, directly to the store. Keys with a lease are new ones."""
         for _ in range(iterations):
+            await self._wait_for_watches()
             value = bytes(self.load.value_bytes)
             for _ in range(self.load.requests):
                 first = self.rng.randrange(KEYS if len(value) < 100_000 else 4)
                 numbers = [next(self.new_keys) if lease else (first + n) % KEYS for n in range(self.load.puts)]
                 puts = [pb.PutRequest(key=b"k%04d" % number, value=value, lease=lease) for number in numbers]
                 self.store.txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts]))
-            self.replica.api.hub.notify()
+            self.replica.parts.watches.notify(overloaded=False)
             self.iterations += 1
             await asyncio.sleep(0)
             for reader in self.readers:
                 reader.read()
+
+    async def _wait_for_watches(self) -> None:
+        """Like the applier, write nothing while the hub takes steps. It must not hold up the writes for long."""
+        for _ in range(MAX_WAITS):
+            if not self.replica.parts.watches.busy:
+                return
+            await asyncio.sleep(0)
+        pytest.fail("the watchers hold up the writes")
 
 
 @asynccontextmanager

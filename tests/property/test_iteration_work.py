@@ -1,4 +1,4 @@
-"""No read, and no validation, makes an event loop iteration long.
+"""No read, write or validation makes an event loop iteration long.
 
 Generated requests go to the services of a real replica. The work of an iteration is the number of lines of Python that
 it executes, so the result depends neither on timing nor on the costs that the code reports. The store and the requests
@@ -29,6 +29,7 @@ from raftkv.replica.alarms import NOSPACE, raise_alarm
 from raftkv.replica.replica import Replica
 from raftkv.rpc import Context
 from raftkv.status import StatusError
+from raftkv.steps import finish
 from raftkv.storage import Backend
 from tests.support import virtual
 from tests.unit.replica.idle import leading_replica
@@ -50,6 +51,7 @@ class World:
         self.kv, self.leases = KVService(replica.api, RequestLimits()), LeaseService(replica.api)
         self.context = Context([], None, None)
         self.old_revision = 0
+        self._put_waits = False
         replica.state.leases.grant(LEASE, 600)
 
     def fill(self) -> None:
@@ -93,10 +95,16 @@ class World:
             while not done.done():
                 await asyncio.sleep(0)
                 assert lines[0] < MAX_LINES + 300 * calls, str(request)[:500]
-                if writing and not self.replica.state.paused:
-                    self.replica.state.store.put(pb.PutRequest(key=b"k/%05d" % self.rng.randrange(KEYS), lease=LEASE))
+                if writing and not self._put_waits:
+                    self._put_waits = True
+                    self.replica.state.between_entries(self._put)
                 lines[0] = 0
         done.result()
+
+    def _put(self) -> None:
+        self._put_waits = False
+        lease = LEASE if self.replica.state.leases.exists(LEASE) else 0
+        self.replica.state.store.put(pb.PutRequest(key=b"k/%05d" % self.rng.randrange(KEYS), lease=lease))
 
     def range(self, target: int, order: int) -> pb.RangeRequest:
         rng = self.rng
@@ -147,7 +155,7 @@ def counting_lines() -> Iterator[list[int]]:
 
 def run(directory: Path, seed: int, test: Callable[[World], Awaitable[None]], *, filled: bool = True) -> None:
     async def main() -> None:
-        replica = await leading_replica(directory, Store(Backend(), slice_keys=100), read_budget=100, apply_budget=25)
+        replica = await leading_replica(directory, Store(Backend(), slice_keys=100), read_budget=100, apply_budget=25, watch_budget=400)
         world = World(replica, seed)
         if filled:
             world.fill()
@@ -208,8 +216,6 @@ def test_transactions_that_compare_or_read_many_keys(tmp_path: Path, seed: int, 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: int) -> None:
-    """The writes are in the branch that does not run, because applying them takes one iteration."""
-
     def put(number: int) -> pb.RequestOp:
         return pb.RequestOp(request_put=pb.PutRequest(key=b"p%d" % number))
 
@@ -223,6 +229,7 @@ def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: 
         world.log_in()
         deletes, puts, compares = (pb.RequestOp(request_txn=world.tree(leaf, 4096)) for leaf in (delete, put, compare))
         await world.check(world.kv.txn, pb.TxnRequest(success=[compares], failure=[deletes, puts]))
+        await world.check(world.kv.txn, pb.TxnRequest(success=[deletes, puts]))
         with pytest.raises(errors.DuplicateKey):
             await world.check(world.kv.txn, pb.TxnRequest(failure=[puts, deletes, put(4000)]))
         with pytest.raises(errors.EmptyKey):
@@ -231,6 +238,26 @@ def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: 
         await world.check(world.kv.txn, pb.TxnRequest(failure=[deletes] * 2))
 
     run(tmp_path, seed, test, filled=False)
+
+
+@pytest.mark.parametrize("kind", ["delete_range", "txn", "lease_revoke"])
+def test_deleting_all_keys_beside_a_watcher(tmp_path: Path, kind: str) -> None:
+    async def test(world: World) -> None:
+        hub = world.replica.api.hub
+        finish(hub.notify())
+        hub.open(lambda: None).create(pb.WatchCreateRequest(**PREFIX, prev_kv=True, fragment=True))
+        deletion = pb.DeleteRangeRequest(**PREFIX, prev_kv=True)
+        if kind == "delete_range":
+            await world.check(world.kv.delete_range, deletion)
+        elif kind == "txn":
+            await world.check(world.kv.txn, pb.TxnRequest(success=[pb.RequestOp(request_delete_range=deletion)]))
+        else:
+            await world.check(world.leases.lease_revoke, pb.LeaseRevokeRequest(ID=LEASE))
+        # This entry waits until the watcher has its events.
+        await world.check(world.kv.put, pb.PutRequest(key=b"other"))
+        assert hub.count().events >= KEYS
+
+    run(tmp_path, 0, test)
 
 
 def test_other_requests_with_large_fields(tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ import pytest
 from raftkv import errors
 from raftkv.mvcc import Store, hash_as_etcd, hash_history
 from raftkv.pb import rpc_pb2
+from raftkv.storage import Backend
 from tests.support.store_steps import compact, flush, open_backend
 
 
@@ -134,3 +135,16 @@ def test_hash_kv_matches_etcd(tmp_path: Path) -> None:
     for key in (b"k", b"still"):
         store.delete_range(rpc_pb2.DeleteRangeRequest(key=key))
     assert found() == (1084182200, 9, 5)
+
+
+def test_hash_kv_omits_a_put_that_the_compacted_revision_deletes() -> None:
+    """The expected values are those of etcd 3.7.4."""
+    store = Store(Backend())
+    store.put(rpc_pb2.PutRequest(key=b"a", value=b"1"))
+    request = rpc_pb2.TxnRequest()
+    request.success.add(request_put={"key": b"k", "value": b"2"})
+    request.success.add(request_delete_range={"key": b"j", "range_end": b"\0"})
+    store.txn(request)
+    assert hash_as_etcd(store.view()) == (343958129, 3, -1)
+    compact(store, 3)
+    assert hash_as_etcd(store.view()) == (2587454935, 3, 3)
