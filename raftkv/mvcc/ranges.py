@@ -13,7 +13,7 @@ from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.interval import Interval, interval
 from raftkv.mvcc.keyspace import Keyspace
-from raftkv.mvcc.responses import append_versions, collect, without_value
+from raftkv.mvcc.responses import append_versions, collect
 from raftkv.mvcc.validate import has_revision_filter
 from raftkv.mvcc.view import ReadView
 from raftkv.pb import rpc_pb2
@@ -35,6 +35,8 @@ COUNT_OF_ONE: Final = int_field(_RANGE_COUNT, 1)
 
 FIRST_PART_KEYS: Final = 16
 MAX_PART_KEYS: Final = 4096
+_KEY_ONLY_BYTES: Final = 56
+"""Maximum size of an encoded version without a value, besides its key."""
 
 
 def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, response: ChunkedMessage) -> Steps[None]:
@@ -174,7 +176,7 @@ class RangeStream:
             numbers, rest, cost = view.keyspace.slice_at(rest, position, wanted - len(selected), False)
             for number in numbers:
                 segment, row = view.history.find(number)
-                size += len(without_value(view.history, number)) if request.keys_only else segment.size[row]
+                size += len(segment.keys[row]) + _KEY_ONLY_BYTES if request.keys_only else segment.size[row]
                 if selected and size > self._max_bytes:
                     rest, wanted = (segment.keys[row], end), len(selected)
                     break
