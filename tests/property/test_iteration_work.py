@@ -38,7 +38,7 @@ pytestmark = pytest.mark.plain_python("counts the lines that are executed")
 
 KEYS = 20_000
 MAX_LINES = 18_000
-"""Maximum work of one iteration, with budgets that are a twentieth of a member's."""
+"""Maximum work of one iteration, with budgets that are at most a twentieth of a member's."""
 LEASE = 7
 PREFIX = {"key": b"k/", "range_end": b"k0"}
 
@@ -156,7 +156,7 @@ def counting_lines() -> Iterator[list[int]]:
 def run(directory: Path, seed: int, test: Callable[[World], Awaitable[None]], *, filled: bool = True) -> None:
     async def main() -> None:
         replica = await leading_replica(
-            directory, Store(Backend(), slice_keys=100), read_budget=100, apply_budget=25, watch_budget=400
+            directory, Store(Backend(), slice_keys=100), read_budget=100, apply_budget=25, watch_budget=100
         )
         world = World(replica, seed)
         if filled:
