@@ -102,6 +102,10 @@ class Clients:
             client = RandomClient(self, CROWD_NUMBER + len(self.tasks))
             self.run(client.run_once(rng.random() * seconds))
 
+    def read_everything(self, member: int) -> None:
+        """Start a serializable read of all keys at a member. Call it in the event loop."""
+        self.run(RandomClient(self, CROWD_NUMBER + len(self.tasks)).read_everything(member))
+
     def note_revision(self, revision: int) -> None:
         """Record the revision of a response."""
         self.revision = max(self.revision, revision)
@@ -198,6 +202,11 @@ class RandomClient(_Client):
         await asyncio.sleep(seconds)
         if not self.clients.stopping:
             await self.rng.choice((self._put, self._put, self._txn, self._range, self._delete))()
+
+    async def read_everything(self, member: int) -> None:
+        """Read all keys at a member, which does not wait for the entry that it is applying."""
+        self.member = member
+        await self.call("range", rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", serializable=True))
 
     async def _put(self) -> None:
         request = rpc_pb2.PutRequest(key=self.key(), prev_kv=self.rng.random() < 0.3)

@@ -288,7 +288,9 @@ class FaultyDisk:
     def in_outage(self, operation: str, path: str) -> bool:
         """Return whether `outage` applies to an operation."""
         outage = self.outage
-        return outage is not None and operation in outage.operations and os.path.dirname(path) == outage.directory
+        return (
+            outage is not None and operation in outage.operations and outage.directory in (path, os.path.dirname(path))
+        )
 
     def _raise(self, error: int, path: str, half: Callable[[], None]) -> None:
         # Not the raised error, whose traceback would keep files open.

@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import SYNC_SECONDS, Process
 from raftkv.simulation.options import ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES, Options, generator
@@ -67,13 +68,12 @@ class Nemesis(StoreFaults):
         self,
         cluster: SimulatedCluster,
         faults: list[Fault],
-        crowd: Callable[[random.Random, float], None],
+        clients: Clients,
         trace: OnFault | None = None,
     ) -> None:
-        """`crowd` starts many client operations within some seconds. `trace` is called for every fault."""
-        super().__init__(cluster)
+        """Some faults start operations of `clients`. `trace` is called for every fault."""
+        super().__init__(cluster, clients)
         self._faults = faults
-        self._crowd = crowd
         self._trace = trace
         self.happened = 0
 
@@ -97,6 +97,7 @@ class Nemesis(StoreFaults):
             if machine.flipped is not None:
                 self._flip_back(machine.number)
             if machine.process is not None:
+                machine.process.hold_flushes(0.0)
                 machine.process.loop.resume()
             cluster.start(machine.number)
 
@@ -345,7 +346,7 @@ class Nemesis(StoreFaults):
     @fault
     def overload(self, rng: random.Random, seconds: float) -> int:
         """Send many requests within a second."""
-        self._cluster.client_loop.run_in(self._crowd, rng, min(seconds, 1.0))
+        self._cluster.client_loop.run_in(self._clients.crowd, rng, min(seconds, 1.0))
         return -1
 
     @fault

@@ -57,6 +57,8 @@ SNAPSHOT_SECONDS = 20.0
 CONNECT_SECONDS = 1.0
 LOST_SECONDS = 0.05
 """Time until a sender notices that a connection is broken."""
+HELD_SECONDS = 0.02
+"""Interval at which a held thread checks whether it may continue."""
 THREADS = {"wal": 5, "flush": 12, "background": 12, "reclaim": 5, "read": 1, "auth": 1}
 """The threads of a process, each with the number of disk operations within which a crash may interrupt its job."""
 
@@ -105,6 +107,8 @@ class SimulatedThread:
         self._loop = loop
         self.name = name
         self._on_job = on_job
+        self.held_until = 0
+        """Time (ns) before which no job ends."""
         self.jobs: deque[tuple[Work, Done]] = deque()
 
     def run(self, work: Work, done: Done) -> None:
@@ -120,6 +124,9 @@ class SimulatedThread:
             self._on_job(self.name)
 
     def _finish(self) -> None:
+        if self._loop.scheduler.now < self.held_until:
+            self._loop.call_later(HELD_SECONDS, self._finish)
+            return
         work, done = self.jobs.popleft()
         error: BaseException | None = None
         try:
@@ -362,6 +369,10 @@ class Process:
     def idle(self) -> bool:
         """Whether no thread has a job."""
         return not any(thread.jobs for thread in self._threads)
+
+    def hold_flushes(self, seconds: float) -> None:
+        """Let no flush end within `seconds` from now, instead of any earlier such time. Other threads continue."""
+        self._threads[list(THREADS).index("flush")].held_until = self.machine.scheduler.now + int(seconds * SECOND)
 
     def _job_began(self, thread: str) -> None:
         self.machine.jobs[thread] += 1

@@ -68,7 +68,7 @@ class Simulation:
         self.cluster = SimulatedCluster(options, on_message)
         self.history = History()
         self.clients = Clients(self.cluster, self.history)
-        self.nemesis = Nemesis(self.cluster, self.plan, self.clients.crowd, on_fault)
+        self.nemesis = Nemesis(self.cluster, self.plan, self.clients, on_fault)
         self._undecided = 0
 
     def run(self) -> Result:

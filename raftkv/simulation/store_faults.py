@@ -4,6 +4,8 @@ import errno
 import random
 from collections.abc import Callable
 
+from raftkv.simulation.clients import Clients
+from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.disk import POWER_CUT, SECTOR_BYTES, Outage
 from raftkv.simulation.machine import Process
 from raftkv.simulation.staged import StagedFaults, fault
@@ -11,6 +13,10 @@ from raftkv.simulation.staged import StagedFaults, fault
 
 class StoreFaults(StagedFaults):
     """The faults that aim at the store of a member."""
+
+    def __init__(self, cluster: SimulatedCluster, clients: Clients) -> None:
+        super().__init__(cluster)
+        self._clients = clients
 
     @fault
     def torn_flush(self, rng: random.Random, seconds: float) -> int:
@@ -43,6 +49,7 @@ class StoreFaults(StagedFaults):
             parts = process.replica.parts
             parts.applier.suspend()
             process.loop.call_soon(parts.lifecycle.run, parts.flusher.begin)
+            self._cluster.client_loop.call_soon(self._clients.read_everything, process.number)
             pause = rng.random() * 0.6
             self._cluster.scheduler.after(pause, parts.applier.resume)
             self._later(pause + 0.1, held.remove, process)
@@ -52,6 +59,27 @@ class StoreFaults(StagedFaults):
         self._cluster.on_paused_entry.arm(paused)
         self._later(2 * seconds, self._cluster.on_paused_entry.disarm)
         return -1
+
+    @fault
+    def overtaken_flush(self, rng: random.Random, seconds: float) -> int:
+        """Cut a member off during a flush, which ends only after a snapshot has replaced the store. Then restart it."""
+        number = self._cluster.any_member(rng)
+        process = self._cluster.process(number)
+        if process is None or not process.replica.state.store.backend.pending_bytes:
+            return number
+        parts = process.replica.parts
+
+        def received(receiver: Process) -> None:
+            receiver.machine.on_snapshot_received.disarm()
+            receiver.hold_flushes(0.01)
+            if rng.random() < 0.7:
+                self._later(0.04, self._restart, receiver, rng.random() < 0.5)
+
+        process.hold_flushes(seconds + 4.0)
+        process.loop.call_soon(parts.lifecycle.run, parts.flusher.begin)
+        process.machine.on_snapshot_received.arm(received)
+        self._cut(self._links(number), seconds + 1.0)
+        return number
 
     def _restart(self, process: Process, power: bool) -> None:
         if not process.loop.dead:

@@ -15,6 +15,7 @@ from unittest.mock import patch
 from raftkv.api.lock_queue import QueuePlace
 from raftkv.lease import Lessor
 from raftkv.mvcc.keyspace import Keyspace
+from raftkv.mvcc.store import Store
 from raftkv.mvcc.txn import Txn
 from raftkv.mvcc.view import ReadView
 from raftkv.pb import log_pb2
@@ -417,32 +418,37 @@ def proposes_twice(original: Any) -> Any:
     return handle
 
 
-@_replaces(Txn, "_check_range")
+@_replaces(Txn, "_decide")
 def unchecked_txn_ranges(original: Any) -> Any:
     """A transaction writes before it finds that a revision it reads is compacted (etcd #18667)."""
 
-    def check_range(self: Any, view: Any, request: Any) -> Any:
-        original(self, view, type(request)(key=request.key, range_end=request.range_end))
-        return request
+    def decide(self: Any, view: Any, request: Any) -> Any:
+        limits = view._compacted, view.revision
+        view._compacted, view.revision = 0, 1 << 62
+        branch = yield from original(self, view, request)
+        view._compacted, view.revision = limits
+        return branch
 
-    return check_range
+    return decide
 
 
-@_replaces(Keyspace, "slice_at")
+@_replaces(Store, "read_range")
 def inconsistent_range_slices(original: Any) -> Any:
     """A range that is read in slices includes writes made after its first slice."""
-    views: list[Any] = []
-    open_view = ReadView.__init__
 
-    def remember(self: Any, *arguments: Any) -> None:
-        open_view(self, *arguments)
-        views.append((self._keyspace, self.now))
+    def newest(self: Any, span: Any, position: int, *arguments: Any) -> Any:
+        return Keyspace.slice_at(self, span, self.position, *arguments)
 
-    def slice_at(self: Any, span: Any, position: int, *arguments: Any) -> Any:
-        return original(self, span, self.position if (self, position) in views[-3:] else position, *arguments)
+    def read_range(self: Any, request: Any, response: Any) -> Any:
+        steps = original(self, request, response)
+        while True:
+            with nullcontext() if request.revision else patch.object(Store, "slice_at", newest):
+                step = next(steps, None)
+            if step is None:
+                return
+            yield step
 
-    ReadView.__init__ = remember  # type: ignore[assignment, method-assign]
-    return slice_at
+    return read_range
 
 
 @_replaces(ReadView, "__init__")
@@ -548,7 +554,12 @@ def damage_becomes_a_result(original: Any) -> Any:
 @_replaces(Files, "give_way")
 def flushes_over_snapshot(original: Any) -> Any:
     """A flush of the previous store replaces the manifest of one that was received in the meantime."""
-    return lambda self: None
+
+    def give_way(self: Any) -> None:
+        original(self)
+        self._replaced = False
+
+    return give_way
 
 
 @_replaces(Reclaimer, "_defragment")

@@ -27,7 +27,7 @@ QUICKLY_FOUND = [
     ("defragments-over-snapshot", 120, "defragmentation,isolation,crash", ("I5", "I24")),
     ("campaigns-before-installing-snapshot", 200, "defragmentation,isolation,crash", ("I10",)),
     ("snapshots-keep-old-users", 120, "defragmentation,isolation,crash", ("I5",)),
-    ("flushes-over-snapshot", 120, "defragmentation,isolation,crash", ("I5", "I24")),
+    ("flushes-over-snapshot", 60, "overtaken-flush", ("I5", "I24")),
     ("does-not-sync-segments", 20, "torn-flush", ("I24",)),
     ("no-directory-sync-before-rename", 40, "torn-commit", ("I24",)),
     ("no-directory-sync-after-rename", 40, "torn-flush", ("I24",)),
@@ -78,7 +78,7 @@ OTHERS = {
     "promotes-unstarted-learners": None,
     "retries-failed-fsync": None,
     "accepts-old-lease-expiries": None,
-    "inconsistent-range-slices": None,
+    "inconsistent-range-slices": "overload,slow-cpu",
     "compaction-drops-deletions": None,
 }
 """The other mutants, with their fault types. None: the seed draws them."""
