@@ -39,10 +39,8 @@ async def test_a_stream_of_new_watchers_does_not_starve_writes(tmp_path: Path) -
 
         def arrive() -> None:
             if running:
+                watch(member, start_revision=member.store.revision)
                 asyncio.get_running_loop().call_soon(arrive)
-                watch(member, start_revision=1).close()
-                if not member.api.hub.count().unsynced or not member.parts.watches.busy:
-                    watch(member, start_revision=1)
 
         arrive()
         await iterations(5)
