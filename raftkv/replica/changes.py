@@ -21,7 +21,8 @@ class EntryChanges(NamedTuple):
     records: View
     """Its versions and deletions of keys, in order. One entry may hold many revisions."""
     tables: Sequence[TableChange]
-    """Its changes of leases, users, members, alarms and other metadata, in order."""
+    """Its changes of leases, users, members, alarms and other metadata, in order. Compare those of two members
+    only after `replicated_meta`, and note that a change of local parts alone appears on one member only."""
 
 
 class StateHash(NamedTuple):

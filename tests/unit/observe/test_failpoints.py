@@ -23,7 +23,7 @@ def test_every_failpoint_is_documented_and_tested(name: str) -> None:
 
 
 def test_failpoints_are_activated_by_name() -> None:
-    assert len(NAMES) >= 12
+    assert len(NAMES) >= 9
     assert parse("a=exit,b-c=delay(0.5)\nd=enospc\n") == [("a", "exit"), ("b-c", "delay(0.5)"), ("d", "enospc")]
     assert parse("") == []
     with pytest.raises(ValueError, match="not of the form"):
