@@ -153,7 +153,7 @@ class Follower:
     async def range(self, **fields: Any) -> rpc_pb2.RangeResponse:
         """Read serializably."""
         response = await self.api.reader.read(rpc_pb2.RangeRequest(**fields), None, True)
-        return rpc_pb2.RangeResponse.FromString(b"".join(response))
+        return rpc_pb2.RangeResponse.FromString(response if isinstance(response, bytes) else b"".join(response))
 
     async def install(self, leader: Path) -> None:
         """Install the store in a leader's directory."""

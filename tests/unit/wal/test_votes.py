@@ -85,9 +85,16 @@ def test_every_flipped_bit_is_noticed() -> None:
         assert votes.decode("path", (int.from_bytes(data) ^ 1 << bit).to_bytes(len(data))) is None
 
 
-def test_an_unreadable_copy_counts_as_lost() -> None:
+def test_an_unreadable_copy_counts_as_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     disk, _ = voted()
-    disk.fail("read", errno.EIO)
+    read = disk.read
+
+    def read_badly(path: str) -> bytes:
+        if path == "wal/vote.0":
+            disk.fail("read", errno.EIO)
+        return read(path)
+
+    monkeypatch.setattr(disk, "read", read_badly)
     assert restart(disk) == ((2, 7), "wal/vote.0 is unreadable: rewriting it from the other copy")
 
 
