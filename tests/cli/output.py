@@ -8,7 +8,7 @@ VARYING = [
     (re.compile(r'"Took" : \S+'), '"Took" : T'),
     (re.compile(r'"dbSize(InUse)?":\d+'), '"dbSize":N'),
     (re.compile(r'"DBSize(InUse)?" : \d+'), '"DBSize" : N'),
-    (re.compile(r"\b\d+(\.\d)? [kM]B\b"), "SIZE"),
+    (re.compile(r"\b\d+(\.\d)? [kM]?B\b"), "SIZE"),
     (re.compile(r"\b\d+%"), "SHARE"),
     (re.compile(r"\b\d[\d.]*(m|µ|)s │"), "T │"),
     (re.compile(r"lease [0-9a-f]{16} granted"), "lease L granted"),

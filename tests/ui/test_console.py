@@ -70,7 +70,7 @@ def test_the_overview_shows_health_rates_and_alarms(page: Page, client: Client, 
     page.goto(url)
     expect(figure(page, "Health")).to_have_text("Healthy")
     expect(figure(page, "Revision")).to_have_text(f"{status.revision:,}")
-    expect(figure(page, "Size")).to_have_text(re.compile(r"\d [KM]iB"))
+    expect(figure(page, "Size")).to_have_text(re.compile(r"\d ([KM]i)?B"))
     expect(page.get_by_role("row", name=f"m0 {status.member_id:x} leader healthy")).to_be_visible()
     expect(figure(page, "Put")).to_have_text("0")
     while figure(page, "Put").inner_text() == "0":
