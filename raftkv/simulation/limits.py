@@ -17,7 +17,10 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "FLUSH_BYTES": (flush, (300,)),
     "MAX_PENDING_BYTES": (flush, (1000,)),
 }
-"""The module of each constant, and the values that a seed may choose instead of the real one."""
+"""The module of each constant, and the values that a seed may choose instead of the real one.
+
+These constants must not be `Final`, or compiled modules would ignore the replacement.
+"""
 
 
 @contextmanager

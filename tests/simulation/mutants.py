@@ -396,7 +396,7 @@ def applied_index_ahead(original: Any) -> Any:
 
     flushers: dict[ReplicatedState, Flusher] = {}
     create = Flusher.__init__
-    Flusher.__init__ = remember  # type: ignore[method-assign]
+    Flusher.__init__ = remember
     return run_steps
 
 

@@ -71,7 +71,7 @@ OTHERS = {
     "unchecked-txn-ranges": None,
     "progress-overtakes-events": "slow-cpu,client-partition",
     "future-watches-start-early": None,
-    "watches-skip-snapshot": None,
+    "watches-skip-snapshot": "defragmentation,isolation,crash",
     "silent-gaps-after-compaction": None,
     "new-leaders-do-not-extend-leases": None,
     "locks-for-expired-leases": None,
