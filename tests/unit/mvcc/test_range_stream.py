@@ -9,9 +9,9 @@ from raftkv import errors
 from raftkv.mvcc import RangeStream, Store, validate
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import Code, StatusError
+from tests.support.recording_disk import RecordingDisk
 from tests.support.store_steps import open_backend
 from tests.unit.mvcc.streams import stream_parts
-from tests.unit.storage.disks import RecordingDisk
 
 MAX_BYTES = 4096
 ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")

@@ -13,10 +13,10 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.status import StatusError
 from raftkv.steps import Steps, finish
 from raftkv.storage import Backend
+from tests.support.recording_disk import RecordingDisk
 from tests.support.store_steps import open_backend
 from tests.unit.mvcc.model import Model, ModelError
 from tests.unit.mvcc.requests import Requests
-from tests.unit.storage.disks import RecordingDisk
 
 ALL = pb.RangeRequest(key=b"\0", range_end=b"\0")
 

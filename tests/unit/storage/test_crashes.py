@@ -10,9 +10,9 @@ import pytest
 from raftkv.mvcc import Store
 from raftkv.simulation.disk import PowerCut
 from raftkv.storage import LEASES, Backend, Unpacker, history, segment_file
+from tests.support.recording_disk import RecordingDisk
 from tests.support.store_steps import compact
 from tests.unit.storage import stores
-from tests.unit.storage.disks import RecordingDisk
 from tests.unit.storage.stores import DIRECTORY, open_store, put, small_store, state, unused_files
 
 VALUE_BYTES = 400

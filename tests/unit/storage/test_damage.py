@@ -15,10 +15,10 @@ from raftkv.simulation.disk import FaultyDisk
 from raftkv.status import Code
 from raftkv.steps import finish
 from raftkv.storage import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, manifest
+from tests.support.recording_disk import RecordingDisk
 from tests.support.store_steps import compact
 from tests.unit.mvcc.contents import contents
 from tests.unit.storage import stores
-from tests.unit.storage.disks import RecordingDisk
 from tests.unit.storage.stores import DIRECTORY, files, open_store, put, small_store, state
 
 MANIFEST = f"{DIRECTORY}/manifest"
