@@ -51,12 +51,26 @@ class Deferred:
 class UnaryCall(CancelScope):
     """Runs the handler, enforces the deadline, counts the call and responds."""
 
-    __slots__ = ("_create", "_load", "_max_send_bytes", "_method", "_reserved", "_stream", "_unsent")
+    __slots__ = (
+        "_create",
+        "_deadline",
+        "_deadlines",
+        "_load",
+        "_max_send_bytes",
+        "_method",
+        "_request_bytes",
+        "_reserved",
+        "_stream",
+        "_unsent",
+    )
 
     def __init__(self, method: Method, stream: Stream | None, max_send_bytes: int, load: ServerLoad) -> None:
         """`stream` is None unless raftkv's HTTP/2 server received the request."""
         super().__init__()
         self._load = load
+        self._request_bytes = 0
+        self._deadline: float | None = None
+        self._deadlines: Deadlines | None = None
         self._reserved = 0
         """Bytes in flight of this call, while it waits."""
         self._method = method
@@ -71,6 +85,7 @@ class UnaryCall(CancelScope):
         calls, size = self._method.calls, len(message)
         calls.received += 1
         calls.received_bytes += size
+        self._request_bytes, self._deadline, self._deadlines = size, context.deadline, deadlines
         try:
             result = self._method.handler(message, context)
             if type(result) is Deferred:
@@ -84,14 +99,14 @@ class UnaryCall(CancelScope):
             return
         if future.done():
             self._done(future)
-            return
-        self._reserved = size
-        self._load.bytes += size
-        if context.deadline is not None:
-            deadlines.add(context.deadline, self)
-        self._wait(future)
+        else:
+            self._wait(future)
 
     def _wait(self, future: "asyncio.Future[Any]") -> None:
+        self._reserved = self._request_bytes
+        self._load.bytes += self._reserved
+        if self._deadline is not None and self._deadlines is not None:
+            self._deadlines.add(self._deadline, self)
         if self._stream is not None and self._unsent is None:
             self._stream.cancel_on_disconnect(future)
         self._future = future
@@ -121,8 +136,6 @@ class UnaryCall(CancelScope):
             if self._create is not None:
                 result, self._create = self._create(), None
                 if isinstance(result, asyncio.Future):
-                    # This is rare and brief, so the call is not counted again, and only its client enforces a deadline.
-                    self._reserved = 0
                     self._wait(result)
                     return
             response = self._method.encode_response(result, self._max_send_bytes, self._load)

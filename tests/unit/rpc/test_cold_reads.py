@@ -35,6 +35,8 @@ def test_a_cold_get_delays_no_other_call_and_reports_damage(tmp_path: Path, asgi
                 cold = await wire.open(RANGE, body=get(b"cold"), end=True)
                 assert (await wire.call(RANGE, get(b"missing"))).status[0] == Code.OK
                 assert len(member.reads.waiting) == 1
+                impatient = await wire.call(RANGE, get(b"cold"), [("grpc-timeout", "20m")])
+                assert impatient.status[0] == Code.DEADLINE_EXCEEDED
                 await member.apply(put(b"cold", b"later"))
                 member.reads.resume()
                 await wire.until(lambda: wire.answers[cold].ended)
