@@ -14,8 +14,8 @@ from raftkv.client.rpcs import RANGE
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb.kv_pb2 import Event
 from tests.cluster.http_pages import get
+from tests.cluster.large_txns import KEYS_PER_TXN, nested, term_of, txn
 from tests.cluster.store_files import Failpoints, flush
-from tests.cluster.test_million_keys import KEYS_PER_TXN, nested, term_of, txn
 from tests.support.processes import Cluster, Process, cluster
 from tests.support.watching import Stream
 

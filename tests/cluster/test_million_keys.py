@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, OutcomeUnknown
-from raftkv.client.rpcs import RANGE, txn_rpc
+from raftkv.client.rpcs import RANGE
 from raftkv.pb import rpc_pb2 as pb
+from tests.cluster.large_txns import KEYS_PER_TXN, nested, term_of, txn
 from tests.support.processes import cluster
 
 KEYS = 1_000_000
-KEYS_PER_TXN = 1000
 PREFIX = {"key": b"k/", "range_end": b"k0"}
 EXIST = pb.Compare(**PREFIX, target="VERSION", result="GREATER", version=0)
 NEWEST = pb.RangeRequest(**PREFIX, limit=1, sort_target="MOD", sort_order="DESCEND")
@@ -25,23 +25,6 @@ NEWEST = pb.RangeRequest(**PREFIX, limit=1, sort_target="MOD", sort_order="DESCE
 
 def put(key: bytes) -> pb.RequestOp:
     return pb.RequestOp(request_put=pb.PutRequest(key=key, value=b"v"))
-
-
-def nested(ops: list[pb.RequestOp]) -> pb.RequestOp:
-    """Return one operation that contains all these, within the default limit of operations."""
-    while len(ops) > 1:
-        groups = [ops[start : start + 32] for start in range(0, len(ops), 32)]
-        ops = [pb.RequestOp(request_txn=pb.TxnRequest(success=group)) for group in groups]
-    return ops[0]
-
-
-def txn(client: Client, request: pb.TxnRequest) -> pb.TxnResponse:
-    return client.call(txn_rpc(request), request)
-
-
-def term_of(client: Client) -> int:
-    """Return the Raft term of a linearizable read."""
-    return client.call(RANGE, pb.RangeRequest(key=b"k")).header.raft_term
 
 
 def compare_and_put(client: Client) -> None:
