@@ -14,7 +14,7 @@ import pytest
 
 from raftkv.client import Client, ClientError, Put, rpcs
 from raftkv.client.tls import ClientTls
-from raftkv.mvcc.ranges import LARGE_KEYS
+from raftkv.mvcc.responses import LARGE_KEYS
 from raftkv.pb import rpc_pb2 as pb
 from tests.cluster.audit_log import await_line, lines, of
 from tests.support.certificates import Authority
