@@ -1,9 +1,9 @@
 """Building the index from the history, at a start or for a received store. No value is read.
 
 One sort of all keys would hold the interpreter for seconds, and a received store is loaded in a thread while the member
-serves. So each segment is sorted by itself, and cut into buckets at a sample of the keys. Each bucket then merges sorted
-runs, which fit into the processor's cache. This module is not compiled, because compiled loops never yield the
-interpreter.
+serves. So each segment is sorted by itself, and cut into buckets at a sample of the keys. Each bucket then merges
+sorted runs, which fit into the processor's cache. This module is not compiled, because compiled loops never yield
+the interpreter.
 """
 
 from array import array
