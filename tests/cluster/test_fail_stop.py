@@ -75,8 +75,10 @@ def test_a_failed_background_task_stops_the_member(
         server = replica_of(member)
         await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
         if broken == "compaction":
+            # Otherwise there would be no history to remove.
+            await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
             monkeypatch.setattr(type(server.state.store), "compaction_step", fail)
-            await server.api.consensus.propose("compaction", rpc_pb2.CompactionRequest(revision=2).SerializeToString())
+            await server.api.consensus.propose("compaction", rpc_pb2.CompactionRequest(revision=3).SerializeToString())
         else:
             monkeypatch.setattr(type(server.parts.reads), "tick", fail)
         assert "on purpose" in str(await asyncio.wait_for(member.wait_failed(), 60))
