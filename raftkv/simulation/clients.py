@@ -84,8 +84,7 @@ class Clients:
         for number in range(options.clients):
             self.run(RandomClient(self, number).run())
         for number in range(options.watchers):
-            watcher = RandomWatcher(self, 100 + number)
-            self.watchers[watcher] = self.cluster.client_loop.create_task(watcher.run())
+            self.watch(100 + number)
         for number in range(options.lockers):
             self.run(Locker(self, 200 + number).run())
         for number in range(options.renewers):
@@ -101,6 +100,15 @@ class Clients:
         for _ in range(rng.choice(CROWDS)):
             client = RandomClient(self, CROWD_NUMBER + len(self.tasks))
             self.run(client.run_once(rng.random() * seconds))
+
+    def watch(self, number: int) -> None:
+        """Start a watcher at the first revision. Call it in the event loop."""
+        watcher = RandomWatcher(self, number)
+        self.watchers[watcher] = self.cluster.client_loop.create_task(watcher.run())
+
+    def purge(self) -> None:
+        """Start `RandomClient.purge`. Call it in the event loop."""
+        self.run(RandomClient(self, CROWD_NUMBER + len(self.tasks)).purge())
 
     def read_everything(self, member: int) -> None:
         """Start a serializable read of all keys at a member. Call it in the event loop."""
@@ -207,6 +215,14 @@ class RandomClient(_Client):
         """Read all keys at a member, which does not wait for the entry that it is applying."""
         self.member = member
         await self.call("range", rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", serializable=True))
+
+    async def purge(self) -> None:
+        """Delete many keys and compact at that revision. A new watcher is then canceled, and continues there."""
+        deletion = await self.call("delete", rpc_pb2.DeleteRangeRequest(key=b"k/", range_end=b"k0"))
+        if deletion.ok:
+            await self.call("compact", rpc_pb2.CompactionRequest(revision=deletion.response.header.revision))
+            if not self.clients.stopping:
+                self.clients.watch(self.number)
 
     async def _put(self) -> None:
         request = rpc_pb2.PutRequest(key=self.key(), prev_kv=self.rng.random() < 0.3)

@@ -350,6 +350,12 @@ class Nemesis(StoreFaults):
         return -1
 
     @fault
+    def purge(self, rng: random.Random, seconds: float) -> int:
+        """Delete many keys, compact at that revision, and start another watcher."""
+        self._cluster.client_loop.run_in(self._clients.purge)
+        return -1
+
+    @fault
     def leader_transfer(self, rng: random.Random, seconds: float) -> int:
         """Transfer leadership to a random member."""
         leader = self._cluster.leader()

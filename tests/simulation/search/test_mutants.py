@@ -79,7 +79,7 @@ OTHERS = {
     "retries-failed-fsync": None,
     "accepts-old-lease-expiries": None,
     "inconsistent-range-slices": "overload,slow-cpu",
-    "compaction-drops-deletions": None,
+    "compaction-drops-deletions": "purge",
 }
 """The other mutants, with their fault types. None: the seed draws them."""
 
