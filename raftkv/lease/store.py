@@ -18,7 +18,7 @@ from raftkv.mvcc.attachments import AttachedKeys
 from raftkv.mvcc.interval import Interval
 from raftkv.mvcc.loading import leased_keys
 from raftkv.pb import rpc_pb2
-from raftkv.steps import OPERATION_COST, SLICE_ITEMS, Steps
+from raftkv.steps import OPERATION_COST, Steps
 from raftkv.storage import LEASES, META, Backend, Tables
 
 MAX_TTL_SECONDS = 9_000_000_000
@@ -125,15 +125,12 @@ class LeaseStore:
         return self.leases.get(lease_id)
 
     def keys_of(self, lease_id: int) -> Collection[bytes]:
-        """Return the keys attached to a lease, unordered; empty if the lease does not exist."""
+        """Return the keys attached to a lease, unordered; empty if the lease does not exist.
+
+        A write in progress may have attached or detached some already.
+        """
         lease = self.leases.get(lease_id)
         return () if lease is None or lease.keys is None else lease.keys
-
-    def settled_keys_of(self, lease_id: int) -> Steps[list[bytes]]:
-        """Like `keys_of`, but wait for the end of a write in progress, which may have attached or detached some."""
-        while self._store.writing:
-            yield 8 * SLICE_ITEMS
-        return list(self.keys_of(lease_id))
 
     def span_of(self, lease_id: int) -> Interval:
         """Return an interval that contains all keys attached to a lease, and possibly more."""

@@ -65,6 +65,7 @@ class LeaseManager:
         linearizable: Linearizable,
         call_peer: CallPeer,
         scheduler: ReadScheduler,
+        between_entries: Callable[[Callable[[], None]], None],
         counts: StoreCounters,
         rng: random.Random,
         election_seconds: float,
@@ -78,6 +79,7 @@ class LeaseManager:
         self._linearizable = linearizable
         self._call_peer = call_peer
         self._scheduler = scheduler
+        self._between_entries = between_entries
         self._counts = counts
         self._rng = rng
         self._election_seconds = election_seconds
@@ -199,7 +201,18 @@ class LeaseManager:
             response.grantedTTL = lease.ttl
         if lease is None or not request.keys:
             return response.SerializeToString()
-        return await self._scheduler.run(partial(_with_keys, response, self._store))
+        return await self._add_keys(response)
+
+    def _add_keys(self, response: rpc_pb2.LeaseTimeToLiveResponse) -> "asyncio.Future[bytes]":
+        """Encode a response with the keys of its lease, as they are after the entry in progress."""
+        future: asyncio.Future[bytes] = self._loop.create_future()
+
+        def start() -> None:
+            if not future.done():
+                self._scheduler.start(partial(_with_keys, response, self._store), future)
+
+        self._between_entries(start)
+        return future
 
     async def _primary_term(self) -> int:
         if not self._lessor.term and self._node.role is Role.LEADER:
@@ -350,12 +363,11 @@ class LeaseManager:
 
 
 def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> Steps[bytes]:
-    """Encode a response with the keys of its lease, in key order."""
-    keys = yield from store.settled_keys_of(response.ID)
+    """Encode a response with the keys of its lease, in key order. The first step copies them."""
     if not store.exists(response.ID):
         return rpc_pb2.LeaseTimeToLiveResponse(ID=response.ID, TTL=-1).SerializeToString()
     pieces = [response.SerializeToString()]
-    for some, cost in in_order(keys, SLICE_ITEMS):
+    for some, cost in in_order(list(store.keys_of(response.ID)), SLICE_ITEMS):
         pieces.append(b"".join([bytes_field(_TIME_TO_LIVE_KEYS, key) for key in some]))
         yield cost + len(some)
     return b"".join(pieces)

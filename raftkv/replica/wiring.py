@@ -166,6 +166,7 @@ def connect(
         linearizable=linearizable,
         call_peer=ports.call_peer,
         scheduler=scheduler,
+        between_entries=state.between_entries,
         counts=store.counts,
         rng=rng,
         election_seconds=options.election_seconds,

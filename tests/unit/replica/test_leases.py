@@ -63,6 +63,7 @@ class Member:
             linearizable=self.linearizable,
             call_peer=group.call_peer,
             scheduler=ReadScheduler(),
+            between_entries=self.state.between_entries,
             counts=self.store.counts,
             rng=random.Random(1),
             election_seconds=election_seconds,

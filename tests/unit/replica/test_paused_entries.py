@@ -14,7 +14,6 @@ from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica import flush
-from raftkv.replica.leases import _with_keys
 from raftkv.replica.state import applied_position
 from raftkv.status import Code, StatusError
 from raftkv.steps import SLICE_ITEMS, finish
@@ -70,17 +69,29 @@ async def test_reads_see_no_part_of_a_revision(tmp_path: Path, deletion: log_pb2
         assert (await member.range(key=b"k00000")).count == 1
         with pytest.raises(errors.FutureRev):
             await member.range(**ALL, revision=3)
-        attached = member.api.scheduler.run(
-            lambda: _with_keys(rpc_pb2.LeaseTimeToLiveResponse(ID=LEASE), member.state.leases)
-        )
-        await iterations()
         member.parts.applier.resume()
-        # The waiting read keeps the event loop busy, so virtual time would never reach the applier's timer.
-        member.parts.applier._continue()
-        assert len(rpc_pb2.LeaseTimeToLiveResponse.FromString(await attached).keys) in (0, KEYS)
+        await asyncio.sleep(1)
         await until(lambda: member.caught_up)
         assert (await member.range(**ALL)).count == 0
         assert (await member.range(**ALL, revision=2, count_only=True)).count == KEYS
+
+
+@deletions
+@in_virtual_time
+async def test_the_keys_of_a_lease_are_listed_between_two_entries(tmp_path: Path, deletion: log_pb2.Proposal) -> None:
+    """Virtual time passes only if the waiting call does not poll."""
+    async with follower(tmp_path, apply_budget=10) as member:
+        await pause_within(member, deletion)
+        member.commit([put(b"other")])
+        response = rpc_pb2.LeaseTimeToLiveResponse(ID=LEASE, TTL=60)
+        abandoned, listed = (member.api.leases._add_keys(response) for _ in range(2))
+        abandoned.cancel()
+        await asyncio.sleep(1)
+        assert not listed.done()
+        member.parts.applier.resume()
+        found = rpc_pb2.LeaseTimeToLiveResponse.FromString(await listed)
+        assert (found.TTL, list(found.keys)) == (60 if member.state.leases.exists(LEASE) else -1, [])
+        await until(lambda: member.caught_up)
 
 
 @in_virtual_time
