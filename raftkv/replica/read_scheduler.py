@@ -4,7 +4,7 @@ Heartbeats, lease renewals and writes are served between two iterations, however
 """
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
@@ -24,6 +24,9 @@ PUTS_PER_BUDGET = 32
 MAX_EXTRA_BUDGETS = 4
 MAX_LARGE_READS = 2
 """Maximum number of large responses assembled concurrently. They do not count as in flight until they are complete."""
+MAX_JOBS = 64
+"""Maximum number of jobs that are passed to the threads. Entries and watchers need the same threads, and must not wait
+for a backlog of reads."""
 
 
 def _at_once(job: Job, then: Callable[[], None]) -> None:
@@ -46,16 +49,19 @@ class ReadScheduler:
     New reads have a budget of their own, so a small read does not wait for large ones.
 
     Invariants:
-    1. An unfinished read is in `_running`, in `_waiting` or in `_reading`.
+    1. An unfinished read is in `_running`, in `_waiting`, in `_reading` or in `_queued`.
     2. `_large` holds the other reads that have yielded `LARGE`. `_waiting` is empty unless there are
        `MAX_LARGE_READS` of them.
+    3. `_queued` is empty unless `_reading` holds `MAX_JOBS` reads.
     """
 
     def __init__(self, budget: int = READ_BUDGET, run_job: RunJob = _at_once) -> None:
         """By default, jobs block the event loop."""
         self._run_job = run_job
         self._reading: dict[_Read, None] = {}
-        """The reads that wait for the disk."""
+        """The reads whose jobs the threads have."""
+        self._queued: OrderedDict[_Read, Job] = OrderedDict()
+        """The other reads that need the disk. They are dropped as soon as they are cancelled."""
         self._budget = budget
         self._left_for_new = budget
         self._puts = 0
@@ -102,13 +108,14 @@ class ReadScheduler:
 
     def fail_all(self, error: Callable[[], Exception]) -> None:
         """End every unfinished read when the member stops."""
-        for read in (*self._running, *self._waiting, *self._reading):
+        for read in (*self._running, *self._waiting, *self._reading, *self._queued):
             read.steps.close()
             if not read.future.done():
                 read.future.set_exception(error())
         self._running.clear()
         self._waiting.clear()
         self._reading.clear()
+        self._queued.clear()
         self._large.clear()
 
     def _schedule(self) -> None:
@@ -136,8 +143,7 @@ class ReadScheduler:
             while True:
                 cost = next(read.steps)
                 if not isinstance(cost, int):
-                    self._reading[read] = None
-                    self._run_job(cost, partial(self._resume, read))
+                    self._submit(read, cost)
                     return left
                 if cost != LARGE:
                     left -= cost
@@ -161,11 +167,27 @@ class ReadScheduler:
         self._ended(read)
         return left
 
+    def _submit(self, read: _Read, job: Job) -> None:
+        if len(self._reading) < MAX_JOBS:
+            self._reading[read] = None
+            self._run_job(job, partial(self._resume, read))
+        else:
+            self._queued[read] = job
+            read.future.add_done_callback(partial(self._drop, read))
+
+    def _drop(self, read: _Read, _: object) -> None:
+        if self._queued.pop(read, None) is not None:
+            self._running.append(read)
+            self._schedule()
+
     def _resume(self, read: _Read) -> None:
         if read in self._reading:
             del self._reading[read]
             self._running.append(read)
             self._schedule()
+            if self._queued:
+                following, job = self._queued.popitem(last=False)
+                self._submit(following, job)
 
     def _ended(self, read: _Read) -> None:
         if read in self._large:
