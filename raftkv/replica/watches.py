@@ -12,7 +12,7 @@ from raftkv.watch import Hub
 WATCH_BUDGET = 8_000
 """Cost of the steps in one event loop iteration. This suffices for the events of all writes in one."""
 PATIENCE_SECONDS = 0.1
-"""Longest time for which entries wait while history is read from the disk."""
+"""Time after which a slice of history lets entries continue, at its next pause."""
 
 
 class Watches:
@@ -20,7 +20,7 @@ class Watches:
 
     Both may take several iterations, for a large revision or a cold disk. No entry may be applied meanwhile. So the hub
     is never more than one batch of entries behind, and a watcher that reads history can catch up. The exception is a
-    slice of history that waits long for the disk. It is parked, because otherwise one watcher could stop all writes.
+    slice of history that takes long. It is parked, because otherwise one watcher could stop all writes.
     """
 
     def __init__(
@@ -36,6 +36,8 @@ class Watches:
         self._steps: Steps[None] | None = None
         self._sync_due = False
         """Whether unsynced watchers wait for the steps in progress, or for the caller of `when_idle`."""
+        self._park_at = 0.0
+        """Loop time (seconds) from which the slice of history in progress is parked."""
         self._parked: Steps[None] | None = None
         """The steps of a slice of history that entries no longer wait for."""
         self._reading = False
@@ -77,14 +79,19 @@ class Watches:
     def _start_sync(self) -> None:
         steps = self._steps = self._parked or self._hub.sync()
         self._parked, self._sync_due = None, False
+        self._park_at = self._loop.time() + PATIENCE_SECONDS
         self._continue(steps, False)
 
     def _continue(self, steps: Steps[None], notifying: bool) -> None:
         if steps is not self._steps:
             return
+        if not notifying and self._waiting is not None and self._loop.time() >= self._park_at:
+            self._park(steps, False)
+            return
         left, job = advance(steps, self._budget)
         if job is not None and not notifying:
-            timer = self._loop.call_later(PATIENCE_SECONDS, self._lifecycle.run, self._park, steps)
+            patience = max(0.0, self._park_at - self._loop.time())
+            timer = self._loop.call_later(patience, self._lifecycle.run, self._park, steps, True)
             self._run_job(job, lambda: self._lifecycle.run(self._history_read, steps, timer))
         elif job is not None:
             self._run_job(job, lambda: self._lifecycle.run(self._continue, steps, notifying))
@@ -96,9 +103,9 @@ class Watches:
         else:
             self._end()
 
-    def _park(self, steps: Steps[None]) -> None:
+    def _park(self, steps: Steps[None], reading: bool) -> None:
         if steps is self._steps:
-            self._parked, self._reading, self._sync_due = steps, True, False
+            self._parked, self._reading, self._sync_due = steps, reading, not reading
             self._end()
 
     def _history_read(self, steps: Steps[None], timer: asyncio.TimerHandle) -> None:

@@ -6,7 +6,7 @@ until it has caught up with the store. Watchers change between the two states on
 no event is lost or repeated.
 
 `notify` and `sync` take steps (`raftkv.steps`), because a revision may be large and values may be on a cold disk. While
-`notify` is in progress, the store gets no new revision, and `sync` takes no step. While `sync` waits for a job, the
+`notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of `sync`, the
 store may change and `notify` may run. Clients come and go between any two steps.
 
 Unsynced watchers share slices. Streams are served in rotation: a slice starts where the first unsynced watcher of the
@@ -252,8 +252,7 @@ class Hub:
         """`header` encodes the response header of a revision. `on_unsynced` is called when `sync` has work.
 
         `rng` balances the index; clients must not know its seed. `max_bytes` limits the memory of all watchers, and
-        separately that of all queues. `clock` returns seconds, and limits the
-        duration of a slice.
+        separately that of all queues. `clock` returns seconds, and limits the duration of a slice.
         """
         self._store = store
         self._header = header
@@ -538,11 +537,13 @@ class Hub:
 
     def _watchers_within(self, history: HistorySlice, first: Watcher) -> list[Watcher]:
         """Return the watcher that the slice was read for, and others that continue within it or need no history."""
+        # The store may have been compacted while the slice was loaded.
+        lowest = max(history.first, self._store.compacted_revision)
         others = [
             watcher
             for watcher in self._waiting()
             if watcher is not first
-            and (history.first <= watcher.next_revision <= history.last or watcher.next_revision > self.revision)
+            and (lowest <= watcher.next_revision <= history.last or watcher.next_revision > self.revision)
         ]
         return [first, *others[: SLICE_WATCHERS - 1]]
 

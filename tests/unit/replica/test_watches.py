@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica.watches import PATIENCE_SECONDS
+from raftkv.steps import SLICE_ITEMS
 from raftkv.watch import WatchStream
 from tests.unit.replica.alone import in_virtual_time
 from tests.unit.replica.controlled import ALL, Follower, follower, iterations, put, until
@@ -106,3 +107,49 @@ async def test_entries_do_not_wait_long_for_history_on_a_stalled_disk(tmp_path: 
         member.reads.resume()
         await asyncio.sleep(1)
         assert (stream.events_sent, member.store.compacting) == (0 if leaves else 3, False)
+
+
+async def put_large_revision(member: Follower, slices: int) -> int:
+    """Put many keys at one revision, and return their number."""
+    ops = [rpc_pb2.RequestOp(request_put=put(b"%05d" % number).put) for number in range(slices * SLICE_ITEMS)]
+    await member.apply(log_pb2.Proposal(txn=rpc_pb2.TxnRequest(success=ops)))
+    return len(ops)
+
+
+@in_virtual_time
+async def test_entries_do_not_wait_long_for_history_that_needs_many_short_reads(tmp_path: Path) -> None:
+    async with follower(tmp_path) as member:
+        keys = await put_large_revision(member, 8)
+        await member.flush()
+        member.reads.held = True
+        stream = watch(member, start_revision=1)
+        await until(lambda: member.reads.waiting)
+        member.commit([put(b"k")])
+        for _ in range(3):
+            await asyncio.sleep(PATIENCE_SECONDS / 2)
+            member.reads.resume()
+            member.reads.held = True
+            await until(lambda: member.reads.waiting)
+        assert (member.caught_up, stream.events_sent) == (True, 0)
+        member.reads.resume()
+        await until(lambda: not stream.unsynced)
+        assert stream.events_sent == keys + 1
+
+
+@in_virtual_time
+async def test_an_overdue_slice_lets_entries_pass_and_serves_no_compacted_watcher(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with follower(tmp_path, watch_budget=1) as member:
+        keys = await put_large_revision(member, 32)
+        early = watch(member, start_revision=2)
+        await until(lambda: member.parts.applier._watches.busy)
+        loop = asyncio.get_running_loop()
+        later = loop.time() + PATIENCE_SECONDS
+        with monkeypatch.context() as patch:
+            patch.setattr(loop, "time", lambda: later)
+            await member.apply(put(b"k"), log_pb2.Proposal(compaction=rpc_pb2.CompactionRequest(revision=3)))
+        assert early.events_sent == 0
+        late = watch(member, start_revision=2)
+        await until(lambda: early.take() is not None and not early.unsynced and not late.watchers)
+        assert (early.events_sent, late.events_sent) == (keys + 1, 0)
