@@ -254,7 +254,7 @@ class Config:
         if self.quota_backend_bytes > RECOMMENDED_QUOTA_BYTES:
             found.append(
                 f"--quota-backend-bytes {self.quota_backend_bytes} is above the recommended limit of "
-                f"{RECOMMENDED_QUOTA_BYTES}: a backup, or sending the store to a member, takes minutes"
+                f"{RECOMMENDED_QUOTA_BYTES}: backups and snapshots for other members will be slow"
             )
         return tuple(found)
 

@@ -63,8 +63,8 @@ class Events:
         if self._encoded_bytes > SHARED_BYTES:
             self._encoded, self._encoded_bytes = {}, 0
         known, sign, history = self._encoded, -1 if with_previous else 1, self._view.history
+        # Number, body of a deletion, and whether a previous version follows.
         missing: list[tuple[int, bytes, bool]] = []
-        """Number, body of a deletion, and whether a previous version follows."""
         wanted: list[int] = []
         for number in numbers:
             if sign * number not in known:

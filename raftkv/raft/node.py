@@ -455,7 +455,7 @@ class RaftNode:
 
         Members with faster disks then campaign first. If all disks are slow, an election has time for its two writes:
         the candidate's vote, and then those of the voters. One tick does not count, because it may fall into any write.
-        A vote takes three syncs, so the timeout may be three times as long while our vote's election is undecided.
+        A vote takes three syncs, so the limit is higher while an election in which we have voted is undecided.
         """
         voting = self.leader == NOBODY and self.voted_for != NOBODY and self.role is not Role.PRE_CANDIDATE
         limit = (12 if voting else 3) * self.config.election_ticks

@@ -62,7 +62,7 @@ class KeyReader:
         requested = self._clock()
         ready = self._consensus.current if serializable else self._consensus.linearizable()
         if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
-            # The newest version of one key is usually cached, and then need not pay for the scheduler.
+            # The newest version of one key is usually cached, so the scheduler would only add overhead.
             return Deferred(ready, partial(self._at_once, request, caller, requested))
         return self._scheduler.run(partial(self._in_steps, request, caller, requested), after=ready)
 

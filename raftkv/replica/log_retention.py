@@ -5,8 +5,9 @@ from raftkv.raft import RaftNode, SnapshotMetadata
 LOG_BYTES = 16 << 20
 """Growth of the log after which it is compacted, however few entries it holds. Raft keeps the entries in memory."""
 KEPT_BYTES = 32 << 20
+"""Maximum size of the entries that are kept for followers."""
 KEPT_ALONE_BYTES = 4 << 20
-"""Maximum size of the entries that stay for followers, and of those that stay in a cluster of one."""
+"""The same in a cluster of one."""
 HELD_BYTES = 512 << 20
 
 

@@ -22,8 +22,8 @@ logger = logging.getLogger(__name__)
 CHECK_SECONDS = 0.5
 """Interval at which the segments are examined."""
 PATIENCE_SECONDS = 10.0
-"""Longest wait for the end of a compaction, which may kill the records that a rewrite would copy. Also the pause after
-a rewrite has found the disk full."""
+"""Longest wait for the end of a compaction, which may remove the records that a rewrite would copy. Also the pause
+after a rewrite has found the disk full."""
 
 
 class Reclaimer:

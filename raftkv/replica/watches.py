@@ -10,7 +10,7 @@ from raftkv.steps import Steps, advance
 from raftkv.watch import Hub
 
 WATCH_BUDGET = 8_000
-"""Cost of the steps in one event loop iteration. This suffices for the events of all writes in one."""
+"""Cost of the steps in one event loop iteration. It covers the events of the small writes applied in one iteration."""
 PATIENCE_SECONDS = 0.1
 """Time after which a slice of history lets entries continue, at its next pause."""
 
@@ -41,7 +41,7 @@ class Watches:
         self._parked: Steps[None] | None = None
         """The steps of a slice of history that entries no longer wait for."""
         self._reading = False
-        """Whether they still wait for the disk."""
+        """Whether the parked steps wait for the disk."""
         self._waiting: Callable[[], None] | None = None
         unsynced.subscribe(self._sync)
 

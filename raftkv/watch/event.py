@@ -76,7 +76,7 @@ def next_batch(
 ) -> Steps[EventBatch]:
     """Return the next response, without its header, for a watcher that continues at `changes[start]`.
 
-    `changes` are the numbers of those that concern its keys, in order.
+    `changes` are the numbers of the changes to its keys, in order.
 
     Raises:
         StatusError: RESOURCE_EXHAUSTED if no message can hold the events of a revision. Nothing was read then.
