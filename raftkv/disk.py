@@ -55,6 +55,9 @@ class Disk(Protocol):
 
     def sync_directory(self, path: str) -> None: ...
 
+    def free_bytes(self, directory: str) -> int:
+        """Return the free space of the file system that contains a directory."""
+
     def salt(self) -> int:
         """Return 32 random bits for the checksums of a new file. A simulated disk derives them from its seed."""
 
@@ -164,6 +167,9 @@ class OsDisk:
 
     def sync_directory(self, path: str) -> None:
         fsync(path)
+
+    def free_bytes(self, directory: str) -> int:
+        return free_bytes(directory)
 
     def salt(self) -> int:
         return int.from_bytes(os.urandom(4), "little")

@@ -178,6 +178,10 @@ class FaultyDisk:
             else:
                 self._changes.append(change)
 
+    def free_bytes(self, directory: str) -> int:
+        """A simulated disk is full without warning."""
+        return 1 << 60
+
     def salt(self) -> int:
         return self.rng.getrandbits(32)
 

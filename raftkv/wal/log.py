@@ -26,7 +26,7 @@ from raftkv.wal.reader import Reader
 
 SEGMENT_BYTES = 64 << 20
 SHORT_SEGMENT_FACTOR = 16
-"""New segments are smaller by this factor if the disk has no space for a full one."""
+"""New segments are smaller by this factor if the disk has no space for two full ones."""
 ZERO_AHEAD_BYTES = 256 << 10
 """Size of the regions that are zeroed in advance: a small group that enters one fills the rest with zeros.
 
@@ -321,7 +321,9 @@ class Wal:
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
         size = max(self._segment_bytes, needed)
         try:
-            return self._disk.create(path, size), size
+            # The store must still be able to flush, because only that lets the log release a segment.
+            if not self._segments or self._disk.free_bytes(self._directory) >= size + self._segment_bytes:
+                return self._disk.create(path, size), size
         except OSError as error:
             if error.errno != errno.ENOSPC or not self._segments:
                 # Do not start a member on a full disk.

@@ -382,6 +382,19 @@ class NearlyFull(WrappedDisk):
         return super().create(path, size)
 
 
+@pytest.mark.parametrize(("free", "whole"), [(2 * SEGMENT, True), (2 * SEGMENT - 1, False)])
+def test_a_whole_segment_leaves_as_much_space_for_the_store(tmp_path: Path, free: int, whole: bool) -> None:
+    class Measured(WrappedDisk):
+        def free_bytes(self, directory: str) -> int:
+            return free
+
+    wal = Wal.create(Measured(), str(tmp_path), b"identity", SEGMENT)
+    for index in range(1, 12):
+        wal.write([wal.encode((1, 0, 0), [Entry(1, index, EntryKind.NORMAL, b"x" * 1000)])])
+    wal.close()
+    assert (max(tmp_path.glob("*.wal")).stat().st_size == SEGMENT) == whole
+
+
 def test_segments_are_smaller_on_a_nearly_full_disk(tmp_path: Path) -> None:
     disk = NearlyFull()
     wal = Wal.create(disk, str(tmp_path), b"identity", SEGMENT)
