@@ -60,6 +60,8 @@ class Quota:
         self._loop = asyncio.get_running_loop()
         self._measured_bytes: int | None = None
         """Result of the last measurement, which any thread may replace."""
+        self._admitted_bytes = 0
+        """Cost of the requests that were admitted since then."""
         self._measured_at = float("-inf")
         self._measuring = False
         self._alarm: asyncio.Future[list[bytes]] | None = None
@@ -89,12 +91,13 @@ class Quota:
 
     def _measure(self) -> None:
         if self._free_bytes is not None:
+            self._admitted_bytes = 0
             self._measured_bytes = self._free_bytes()
 
     @property
     def disk_full(self) -> bool:
         """Whether the disk is nearly full."""
-        return not self._fits(0)
+        return not self.fits(0)
 
     @property
     def used_up(self) -> bool:
@@ -107,11 +110,13 @@ class Quota:
             return True
         if not (self.bytes < 0 or self._store.backend.size_in_use_bytes + cost_bytes < self.bytes):
             return False
-        if self._fits(cost_bytes):
-            return True
-        # Space may have been freed since the last measurement.
-        self._measure()
-        return self._fits(cost_bytes)
+        # Fast clients write more than the reserve between two measurements, once to the log and once to the store.
+        if not self.fits(cost_bytes + 2 * self._admitted_bytes):
+            self._measure()
+            if not self.fits(cost_bytes):
+                return False
+        self._admitted_bytes += cost_bytes
+        return True
 
     async def admit(self, cost_bytes: int) -> None:
         """Check that a request fits, and otherwise wait until the NOSPACE alarm is active.
@@ -130,9 +135,10 @@ class Quota:
     def _has_room(self) -> bool:
         """Whether both the store and the disk are within the thresholds for clearing the alarm."""
         below = self.bytes < 0 or self._store.backend.size_in_use_bytes * 100 < self.bytes * CLEAR_PERCENT
-        return below and self._fits(CLEAR_MARGIN_BYTES)
+        return below and self.fits(CLEAR_MARGIN_BYTES)
 
-    def _fits(self, cost_bytes: int) -> bool:
+    def fits(self, cost_bytes: int) -> bool:
+        """Whether the disk can take this much more, by its last measurement, and still keep its reserve."""
         free = self._measured_bytes
         return free is None or free - self._store.backend.pending_bytes - cost_bytes > RESERVE_BYTES
 

@@ -202,6 +202,15 @@ async def test_the_disk_raises_the_alarm_at_64_mib_and_clears_it_above_160_mib(m
 
 
 @in_virtual_time
+async def test_fast_writes_do_not_use_up_the_reserve_between_two_measurements() -> None:
+    member = Member(max_bytes=-1, free_bytes=200 * MIB)
+    member.quota.tick()
+    while member.free_bytes > 0 and member.quota.admits(MIB):
+        member.free_bytes -= 2 * MIB
+    assert member.free_bytes == 64 * MIB
+
+
+@in_virtual_time
 async def test_a_restarted_member_keeps_its_alarm_until_it_has_measured_its_disk() -> None:
     member = Member()
     request(member.state, MEMBER, ACTIVATE)
