@@ -38,18 +38,20 @@ class Reclaimer:
         store: Store,
         flusher: Flusher,
         *,
-        disk_full: Callable[[], bool],
+        fits: Callable[[int], bool],
         jobs: BackgroundJobs,
         thread: Blocking,
         flush_thread: Blocking,
         lifecycle: Lifecycle,
         timings: Timings,
     ) -> None:
-        """`flusher` commits the rewrites, in `flush_thread`. `disk_full` returns whether little space is left."""
+        """`flusher` commits the rewrites, in `flush_thread`. `fits` returns whether the disk can spare some bytes."""
         self._loop = asyncio.get_running_loop()
         self._store = store
         self._flusher = flusher
-        self._disk_full = disk_full
+        self._fits = fits
+        self._copied_bytes = 0
+        """Size of the rewrites whose old files may still take space."""
         self._jobs = jobs
         self._thread = thread
         self._flush_thread = flush_thread
@@ -97,7 +99,9 @@ class Reclaimer:
         finally:
             if backend is self._store.backend:
                 backend.end_rewrite(rewrite)
-        if self._disk_full():
+        # Many rewrites fit between two measurements, and the flush that removes their old files needs space itself.
+        self._copied_bytes += 0 if rewrite.written is None else rewrite.written.stored_bytes
+        if not self._fits(self._copied_bytes):
             await self._free_space()
         if backend is not self._store.backend:
             raise errors.Stopped
@@ -106,6 +110,7 @@ class Reclaimer:
         # The first flush removes the old files, and the second one closes them.
         for _ in range(2):
             await self._flusher.flushed()
+        self._copied_bytes = 0
 
     def remove(self, backend: Backend) -> None:
         """Remove a store that a snapshot has replaced, after its last flush and its last rewrite."""

@@ -233,7 +233,7 @@ def connect(
     reclaimer = Reclaimer(
         store,
         flusher,
-        disk_full=lambda: quota.disk_full,
+        fits=quota.fits,
         jobs=jobs,
         thread=ports.reclaim_thread,
         flush_thread=ports.flush_thread,

@@ -87,7 +87,7 @@ async def until(condition: Callable[[], object]) -> None:
 class Follower:
     """Member 2 of a cluster of two. It never ticks."""
 
-    def __init__(self, directory: Path, **options: Any) -> None:
+    def __init__(self, directory: Path, free_bytes: int | None = None, **options: Any) -> None:
         self.directory = directory / "store"
         self.disk = ColdDisk()
         self.store = Store(open_backend(self.directory, self.disk))
@@ -110,6 +110,7 @@ class Follower:
                 read_threads=self.reads.run,
                 flush_thread=self.flushes.run,
                 reclaim_thread=self.rewrites.run,
+                free_bytes=None if free_bytes is None else lambda: free_bytes,
             ),
             options=ReplicaOptions(tick_seconds=1.0, election_ticks=10, **options),
         )

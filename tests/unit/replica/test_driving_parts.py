@@ -360,7 +360,7 @@ async def test_a_hash_waits_briefly_for_a_revision_that_is_not_applied_yet(tmp_p
     reclaimer = Reclaimer(
         one.state.store,
         flusher,
-        disk_full=bool,
+        fits=bool,
         jobs=one.jobs,
         thread=pytest.fail,
         flush_thread=pytest.fail,

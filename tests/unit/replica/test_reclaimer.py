@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
+from raftkv.replica.quota import RESERVE_BYTES
 from raftkv.replica.reclaimer import CHECK_SECONDS, PATIENCE_SECONDS
 from raftkv.storage import StoreDamaged
 from tests.unit.replica.alone import in_virtual_time
@@ -77,6 +78,19 @@ async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path) -> None:
             await tick(member, seconds)
             await member.flush()
             assert stored_values(member) == left
+
+
+@pytest.mark.parametrize(("spare", "stored"), [(2, 3), (4, 13)])
+@in_virtual_time
+async def test_old_files_are_removed_at_once_if_the_copies_reach_the_reserve(
+    tmp_path: Path, spare: int, stored: int
+) -> None:
+    async with follower(tmp_path, free_bytes=RESERVE_BYTES + spare * VALUE_BYTES) as member:
+        await waste(member, 7)
+        member.parts.api.quota.tick()
+        await tick(member)
+        await iterations()
+        assert stored_values(member) == stored
 
 
 @in_virtual_time
