@@ -8,6 +8,7 @@ entries after it.
 
 import asyncio
 import logging
+import math
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -27,7 +28,7 @@ T = TypeVar("T")
 
 RETRY_SECONDS = (1.0, 30.0)
 HOLD_SECONDS = 30.0
-"""Time for a follower to fetch the entries after its snapshot, before the log may be compacted."""
+"""Time after which the log is no longer kept for a follower that has its snapshot, but does not get any closer."""
 
 
 SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaitable[bytes]]], Awaitable[None]]
@@ -58,19 +59,23 @@ class OutgoingSnapshots:
         self._loop = asyncio.get_running_loop()
         self._sending: dict[NodeId, asyncio.Task[None]] = {}
         self._failures: Counter[NodeId] = Counter()
-        self._sent: dict[NodeId, tuple[int, float]] = {}
-        """Index of the last snapshot sent to a peer, and the time until which the log is kept for it."""
+        self._sent: dict[NodeId, tuple[float, float]] = {}
+        """For a peer that has installed its snapshot: the fewest entries that it has lacked since, and the time until
+        which the log is kept for it."""
         self.sent: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
 
-    @property
-    def holding(self) -> bool:
-        """Whether the log must be kept for followers that are receiving a snapshot."""
+    def holding(self, durable_index: int) -> bool:
+        """Return whether the log up to an index must be kept for followers that need it after their snapshot.
+
+        The entries of a long transfer take many appends. Without them, the follower would need another snapshot.
+        """
         now, matched = self._loop.time(), self._match_indexes()
-        self._sent = {
-            peer: (index, until)
-            for peer, (index, until) in self._sent.items()
-            if now <= until and peer in matched and matched[peer] <= index
-        }
+        for peer, (fewest, until) in list(self._sent.items()):
+            lacking = durable_index - matched.get(peer, durable_index)
+            if lacking <= 0 or now > until:
+                del self._sent[peer]
+            elif lacking < fewest:
+                self._sent[peer] = lacking, now + HOLD_SECONDS
         return bool(self._sending or self._sent)
 
     async def close(self) -> None:
@@ -105,7 +110,7 @@ class OutgoingSnapshots:
         self.sent[peer].began()
         try:
             try:
-                index = await self._send_store(message)
+                await self._send_store(message)
                 ok = True
             except (OSError, StoreDamaged) as error:
                 logger.warning("could not send a snapshot to member %x, retrying in %g s: %s", peer, pause, error)
@@ -113,7 +118,7 @@ class OutgoingSnapshots:
                 self.sent[peer].ended(self._loop.time() - started, ok=ok)
             if ok:
                 del self._failures[peer]
-                self._sent[peer] = index, self._loop.time() + HOLD_SECONDS
+                self._sent[peer] = math.inf, self._loop.time() + HOLD_SECONDS
             else:
                 self._failures[peer] += 1
                 await asyncio.sleep(pause)
@@ -121,8 +126,7 @@ class OutgoingSnapshots:
             del self._sending[peer]
         self._report(peer, ok)
 
-    async def _send_store(self, message: InstallSnapshot) -> int:
-        """Send the store and return the index that it corresponds to."""
+    async def _send_store(self, message: InstallSnapshot) -> None:
         peer = message.to
         copy = StoreCopy(self._store.backend)
         try:
@@ -135,7 +139,6 @@ class OutgoingSnapshots:
         finally:
             # In the same thread as the reads, because one may be in progress.
             self._in_thread(copy.close)
-        return metadata.index
 
 
 class IncomingSnapshots:

@@ -224,7 +224,7 @@ def connect(
     )
     flusher = Flusher(
         state,
-        on_flushed=lambda index: writer.compact(index, disk_full=quota.disk_full, sending=outgoing.holding),
+        on_flushed=lambda index: writer.compact(index, disk_full=quota.disk_full, sending=outgoing.holding(index)),
         jobs=jobs,
         thread=ports.flush_thread,
         lifecycle=lifecycle,

@@ -90,20 +90,38 @@ def test_the_log_is_kept_until_the_peer_has_caught_up_or_a_time_limit(tmp_path: 
         sender = Sender(tmp_path, failures=1)
         transfer = asyncio.ensure_future(sender.transfer())
         await asyncio.sleep(0)
-        assert sender.transfers.holding
+        assert sender.transfers.holding(NEW + 1)
         await transfer
-        assert not sender.transfers.holding
+        assert not sender.transfers.holding(NEW + 1)
         await sender.transfer()
         sender.matched = NEW
-        assert sender.transfers.holding
+        assert sender.transfers.holding(NEW + 1)
         sender.matched = NEW + 1
-        assert not sender.transfers.holding
+        assert not sender.transfers.holding(NEW + 1)
         await sender.transfer()
         sender.matched = NEW
         await asyncio.sleep(HOLD_SECONDS / 2)
-        assert sender.transfers.holding
-        await asyncio.sleep(HOLD_SECONDS)
-        assert not sender.transfers.holding
+        assert sender.transfers.holding(NEW + 1)
+        await asyncio.sleep(HOLD_SECONDS + 1)
+        assert not sender.transfers.holding(NEW + 1)
+        await sender.close()
+
+    virtual.run(scenario())
+
+
+def test_the_log_is_kept_while_the_peer_gains_on_the_entries_of_a_long_transfer(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        sender = Sender(tmp_path, failures=0)
+        await sender.transfer()
+        for fetched in range(1, 5):
+            sender.matched = NEW + 200 * fetched
+            assert sender.transfers.holding(NEW + 1000 + 100 * fetched)
+            await asyncio.sleep(HOLD_SECONDS * 0.6)
+        # It still fetches entries, but no faster than they are written.
+        for fetched, held in ((5, True), (6, False)):
+            sender.matched = NEW + 200 * fetched
+            assert sender.transfers.holding(sender.matched + 600) == held
+            await asyncio.sleep(HOLD_SECONDS * 0.6)
         await sender.close()
 
     virtual.run(scenario())
