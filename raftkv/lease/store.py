@@ -96,21 +96,21 @@ class LeaseStore:
         """Operations that this member applied since it started."""
         for lease in self.leases.values():
             store.leases.add(lease.id, lease)
-        self.orphans = 0
-        """Number of keys whose lease did not exist at the start. A snapshot of etcd may have some, which etcd ignores
-        as well."""
+        self.orphans: dict[int, list[bytes]] = {}
+        """The keys whose lease did not exist at the start, by its id. A snapshot of etcd may have some, which etcd
+        ignores as well."""
         for lease_id, key in leased_keys(store.history, store.index):
             if lease_id in self.leases:
                 store.leases.attach(lease_id, key)
             else:
-                self.orphans += 1
+                self.orphans.setdefault(lease_id, []).append(key)
 
     def replace(self, other: "LeaseStore") -> None:
         """Take over the leases of another store, which must not be used afterwards, together with its keyspace.
 
         The observer is not notified: only the leader has timers, and a leader never installs a snapshot.
         """
-        self.leases, self.grants = other.leases, other.grants
+        self.leases, self.grants, self.orphans = other.leases, other.grants, other.orphans
 
     def _save(self, lease: Lease) -> None:
         record = _RECORD.pack(lease.ttl, lease.remaining_ttl, lease.serial)
@@ -161,6 +161,10 @@ class LeaseStore:
         self._store.set_meta(_GRANTS, _NUMBER.pack(self.grants))
         lease = self.leases[lease_id] = Lease(lease_id, ttl, self.grants)
         self._store.leases.add(lease_id, lease)
+        # A member that restarts would attach them, and then delete other keys than the rest.
+        for key in self.orphans.pop(lease_id, []):
+            if (number := self._store.newest(key)) and self._store.history.column("lease", [number]) == [lease_id]:
+                self._store.leases.attach(lease_id, key)
         self._save(lease)
         if self._observer is not None:
             self._observer.granted(lease)

@@ -202,7 +202,7 @@ def _take_over(
             raise OfflineError(f"--bump-revision {bump_revision} is too large")
         store.compact(store.revision)
         load_bump(store.backend, store.revision)
-    if lost := leases.orphans:
+    if lost := sum(map(len, leases.orphans.values())):
         restored.notes.append(f"{lost} keys refer to leases that are not in the snapshot: they will not expire")
     restored.revision, restored.keys = store.revision, store.count(ALL_KEYS)
     store.flush()

@@ -9,7 +9,7 @@ from raftkv.lease import MAX_TTL_SECONDS, LeaseStore
 from raftkv.mvcc import Events, Store
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.steps import finish
-from raftkv.storage import Backend
+from raftkv.storage import LEASES, Backend
 from tests.support.store_steps import open_backend
 from tests.unit.mvcc.contents import contents
 from tests.unit.replica.lease_world import World
@@ -179,3 +179,22 @@ def test_followers_have_the_same_leases() -> None:
     for member in world.members[1:]:
         assert dict(member.leases.leases) == dict(first.leases.leases)
         assert contents(member.store) == contents(first.store)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_lease_with_the_id_of_a_lost_one_has_the_same_keys_with_and_without_a_restart(restarts: bool) -> None:
+    store, leases = make()
+    leases.grant(1, 100)
+    for key in (b"orphan", b"overwritten", b"deleted"):
+        put(store, key, 1)
+    # As in a snapshot of etcd whose keys have outlived their lease.
+    store.backend.delete(LEASES, (1).to_bytes(8, "big"))
+    store.save_revision()
+    store = Store(store.backend)
+    leases = LeaseStore(store)
+    put(store, b"overwritten")
+    store.delete_range(pb.DeleteRangeRequest(key=b"deleted"))
+    leases.grant(1, 100)
+    if restarts:
+        leases = LeaseStore(Store(store.backend))
+    assert keys(leases, 1) == {b"orphan"}
