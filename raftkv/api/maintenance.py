@@ -2,7 +2,6 @@
 
 import hashlib
 import logging
-import os
 import re
 import time
 from collections.abc import AsyncIterator
@@ -10,7 +9,7 @@ from functools import partial
 
 from raftkv import ETCD_API_VERSION, errors
 from raftkv.api.messages import decode, encode
-from raftkv.backup.etcd_writer import back_up
+from raftkv.backup.etcd_writer import etcd_database
 from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context
@@ -21,7 +20,8 @@ logger = logging.getLogger(__name__)
 _VERSION = re.compile(r"[0-9]+\.[0-9]+(\.[0-9]+(-[0-9A-Za-z.-]*)?(\+[0-9A-Za-z.-]*)?)?")
 """The versions that etcd accepts: semantic versions, or only major and minor."""
 READ_BYTES = 4 << 20
-"""Size of the reads from a snapshot file. Each takes two event loop iterations, which are long on a busy member."""
+"""Size of the pieces of a backup that a thread encodes. Each takes two event loop iterations,
+which are long on a busy member."""
 BLOB_BYTES = 32 << 10
 """Size of the data in one SnapshotResponse."""
 
@@ -115,25 +115,32 @@ class MaintenanceService:
         started = time.perf_counter()
         header = b"" if await self._catch_up() else replica.status.header()
         view = await maintenance.settled_view()
-        try:
-            file = await maintenance.in_thread(partial(back_up, view, maintenance.scratch_dir))
-        except OSError as error:
-            raise StatusError(Code.UNKNOWN, f"raftkv: cannot copy the store: {error}") from error
+        left, pages = await maintenance.in_thread(partial(etcd_database, view))
         digest = hashlib.sha256()
 
         def read() -> bytes:
-            data = file.read(READ_BYTES)
+            some, size = [], 0
+            while size < READ_BYTES and (page := next(pages, b"")):
+                some.append(page)
+                size += len(page)
+            data = b"".join(some)
             digest.update(data)
             return data
 
-        with file:
-            left = os.fstat(file.fileno()).st_size
-            while data := await maintenance.in_thread(read):
+        following = maintenance.in_thread(read)
+        try:
+            while data := await following:
+                # The disk works while this piece is sent.
+                following = maintenance.in_thread(read)
                 for start in range(0, len(data), BLOB_BYTES):
                     blob = data[start : start + BLOB_BYTES]
                     left -= len(blob)
                     yield header + _snapshot_response(left, blob)
-            yield header + _snapshot_response(0, digest.digest())
+        finally:
+            if not following.cancel() and not following.cancelled():
+                # Otherwise asyncio would log an error of the last read as lost.
+                following.exception()
+        yield header + _snapshot_response(0, digest.digest())
         maintenance.backed_up(time.perf_counter() - started)
 
     async def move_leader(self, request: bytes, context: Context) -> bytes:

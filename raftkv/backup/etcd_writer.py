@@ -10,18 +10,15 @@ describes the buckets for keys, leases and authentication, and reads them. The o
     meta             consistent_index, term -> u64, big endian; confState -> JSON; storageVersion -> text
 """
 
-import contextlib
 import json
-import tempfile
-from collections.abc import Iterator
-from contextlib import closing
-from typing import Any, BinaryIO, cast
+from collections.abc import Iterable, Iterator, Sized
+from typing import Any
 
 from raftkv.auth import stored_auth
-from raftkv.backup.bbolt import Writer
+from raftkv.backup import bbolt
 from raftkv.backup.etcd_file import LEASE_ID, LEASE_REMAINING_TTL, LEASE_TTL
 from raftkv.lease import stored_leases
-from raftkv.mvcc import etcd_history, stored_compaction
+from raftkv.mvcc import etcd_history, etcd_history_sizes, stored_compaction
 from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState
 from raftkv.replica.alarms import stored_alarms
@@ -35,46 +32,33 @@ STORAGE_VERSION = b"3.6.0"
 """The schema has not changed since. etcd 3.6 refuses files of later versions, and later versions upgrade this one."""
 
 
-def back_up(view: View, directory: str) -> BinaryIO:
-    """Write a store to an unnamed file in a directory, and close the view. Blocks.
+def etcd_database(view: View) -> tuple[int, Iterator[bytes]]:
+    """Return the size of a store as an etcd database (bytes), and its pages. Both this call and the iteration block.
 
-    The space of the file is freed as soon as it is closed, even by a crash.
-
-    Raises:
-        OSError: the file cannot be written.
-        StoreDamaged: a value cannot be read, or fails its checksum.
+    Only the iteration reads values, and raises StoreDamaged if one cannot be read or fails its checksum.
     """
-    with closing(view), contextlib.ExitStack() as failing:
-        file = cast(BinaryIO, failing.enter_context(tempfile.TemporaryFile(dir=directory)))
-        write_etcd_file(view, file)
-        file.seek(0)
-        failing.pop_all()
-        return file
+    layout = bbolt.measure(_buckets(view, etcd_history_sizes(view)))
+    return layout.size_bytes, bbolt.encode(_buckets(view, etcd_history(view)), layout)
 
 
-def write_etcd_file(tables: View, file: BinaryIO) -> None:
-    """Write a store to an empty file that can seek. Blocks, and does not sync.
-
-    Raises:
-        OSError: the file cannot be written.
-    """
+def _buckets(tables: Tables, history: Iterable[tuple[bytes, Sized]]) -> bbolt.Buckets:
     auth = stored_auth(tables)
     members, removed = stored_members(tables)
-    writer = Writer(file)
-    writer.add_bucket(b"alarm", sorted((one.SerializeToString(), b"") for one in stored_alarms(tables)))
     switches = [(b"authRevision", _number(auth.revision))]
     if auth.enabled:
         switches.insert(0, (b"authEnabled", b"\1"))
-    writer.add_bucket(b"auth", switches)
-    writer.add_bucket(b"authRoles", sorted((role.name, role.SerializeToString()) for role in auth.roles.values()))
-    writer.add_bucket(b"authUsers", sorted((user.name, user.SerializeToString()) for user in auth.users.values()))
-    writer.add_bucket(b"cluster", [(b"clusterVersion", STORAGE_VERSION)])
-    writer.add_bucket(b"key", etcd_history(tables))
-    writer.add_bucket(b"lease", _leases(tables))
-    writer.add_bucket(b"members", sorted((_hexadecimal(one.ID), _json(member_json(one))) for one in members))
-    writer.add_bucket(b"members_removed", sorted((_hexadecimal(one), b"removed") for one in removed))
-    writer.add_bucket(b"meta", sorted(_meta(tables).items()))
-    writer.finish()
+    return [
+        (b"alarm", sorted((one.SerializeToString(), b"") for one in stored_alarms(tables))),
+        (b"auth", switches),
+        (b"authRoles", sorted((role.name, role.SerializeToString()) for role in auth.roles.values())),
+        (b"authUsers", sorted((user.name, user.SerializeToString()) for user in auth.users.values())),
+        (b"cluster", [(b"clusterVersion", STORAGE_VERSION)]),
+        (b"key", history),
+        (b"lease", _leases(tables)),
+        (b"members", sorted((_hexadecimal(one.ID), _json(member_json(one))) for one in members)),
+        (b"members_removed", sorted((_hexadecimal(one), b"removed") for one in removed)),
+        (b"meta", sorted(_meta(tables).items())),
+    ]
 
 
 def _leases(tables: Tables) -> Items:

@@ -7,7 +7,6 @@ import asyncio
 import logging
 
 from raftkv.config import Config
-from raftkv.member.data_dir import member_directory
 from raftkv.member.identity import Identity
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, peer_pb2
@@ -31,7 +30,6 @@ PUBLISH_RETRY_SECONDS = 1.0
 def replica_options(config: Config) -> ReplicaOptions:
     """Return the options of a replica with these settings."""
     return ReplicaOptions(
-        data_dir=member_directory(config.data_dir),
         tick_seconds=config.heartbeat_interval_ms / 1000,
         election_ticks=max(2, round(config.election_timeout_ms / config.heartbeat_interval_ms)),
         bcrypt_cost=config.bcrypt_cost,

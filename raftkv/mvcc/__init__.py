@@ -4,7 +4,7 @@ It does not depend on Raft or on an event loop: the replica calls `Store` in log
 """
 
 from raftkv.mvcc.events import Events
-from raftkv.mvcc.hashing import EtcdHash, HistoryHash, etcd_history, hash_as_etcd, hash_history
+from raftkv.mvcc.hashing import EtcdHash, HistoryHash, etcd_history, etcd_history_sizes, hash_as_etcd, hash_history
 from raftkv.mvcc.importer import Importer
 from raftkv.mvcc.keyspace import RevisionRegression
 from raftkv.mvcc.ranges import RangePart, RangeStream
@@ -26,6 +26,7 @@ __all__ = [
     "StoreReplacedError",
     "Txn",
     "etcd_history",
+    "etcd_history_sizes",
     "hash_as_etcd",
     "hash_history",
     "load_bump",

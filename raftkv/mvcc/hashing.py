@@ -6,7 +6,7 @@ a view in which no compaction is in progress, because the records that it has ye
 """
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sized
 from heapq import merge
 from itertools import chain
 from typing import NamedTuple
@@ -17,7 +17,7 @@ from raftkv import errors
 from raftkv.mvcc.encoding import KV, KV_KEY
 from raftkv.mvcc.records import stored_bump, stored_compaction, stored_revision
 from raftkv.storage import Record, View
-from raftkv.wire import bytes_field
+from raftkv.wire import bytes_field, varint
 
 _ETCD_KEY = struct.Struct(">QcQ")
 
@@ -29,6 +29,20 @@ def etcd_history(view: View) -> Iterator[tuple[bytes, bytes]]:
         StoreDamaged: a value cannot be read, or fails its checksum.
     """
     return _etcd_items(_with_bump(view, view.records()))
+
+
+def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
+    """Like `etcd_history`, with something of the same length in place of each value. Nothing is read."""
+    bump = [(main, sub, key, len(value)) for main, sub, key, value in _with_bump(view, iter(()))]
+    for main, sub, key, size in merge(view.sizes(), bump):
+        if size:
+            # The tag and the length are skipped, and the size of the length depends on the rest.
+            body = size - 2
+            while 1 + len(varint(body)) + body > size:
+                body -= 1
+            yield _ETCD_KEY.pack(main, b"_", sub), range(body)
+        else:
+            yield from _etcd_items([(main, sub, key, b"")])
 
 
 def _with_bump(view: View, records: Iterator[Record]) -> Iterator[Record]:

@@ -37,7 +37,6 @@ class Maintenance:
         lifecycle: Lifecycle,
         timings: Timings,
         clock: Callable[[], float],
-        data_dir: str,
     ) -> None:
         """`state` is only read."""
         self._state = state
@@ -49,8 +48,6 @@ class Maintenance:
         self._thread = thread
         self._timings = timings
         self._clock = clock
-        self.scratch_dir = data_dir
-        """Directory for temporary files, which have no names."""
 
     def in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run blocking work in the background thread, as `BackgroundJobs.in_thread` does."""

@@ -70,7 +70,6 @@ class ReplicaOptions:
 
     tick_seconds: float
     election_ticks: int
-    data_dir: str = ""
     tokens: SimpleTokens | JwtTokens | None = None
     """Issues and checks tokens; None: simple tokens with their default lifetime."""
     bcrypt_cost: int = DEFAULT_COST

@@ -249,7 +249,6 @@ def connect(
         thread=ports.background_thread,
         timings=timings,
         clock=clock,
-        data_dir=options.data_dir,
     )
 
     # Changes of the state: entries and snapshots

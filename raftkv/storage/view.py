@@ -62,6 +62,12 @@ class View(Tables):
             mains, subs = map(segment.mod_revision.__getitem__, rows), map(segment.sub_revision.__getitem__, rows)
             yield from zip(mains, subs, map(segment.keys.__getitem__, rows), read_values(segment, rows), strict=True)
 
+    def sizes(self) -> Iterator[tuple[int, int, bytes, int]]:
+        """Like `records`, with the size of each value (bytes) in its place. Nothing is read."""
+        for segment, rows in self._rows(0, _NO_END):
+            for row in rows:
+                yield segment.mod_revision[row], segment.sub_revision[row], segment.keys[row], segment.size[row]
+
     def changes(self, first: int = 0, end: int = _NO_END) -> Iterator[tuple[int, bytes, bool]]:
         """Iterate over main revision and key of the records, and whether each is a deletion. Nothing is read."""
         for segment, rows in self._rows(first, end):

@@ -5,7 +5,7 @@ import struct
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from raftkv.backup.bbolt import Writer
+from raftkv.backup import bbolt
 from raftkv.pb import kv_pb2
 from tests.support.bbolt_writer import Builder, inline_bucket
 
@@ -46,8 +46,6 @@ def signed(data: bytes) -> bytes:
 
 def write_buckets(path: Path, buckets: Mapping[bytes, Iterable[tuple[bytes, bytes]]]) -> None:
     """Write a bbolt file with raftkv's own writer."""
+    listed = [(name, list(items)) for name, items in buckets.items()]
     with path.open("wb") as file:
-        writer = Writer(file)
-        for name, items in buckets.items():
-            writer.add_bucket(name, items)
-        writer.finish()
+        file.writelines(bbolt.encode(listed, bbolt.measure(listed)))

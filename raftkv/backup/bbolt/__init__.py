@@ -7,6 +7,6 @@ with a hash of the whole file.
 
 from raftkv.backup.bbolt.database import Bucket, Database
 from raftkv.backup.bbolt.pages import DamagedFile
-from raftkv.backup.bbolt.writer import Writer
+from raftkv.backup.bbolt.writer import Buckets, encode, measure
 
-__all__ = ["Bucket", "DamagedFile", "Database", "Writer"]
+__all__ = ["Bucket", "Buckets", "DamagedFile", "Database", "encode", "measure"]

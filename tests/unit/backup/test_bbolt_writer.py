@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.backup.bbolt import Database, Writer, pages
+from raftkv.backup.bbolt import Database, encode, measure, pages
 from raftkv.backup.bbolt.writer import PAGE_BYTES
 from tests.support.etcd_files import write_buckets
 
@@ -59,21 +59,25 @@ def test_values_of_a_few_kilobytes_need_little_padding(tmp_path: Path) -> None:
     assert (tmp_path / "db").stat().st_size < 1.15 * 1000 * 4200
 
 
-def test_writing_takes_the_memory_of_a_few_pages(tmp_path: Path) -> None:
+def test_writing_takes_the_memory_of_a_few_pages() -> None:
+    def buckets() -> Iterator[tuple[bytes, Iterator[tuple[bytes, bytes]]]]:
+        yield b"key", ((b"%08d" % number, b"v" * 100) for number in range(100_000))
+
     tracemalloc.start()
-    write_buckets(tmp_path / "db", {b"key": ((b"%08d" % number, b"v" * 100) for number in range(100_000))})
+    size = sum(map(len, encode(buckets(), measure(buckets()))))
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert peak < 50 * PAGE_BYTES < (tmp_path / "db").stat().st_size // 50
+    assert peak < 50 * PAGE_BYTES < size // 50
 
 
 @pytest.mark.parametrize("keys", [[b"b", b"a"], [b"a", b"a"], [b""]])
-def test_keys_out_of_order_are_refused(keys: list[bytes], tmp_path: Path) -> None:
-    with (tmp_path / "db").open("wb") as file:
-        writer = Writer(file)
-        with pytest.raises(ValueError, match="comes after"):
-            writer.add_bucket(b"bucket", [(key, b"") for key in keys])
-        for name in keys:
-            writer.add_bucket(name, [])
-        with pytest.raises(ValueError, match="comes after"):
-            writer.finish()
+def test_keys_out_of_order_are_refused(keys: list[bytes]) -> None:
+    with pytest.raises(ValueError, match="comes after"):
+        measure([(b"bucket", [(key, b"") for key in keys])])
+    with pytest.raises(ValueError, match="comes after"):
+        measure([(name, []) for name in keys])
+
+
+def test_the_layout_of_other_buckets_is_refused() -> None:
+    with pytest.raises(ValueError, match="the buckets have"):
+        list(encode([(b"key", [(b"a", bytes(5000))])], measure([(b"key", [(b"a", b"")])])))

@@ -12,9 +12,9 @@ from raftkv.auth import AuthStore
 from raftkv.backup import EtcdFile
 from raftkv.backup.bbolt import Database
 from raftkv.backup.conversion import convert
-from raftkv.backup.etcd_writer import write_etcd_file
+from raftkv.backup.etcd_writer import etcd_database
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import Store
+from raftkv.mvcc import Store, etcd_history, etcd_history_sizes, load_bump
 from raftkv.pb import auth_pb2, log_pb2, rpc_pb2
 from raftkv.replica.alarms import Alarms
 from raftkv.replica.membership import Membership
@@ -41,7 +41,7 @@ def written(store: Store, tmp_path: Path) -> Callable[[], Path]:
     def write() -> Path:
         view = store.view()
         with (tmp_path / "db").open("wb") as file:
-            write_etcd_file(view, file)
+            file.writelines(etcd_database(view)[1])
         view.close()
         return tmp_path / "db"
 
@@ -138,3 +138,15 @@ def test_a_written_store_can_be_read_back_unchanged(seed: int, store: Store, wri
         (key, record[:16]) for key, record in store.backend.scan(LEASES)
     ]
     assert Store(read).revision == store.revision
+
+
+def test_the_sizes_of_the_history_are_known_without_reading_it() -> None:
+    store = Store(Backend())
+    # Around the sizes at which a length needs another byte.
+    for size in (*range(100, 135), *range(16_360, 16_390)):
+        store.put(rpc_pb2.PutRequest(key=b"k", value=bytes(size)))
+    store.delete_range(rpc_pb2.DeleteRangeRequest(key=b"k"))
+    load_bump(store.backend, 1)
+    view = store.view()
+    expected = [(key, len(value)) for key, value in etcd_history(view)]
+    assert [(key, len(value)) for key, value in etcd_history_sizes(view)] == expected

@@ -376,7 +376,6 @@ async def test_a_hash_waits_briefly_for_a_revision_that_is_not_applied_yet(tmp_p
         thread=Thread().run,
         timings=Timings(),
         clock=float,
-        data_dir=str(tmp_path),
     )
     asyncio.get_running_loop().call_later(1, lambda: apply(one.state, put=PUT))
     hashed = await maintenance.hash_once_applied(2)

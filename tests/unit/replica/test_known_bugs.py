@@ -65,7 +65,6 @@ class Follower:
             options=ReplicaOptions(
                 tick_seconds=1.0,
                 election_ticks=10,
-                data_dir=str(directory),
                 snapshot_count=snapshot_count,
                 catch_up_entries=5,
             ),

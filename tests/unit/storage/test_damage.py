@@ -8,7 +8,7 @@ from itertools import permutations
 
 import pytest
 
-from raftkv.backup.etcd_writer import write_etcd_file
+from raftkv.backup.etcd_writer import etcd_database
 from raftkv.mvcc import Events, Store, hash_as_etcd
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.simulation.disk import FaultyDisk
@@ -43,7 +43,7 @@ def events(store: Store) -> object:
 
 def backup(store: Store) -> object:
     file = io.BytesIO()
-    write_etcd_file(store.view(), file)
+    file.writelines(etcd_database(store.view())[1])
     return file.getvalue()
 
 
