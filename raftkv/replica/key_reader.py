@@ -19,6 +19,7 @@ from raftkv.replica.state import ReplicatedState
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.rpc import Deferred, Response
+from raftkv.status import StatusError
 from raftkv.steps import Steps
 
 Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
@@ -69,6 +70,32 @@ class KeyReader:
     def _at_once(
         self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
     ) -> Response | asyncio.Future[Response]:
+        response = self._cached(request, caller, requested)
+        if response is not None:
+            return response
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[Response] = loop.create_future()
+        loop.call_soon(self._after_miss, future, request, caller, requested)
+        return future
+
+    def _after_miss(
+        self, future: asyncio.Future[Response], request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
+    ) -> None:
+        """Try once more before using a thread. The miss has started a read, and a fast disk has completed it by now."""
+        if future.done():
+            return
+        try:
+            response = self._cached(request, caller, requested)
+        except Exception as error:
+            future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
+            return
+        if response is None:
+            self._scheduler.start(partial(self._in_steps, request, caller, requested), future)
+        else:
+            future.set_result(response)
+
+    def _cached(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> list[bytes] | None:
+        """Return the response to a plain get; None if that needs the disk."""
         started = self._clock()
         try:
             if self._auth.enabled:
@@ -78,7 +105,7 @@ class KeyReader:
             self._record(request, requested, started, None)
             raise
         if body is None:
-            return self._scheduler.run(partial(self._in_steps, request, caller, requested))
+            return None
         response = [self._status.header(), *body]
         self._record(request, requested, started, response)
         return response
