@@ -93,6 +93,7 @@ class Segment:
         self.stored_bytes: int = self.offset[-1] + sum(map(len, keys)) + RECORD_BYTES * len(keys)
         self.dead_bytes = 0
         self._packed = (0, b"")
+        self._has_gaps = bool(keys) and self.number[-1] - first >= len(keys)
 
     @staticmethod
     def empty(first: int) -> "Segment":
@@ -106,9 +107,10 @@ class Segment:
 
     def row(self, number: int) -> int:
         """Return the row of a record, or -1 if it is not here. `number` must be at least `first`."""
-        numbers, row, rows = self.number, number - self.first, len(self.keys)
-        if row < rows and numbers[row] == number:
-            return row
+        rows = len(self.keys)
+        if not self._has_gaps:
+            return number - self.first if number - self.first < rows else -1
+        numbers = self.number
         row = bisect_left(numbers, number)
         return row if row < rows and numbers[row] == number else -1
 
