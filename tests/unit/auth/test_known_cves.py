@@ -175,7 +175,8 @@ def test_pr_22386_permissions_are_checked_during_an_alarm(
     for proposal in proposals:
         forge(proposal)
     revision = world.store.revision
-    world.state.apply([Entry(1, 1, EntryKind.NORMAL, log_pb2.Batch(proposals=proposals).SerializeToString())])
+    finish(world.state.apply(Entry(1, 1, EntryKind.NORMAL, log_pb2.Batch(proposals=proposals).SerializeToString())))
+    assert world.state.index == 1
     assert world.store.revision == revision
     assert world.auth.enabled
     assert world.leases.get(1) is not None
@@ -214,5 +215,5 @@ def test_pr_22139_puts_in_nested_transactions_count_towards_the_quota(depth: int
     proposal = log_pb2.Proposal(id=1, txn=deep(put, depth, failure=failure))
     proposal.caller.user, proposal.caller.revision = "u", world.auth.revision
     entry = Entry(1, 1, EntryKind.NORMAL, log_pb2.Batch(proposals=[proposal]).SerializeToString())
-    world.state.apply([entry])
-    assert world.store.revision == revision
+    finish(world.state.apply(entry))
+    assert (world.state.index, world.store.revision) == (1, revision)

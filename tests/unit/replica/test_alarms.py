@@ -122,7 +122,8 @@ class Member:
 
     def __init__(self, max_bytes: int = 1000, used_bytes: int = 0, free_bytes: int = 1 << 40) -> None:
         self.state = new_state(Store(Backend()))
-        self.backend = SimpleNamespace(size_in_use_bytes=used_bytes, pending_bytes=0)
+        self.store = Store(Backend())
+        self.store.history.live_bytes = used_bytes
         self.free_bytes = free_bytes
         self.thread = Thread()
         self.proposed: list[int] = []
@@ -131,7 +132,7 @@ class Member:
         lifecycle = Lifecycle(1)
         self.quota = Quota(
             cast("Any", SimpleNamespace(id=1, leader=1)),
-            cast("Any", SimpleNamespace(backend=self.backend)),
+            self.store,
             self.state.alarms,
             propose=self._propose,
             max_bytes=max_bytes,
@@ -186,7 +187,7 @@ async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
     member = Member(used_bytes=1000)
     member.quota.raise_alarm()
     for used_bytes, alarmed in ((900, True), (899, False), (999, False)):
-        member.backend.size_in_use_bytes = used_bytes
+        member.store.history.live_bytes = used_bytes
         assert await member.alarmed() == alarmed
     assert member.proposed == [ACTIVATE, DEACTIVATE]
 
