@@ -122,8 +122,10 @@ class DiskTimes:
 class OsDisk:
     """The disk of the operating system."""
 
-    def __init__(self, purpose: str = "wal") -> None:
-        """`purpose` is the first word in the names of its failpoints."""
+    def __init__(self, purpose: str = "wal", *, owned_like: str | None = None) -> None:
+        """`purpose` is the first word in the names of its failpoints. New files get the owner and the mode of the file
+        `owned_like`, if there is one."""
+        self._owned_like = owned_like
         self._purpose = purpose
         self.times = DiskTimes()
 
@@ -132,6 +134,8 @@ class OsDisk:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
             system.allocate(fd, size)
+            if self._owned_like is not None:
+                system.copy_owner(self._owned_like, path)
         except BaseException:
             os.close(fd)
             raise

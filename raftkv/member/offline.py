@@ -10,24 +10,12 @@ from raftkv.backup.conversion import convert
 from raftkv.backup.etcd_file import EtcdFile
 from raftkv.backup.snapshot_file import OfflineError, has_digest
 from raftkv.config import StartError
-from raftkv.disk import File, OsDisk
+from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import check_store_exists
 from raftkv.mvcc import EtcdHash, Store, hash_as_etcd
 from raftkv.status import StatusError
 from raftkv.storage import MANIFEST, RECEIVED, Backend, StoreDamaged, UnsupportedFormat
-
-
-class _OwnersDisk(OsDisk):
-    """Gives new files the owner of the manifest. After a run as root, the member could not open them otherwise."""
-
-    def create(self, path: str, size: int) -> File:
-        with contextlib.ExitStack() as failing:
-            file = super().create(path, size)
-            failing.callback(file.close)
-            system.copy_owner(os.path.join(os.path.dirname(path), MANIFEST), path)
-            failing.pop_all()
-        return file
 
 
 def defragment(path: str) -> tuple[int, int]:
@@ -122,7 +110,9 @@ def _stopped_member(path: str) -> Iterator[tuple[DataDir, Backend]]:
         data_dir.lock()
         with contextlib.closing(data_dir):
             check_store_exists(OsDisk(), data_dir)
-            with contextlib.closing(Backend(data_dir.store, _OwnersDisk("store"))) as backend:
+            # After a run as root, the member could not open new files otherwise.
+            disk = OsDisk("store", owned_like=os.path.join(data_dir.store, MANIFEST))
+            with contextlib.closing(Backend(data_dir.store, disk)) as backend:
                 yield data_dir, backend
     except (StartError, UnsupportedFormat) as error:
         raise OfflineError(str(error)) from error
