@@ -157,11 +157,10 @@ def test_no_acknowledged_write_is_lost_if_the_disk_becomes_completely_full_durin
         assert (refused.value.code, refused.value.message) == NO_SPACE
         restart(one, member)
         check(client, written)
-        with pytest.raises(ClientError, match=r"No space left|database space exceeded"):
-            client.admin.save_snapshot(tmp_path / "s.db")
+        # A backup needs no space on the member.
+        assert client.admin.save_snapshot(tmp_path / "s.db").size > 50 * len(VALUE)
         assert sorted(os.listdir(member.data / "member")) == ["store", "wal"]
         (disk / "ballast").unlink()
-        assert client.admin.save_snapshot(tmp_path / "s.db").size > 50 * len(VALUE)
         wait_cleared(client)
         written["c"] = client.put("c", VALUE)
         client.admin.defragment()
