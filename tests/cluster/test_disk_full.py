@@ -115,7 +115,8 @@ def test_a_nearly_full_disk_raises_the_alarm_and_space_can_be_freed(disk: Path) 
         with pytest.raises(ClientError) as refused:
             client.put("k", "more")
         assert (refused.value.code, refused.value.message) == NO_SPACE
-        # The alarm is raised again while there is no space.
+        # The alarm is raised again while there is no space. The last put may have left slightly more than the reserve.
+        fill(disk, 48 << 20)
         disarm(client, member_id)
         deadline = time.monotonic() + START_SECONDS
         while not client.admin.alarms():
