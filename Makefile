@@ -53,10 +53,9 @@ help:
 	@echo "make lock               update the lock files from pyproject.toml"
 	@echo "make clean              delete the virtual environment and all build results"
 
-# Use $(PYTHON) if set, otherwise the newest version that runs: a pyenv shim may exist without working.
-# Python 3.15 comes last, because lmdb has no wheel for it and needs a C compiler there.
+# Use $(PYTHON) if set, otherwise the first of these that runs: a pyenv shim may exist without working.
 $(VENV)/bin/python:
-	@for python in $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3.15 python3); do \
+	@for python in $(or $(PYTHON),python3.15 python3.14 python3.13 python3.12 python3.11 python3); do \
 		$$python -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && break; python=; \
 	done; \
 	test -n "$$python" || { echo "raftkv needs Python 3.11 or later with venv, and $(or $(PYTHON:%=% is not),none was found). Install it," \
@@ -87,7 +86,7 @@ $(PROTOC)/ready: requirements/protoc.lock | $(RUNS)
 	@$(BIN)/python -m pip --python $(PROTOC) install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
 	@touch $@
 
-# The compiled wheel and its unpacked files, rebuilt when a source changes.
+# The compiled wheel and its unpacked files, with the bytecode that pip would add. They are rebuilt when a source changes.
 $(COMPILED_TREE)/made: $(SOURCES) $(if $(wildcard dist/raftkv-*-cp3*.whl),,no-wheel) | $(READY)
 	@echo "building the compiled wheel; this takes a minute or two …"
 	@rm -f dist/raftkv-*-cp3*.whl
@@ -95,6 +94,7 @@ $(COMPILED_TREE)/made: $(SOURCES) $(if $(wildcard dist/raftkv-*-cp3*.whl),,no-wh
 	@test -e dist/raftkv-*-cp3*.whl || { echo "cannot compile: install a C compiler and Python's header files" >&2; exit 1; }
 	@rm -rf $(@D)
 	@$(BIN)/python -m zipfile --extract dist/raftkv-*-cp3*.whl $(@D)
+	@$(BIN)/python -m compileall -q $(@D)
 	@touch $@
 
 .PHONY: wheel no-wheel
@@ -114,8 +114,6 @@ $(SIMULATOR_TREE)/made: $(SOURCES) | $(READY)
 ifdef COMPILED
 sim: $(SIMULATOR_TREE)/made
 sim: export PYTHONPATH := $(CURDIR)/$(SIMULATOR_TREE)
-# LMDB allocates 2 MB of zeros for each store. Above this threshold, glibc gets them from the kernel instead of writing them.
-sim: export MALLOC_MMAP_THRESHOLD_ := 131072
 run cluster test test-slow test-all soak partition: $(COMPILED_TREE)/made
 run cluster test test-slow test-all soak partition: export PYTHONPATH := $(CURDIR)/$(COMPILED_TREE):$(CURDIR)
 # Otherwise `python -m` and pytest would put the sources in this directory first.

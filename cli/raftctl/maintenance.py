@@ -49,8 +49,8 @@ def move_leader(member: str) -> None:
 def defrag(*_: str, cluster: bool, data_dir: str | None) -> None:
     """Defragment the storage of the members.
 
-    This releases the space of deleted and compacted data to the file system. Members are defragmented one after the
-    other, and keep serving requests.
+    This releases all space of compacted data to the file system. Unlike etcd, raftkv releases most of it without this
+    command. Members are defragmented one after the other, and keep serving requests.
 
     \b
     Examples:
@@ -118,7 +118,8 @@ def alarm_list() -> None:
 def alarm_disarm() -> None:
     """Disarm all alarms, and print them.
 
-    Before you disarm NOSPACE, compact and defragment. Otherwise the next write raises it again.
+    A raftkv member clears its own NOSPACE alarm once it is below 90% of its quota and its disk has room, so free space
+    instead: delete keys and compact. With etcd, also defragment, and then disarm the alarm.
 
     \b
     Example:

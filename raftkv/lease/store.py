@@ -13,11 +13,13 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from raftkv import errors
-from raftkv.mvcc import LEASES, META, Backend, Store, Tables
-from raftkv.mvcc import encoding as enc
+from raftkv.mvcc import Store
 from raftkv.mvcc.attachments import AttachedKeys
 from raftkv.mvcc.interval import Interval
+from raftkv.mvcc.loading import leased_keys
 from raftkv.pb import rpc_pb2
+from raftkv.steps import OPERATION_COST, Steps
+from raftkv.storage import LEASES, META, Backend, Tables
 
 MAX_TTL_SECONDS = 9_000_000_000
 """The same limit as etcd's."""
@@ -94,19 +96,21 @@ class LeaseStore:
         """Operations that this member applied since it started."""
         for lease in self.leases.values():
             store.leases.add(lease.id, lease)
-        if self.leases:
-            for encoded_kv in store.select((b"", None)):
-                kv = enc.decode_kv(encoded_kv)
-                # A restored etcd snapshot may have keys whose lease is gone. etcd ignores that as well.
-                if kv.lease in self.leases:
-                    store.leases.attach(kv.lease, kv.key)
+        self.orphans: dict[int, list[bytes]] = {}
+        """The keys whose lease did not exist at the start, by its id. A snapshot of etcd may have some, which etcd
+        ignores as well."""
+        for lease_id, key in leased_keys(store.history, store.index):
+            if lease_id in self.leases:
+                store.leases.attach(lease_id, key)
+            else:
+                self.orphans.setdefault(lease_id, []).append(key)
 
     def replace(self, other: "LeaseStore") -> None:
         """Take over the leases of another store, which must not be used afterwards, together with its keyspace.
 
         The observer is not notified: only the leader has timers, and a leader never installs a snapshot.
         """
-        self.leases, self.grants = other.leases, other.grants
+        self.leases, self.grants, self.orphans = other.leases, other.grants, other.orphans
 
     def _save(self, lease: Lease) -> None:
         record = _RECORD.pack(lease.ttl, lease.remaining_ttl, lease.serial)
@@ -121,7 +125,10 @@ class LeaseStore:
         return self.leases.get(lease_id)
 
     def keys_of(self, lease_id: int) -> Collection[bytes]:
-        """Return the keys attached to a lease, unordered; empty if the lease does not exist."""
+        """Return the keys attached to a lease, unordered; empty if the lease does not exist.
+
+        A write in progress may have attached or detached some already.
+        """
         lease = self.leases.get(lease_id)
         return () if lease is None or lease.keys is None else lease.keys
 
@@ -154,29 +161,34 @@ class LeaseStore:
         self._store.set_meta(_GRANTS, _NUMBER.pack(self.grants))
         lease = self.leases[lease_id] = Lease(lease_id, ttl, self.grants)
         self._store.leases.add(lease_id, lease)
+        # A member that restarts would attach them, and then delete other keys than the rest.
+        for key in self.orphans.pop(lease_id, []):
+            if (number := self._store.newest(key)) and self._store.history.column("lease", [number]) == [lease_id]:
+                self._store.leases.attach(lease_id, key)
         self._save(lease)
         if self._observer is not None:
             self._observer.granted(lease)
         return lease
 
-    def revoke(self, lease_id: int) -> None:
-        """Remove a lease and delete its keys, in key order and at one revision.
+    def revoke(self, lease_id: int) -> Steps[None]:
+        """Remove a lease and delete its keys, in key order and at one revision. Both become visible in the last step.
 
         Raises:
             LeaseNotFound: the lease does not exist.
         """
-        lease = self.leases.pop(lease_id, None)
+        lease = self.leases.get(lease_id)
         if lease is None:
             raise errors.LeaseNotFound
+        if lease.keys:
+            yield from self._store.delete_attached(lease.keys)
+        del self.leases[lease_id]
         self.revoked_here += 1
         self._store.leases.remove(lease_id)
         self._store.backend.delete(LEASES, _ID.pack(lease_id))
-        if lease.keys:
-            self._store.delete_keys(sorted(lease.keys))
         if self._observer is not None:
             self._observer.revoked(lease_id)
 
-    def expire(self, lease_ids: Iterable[int], grants: int) -> None:
+    def expire(self, lease_ids: Iterable[int], grants: int) -> Steps[None]:
         """Revoke those of the leases that still exist, each at its own revision.
 
         `grants` is the number of grants when the leader decided this. A lease that was granted later, with a reused ID,
@@ -186,7 +198,8 @@ class LeaseStore:
             lease = self.leases.get(lease_id)
             if lease is not None and lease.serial <= grants:
                 self.expired_here += 1
-                self.revoke(lease_id)
+                yield from self.revoke(lease_id)
+                yield OPERATION_COST
 
     def checkpoint(self, checkpoints: Iterable[rpc_pb2.LeaseCheckpoint], grants: int) -> None:
         """Store the remaining time of leases (0: their full TTL). `grants` is as for `expire`."""

@@ -11,6 +11,7 @@ from raftkv.auth import Caller
 from raftkv.auth.permissions import NOBODY
 from raftkv.chunked import ChunkedMessage
 from raftkv.mvcc import Txn
+from raftkv.mvcc.validate import is_plain_get
 from raftkv.pb import rpc_pb2
 from raftkv.replica.consensus import Consensus
 from raftkv.replica.read_scheduler import ReadScheduler
@@ -18,6 +19,7 @@ from raftkv.replica.state import ReplicatedState
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.rpc import Deferred, Response
+from raftkv.status import StatusError
 from raftkv.steps import Steps
 
 Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
@@ -60,48 +62,81 @@ class KeyReader:
         """
         requested = self._clock()
         ready = self._consensus.current if serializable else self._consensus.linearizable()
-        if isinstance(request, rpc_pb2.RangeRequest) and not (request.range_end or request.revision):
-            # The newest version of one key takes a single step, so it need not pay for the scheduler.
+        if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
+            # The newest version of one key is usually cached, so the scheduler would only add overhead.
             return Deferred(ready, partial(self._at_once, request, caller, requested))
         return self._scheduler.run(partial(self._in_steps, request, caller, requested), after=ready)
 
-    def _at_once(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> list[bytes]:
-        response = [self._status.header()]
-        for _ in self._read(request, caller, requested, response):
-            pass
+    def _at_once(
+        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
+    ) -> Response | asyncio.Future[Response]:
+        response = self._cached(request, caller, requested)
+        if response is not None:
+            return response
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[Response] = loop.create_future()
+        loop.call_soon(self._after_miss, future, request, caller, requested)
+        return future
+
+    def _after_miss(
+        self, future: asyncio.Future[Response], request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
+    ) -> None:
+        """Try once more before using a thread. The miss has started a read, and a fast disk has completed it by now."""
+        if future.done():
+            return
+        try:
+            response = self._cached(request, caller, requested)
+        except Exception as error:
+            future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
+            return
+        if response is None:
+            self._scheduler.start(partial(self._in_steps, request, caller, requested), future)
+        else:
+            future.set_result(response)
+
+    def _cached(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> list[bytes] | None:
+        """Return the response to a plain get; None if that needs the disk."""
+        started = self._clock()
+        try:
+            if self._auth.enabled:
+                self._authorizer.check_range(caller or NOBODY, request)
+            body = self._store.cached_get(request.key)
+        except Exception:
+            self._record(request, requested, started, None)
+            raise
+        if body is None:
+            return None
+        response = [self._status.header(), *body]
+        self._record(request, requested, started, response)
         return response
 
     def _in_steps(self, request: Read, caller: Caller | None, requested: float) -> Steps[Response]:
         response = ChunkedMessage(self._status.header())
-        yield from self._read(request, caller, requested, response)
-        return response
-
-    def _read(
-        self, request: Read, caller: Caller | None, requested: float, response: list[bytes] | ChunkedMessage
-    ) -> Steps[None]:
-        """Authorize, read and record the time. The body is appended to `response`, which is a list for one key."""
         started, ok = self._clock(), False
         user = (caller or NOBODY) if self._auth.enabled else None
         try:
             if isinstance(request, rpc_pb2.RangeRequest):
                 if user is not None:
                     self._authorizer.check_range(user, request)
-                if isinstance(response, list):
-                    response += self._store.range(request)
-                else:
-                    yield from self._store.read_range(request, response)
+                yield from self._store.read_range(request, response)
             else:
-                assert isinstance(response, ChunkedMessage)
                 permitted = None if user is None else self._authorizer.check_txn(user, request)
                 yield from Txn(self._store).read(request, response, permitted)
             ok = True
         finally:
-            ended = self._clock()
-            took = ended - started
-            if isinstance(request, rpc_pb2.RangeRequest):
-                self._timings.ranges[ok].observe(took)
-                self._timings.requests["range", ok].observe(ended - requested)
-                if ok and took > self._slow_requests.threshold_seconds:
-                    self._slow_requests.ranged(request, took, response)
-            else:
-                self._timings.requests["readonly_txn", ok].observe(took)
+            self._record(request, requested, started, response if ok else None)
+        return response
+
+    def _record(
+        self, request: Read, requested: float, started: float, response: list[bytes] | ChunkedMessage | None
+    ) -> None:
+        """Record the time of a read. `response` is None if it has failed."""
+        ended, ok = self._clock(), response is not None
+        took = ended - started
+        if isinstance(request, rpc_pb2.RangeRequest):
+            self._timings.ranges[ok].observe(took)
+            self._timings.requests["range", ok].observe(ended - requested)
+            if response is not None and took > self._slow_requests.threshold_seconds:
+                self._slow_requests.ranged(request, took, response)
+        else:
+            self._timings.requests["readonly_txn", ok].observe(took)

@@ -23,40 +23,60 @@ _TRAILERS: Final = header_block(OK)
 
 Outcome = bytes | ChunkedMessage | StatusError
 """The framed response of a call, or its error."""
+Create = Callable[[], Response | asyncio.Future[Response]]
 
 
 class Deferred:
     """A response that is created when a future is done. An exception of the future ends the call.
 
-    It replaces a coroutine that awaits the future and then creates the response, and is cheaper.
+    It replaces a coroutine that awaits the future and then creates the response, and is cheaper. If the response cannot
+    be created at once, `create` returns another future for it.
     """
 
     __slots__ = ("create", "future")
 
-    def __init__(self, future: asyncio.Future[None], create: Callable[[], Response]) -> None:
+    def __init__(self, future: asyncio.Future[None], create: Create) -> None:
         self.future = future
         self.create = create
 
     def __await__(self) -> Generator[Any, None, Response]:
         yield from self.future.__await__()
-        return self.create()
+        created = self.create()
+        if isinstance(created, asyncio.Future):
+            response: Response = yield from created.__await__()
+            return response
+        return created
 
 
 class UnaryCall(CancelScope):
     """Runs the handler, enforces the deadline, counts the call and responds."""
 
-    __slots__ = ("_create", "_load", "_max_send_bytes", "_method", "_reserved", "_stream", "_unsent")
+    __slots__ = (
+        "_create",
+        "_deadline",
+        "_deadlines",
+        "_load",
+        "_max_send_bytes",
+        "_method",
+        "_request_bytes",
+        "_reserved",
+        "_stream",
+        "_unsent",
+    )
 
     def __init__(self, method: Method, stream: Stream | None, max_send_bytes: int, load: ServerLoad) -> None:
         """`stream` is None unless raftkv's HTTP/2 server received the request."""
         super().__init__()
         self._load = load
+        self._request_bytes = 0
+        self._deadline: float | None = None
+        self._deadlines: Deadlines | None = None
         self._reserved = 0
         """Bytes in flight of this call, while it waits."""
         self._method = method
         self._stream = stream
         self._max_send_bytes = max_send_bytes
-        self._create: Callable[[], Response] | None = None
+        self._create: Create | None = None
         self._unsent: asyncio.Future[Outcome | None] | None = None
         """Future for the outcome that `serve` must send; None if the request has no task."""
 
@@ -65,6 +85,7 @@ class UnaryCall(CancelScope):
         calls, size = self._method.calls, len(message)
         calls.received += 1
         calls.received_bytes += size
+        self._request_bytes, self._deadline, self._deadlines = size, context.deadline, deadlines
         try:
             result = self._method.handler(message, context)
             if type(result) is Deferred:
@@ -78,14 +99,17 @@ class UnaryCall(CancelScope):
             return
         if future.done():
             self._done(future)
-            return
-        self._reserved = size
-        self._load.bytes += size
+        else:
+            self._wait(future)
+
+    def _wait(self, future: "asyncio.Future[Any]") -> None:
+        self._reserved = self._request_bytes
+        self._load.bytes += self._reserved
+        if self._deadline is not None and self._deadlines is not None:
+            self._deadlines.add(self._deadline, self)
         if self._stream is not None and self._unsent is None:
             self._stream.cancel_on_disconnect(future)
         self._future = future
-        if context.deadline is not None:
-            deadlines.add(context.deadline, self)
         future.add_done_callback(self._done)
 
     async def serve(self, message: bytes, context: Context, deadlines: Deadlines, send: Send) -> None:
@@ -110,7 +134,10 @@ class UnaryCall(CancelScope):
         try:
             result = future.result()
             if self._create is not None:
-                result = self._create()
+                result, self._create = self._create(), None
+                if isinstance(result, asyncio.Future):
+                    self._wait(result)
+                    return
             response = self._method.encode_response(result, self._max_send_bytes, self._load)
         except Exception as error:
             self._fail(error)

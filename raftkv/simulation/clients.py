@@ -48,10 +48,9 @@ WEIGHTS = {
     "delete": 6,
     "register": 22,
     "lease": 6,
-    "compact": 1,
     "read_txn": 3,
 }
-"""Relative frequency of each method of `RandomClient`."""
+"""Relative frequency of each method of `RandomClient`. The seed chooses that of compactions."""
 CROWDS = (30, 100)
 CROWD_NUMBER = 300
 
@@ -85,8 +84,7 @@ class Clients:
         for number in range(options.clients):
             self.run(RandomClient(self, number).run())
         for number in range(options.watchers):
-            watcher = RandomWatcher(self, 100 + number)
-            self.watchers[watcher] = self.cluster.client_loop.create_task(watcher.run())
+            self.watch(100 + number)
         for number in range(options.lockers):
             self.run(Locker(self, 200 + number).run())
         for number in range(options.renewers):
@@ -102,6 +100,19 @@ class Clients:
         for _ in range(rng.choice(CROWDS)):
             client = RandomClient(self, CROWD_NUMBER + len(self.tasks))
             self.run(client.run_once(rng.random() * seconds))
+
+    def watch(self, number: int) -> None:
+        """Start a watcher at the first revision. Call it in the event loop."""
+        watcher = RandomWatcher(self, number)
+        self.watchers[watcher] = self.cluster.client_loop.create_task(watcher.run())
+
+    def purge(self) -> None:
+        """Start `RandomClient.purge`. Call it in the event loop."""
+        self.run(RandomClient(self, CROWD_NUMBER + len(self.tasks)).purge())
+
+    def read_everything(self, member: int) -> None:
+        """Start a serializable read of all keys at a member. Call it in the event loop."""
+        self.run(RandomClient(self, CROWD_NUMBER + len(self.tasks)).read_everything(member))
 
     def note_revision(self, revision: int) -> None:
         """Record the revision of a response."""
@@ -188,7 +199,8 @@ class RandomClient(_Client):
         """Perform operations until `Clients.stop`."""
         options = self.cluster.options
         pause = options.clients / options.rate
-        methods = [getattr(self, "_" + name) for name, weight in WEIGHTS.items() for _ in range(weight)]
+        weights = {**WEIGHTS, "compact": options.compactions}
+        methods = [getattr(self, "_" + name) for name, weight in weights.items() for _ in range(weight)]
         while not self.clients.stopping:
             await asyncio.sleep(self.rng.expovariate(1 / pause))
             await self.rng.choice(methods)()
@@ -198,6 +210,19 @@ class RandomClient(_Client):
         await asyncio.sleep(seconds)
         if not self.clients.stopping:
             await self.rng.choice((self._put, self._put, self._txn, self._range, self._delete))()
+
+    async def read_everything(self, member: int) -> None:
+        """Read all keys at a member, which does not wait for the entry that it is applying."""
+        self.member = member
+        await self.call("range", rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", serializable=True))
+
+    async def purge(self) -> None:
+        """Delete many keys and compact at that revision. A new watcher is then canceled, and continues there."""
+        deletion = await self.call("delete", rpc_pb2.DeleteRangeRequest(key=b"k/", range_end=b"k0"))
+        if deletion.ok:
+            await self.call("compact", rpc_pb2.CompactionRequest(revision=deletion.response.header.revision))
+            if not self.clients.stopping:
+                self.clients.watch(self.number)
 
     async def _put(self) -> None:
         request = rpc_pb2.PutRequest(key=self.key(), prev_kv=self.rng.random() < 0.3)
@@ -429,6 +454,8 @@ class RandomWatcher(_Client):
         self._segment = WatchSegment(1, 0)
         self.record.segments.append(self._segment)
         self.problem = ""
+        self.damage_met = 0
+        """Number of times that it was canceled because a member's store was damaged."""
         self._ended = self.cluster.client_loop.create_future()
 
     async def run(self) -> None:
@@ -497,6 +524,8 @@ class RandomWatcher(_Client):
             self._segment = WatchSegment(response.compact_revision, response.compact_revision - 1)
             self.record.segments.append(self._segment)
             self.record.gaps.append((self._request.start_revision, response.compact_revision))
+        elif self.cluster.machines[self.member].names_damage(response.cancel_reason):
+            self.damage_met += 1
         else:
             self.problem = f"was canceled: {response.cancel_reason!r}, compact revision {response.compact_revision}"
         self._stream_ended(None, "canceled")

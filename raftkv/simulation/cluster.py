@@ -1,19 +1,18 @@
 """A whole cluster in virtual time: its machines, the network between them, and the checks after every event."""
 
-import os
 import random
-import tempfile
 from collections.abc import Callable, Sequence
+from functools import partial
 
-from raftkv import system
 from raftkv.checkers.violation import Violation
 from raftkv.config import Config
 from raftkv.member.identity import member_id
 from raftkv.pb import peer_pb2
 from raftkv.raft import Message, NodeId, Role
+from raftkv.replica.changes import EntryChanges
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.invariants import VOTES, Invariants
-from raftkv.simulation.machine import Machine, Process, remove_directory
+from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.network import Network
 from raftkv.simulation.options import Options
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
@@ -21,6 +20,8 @@ from raftkv.simulation.trigger import Trigger
 
 CLIENTS = 1000
 """Number of the event loop that all clients share. Their endpoints are negative."""
+RESTART_SECONDS = 1.0
+"""Delay after which a member that its disk has stopped is started again, as a service manager would."""
 
 
 class SimulatedCluster:
@@ -38,7 +39,11 @@ class SimulatedCluster:
         """Fires for every Raft message."""
         self.on_vote: Trigger[int] = Trigger()
         """Fires with the number of a member that sends its vote or requests one."""
-        self.path = tempfile.mkdtemp(prefix="raftkv-sim-", dir=system.memory_directory())
+        self.on_paused_entry: Trigger[Process] = Trigger()
+        """Fires when an event loop iteration ends in the middle of an entry."""
+        self.paused_entries = self.paused_notifications = 0
+        """Number of iterations that ended in the middle of an entry, and of the work for watchers."""
+
         self._dead: list[Process] = []
         self.stops = 0
         """Number of members that stopped by themselves, as they must when their disk fails."""
@@ -65,7 +70,7 @@ class SimulatedCluster:
         options = self.options
         return Config(
             name=f"m{number}",
-            data_dir=os.path.join(self.path, f"m{number}"),
+            data_dir=f"/simulation/m{number}",
             initial_advertise_peer_urls=tuple(urls),
             initial_cluster=tuple((name, tuple(urls)) for name, urls in cluster),
             initial_cluster_state=state,
@@ -144,7 +149,17 @@ class SimulatedCluster:
         self.kill(number, power=True)
         self.scheduler.after(seconds, self.start, number)
 
-    def member_stopped(self, number: int, reason: str) -> None:
+    def member_started(self, process: Process) -> None:
+        if self.options.compares_changes:
+            process.replica.state.subscribe(partial(self._entry_applied, process))
+
+    def _entry_applied(self, process: Process, changes: EntryChanges) -> None:
+        try:
+            self.invariants.check_changes(process.replica.node.id, changes)
+        except Violation as violation:
+            self.fail(str(violation))
+
+    def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
         """Record that a member has stopped by itself, which only a removal or a failed disk may cause."""
         machine = self.machines[number]
         if machine.process is not None:
@@ -153,8 +168,10 @@ class SimulatedCluster:
         if any(self.members.get(member) == number for member in self.invariants.removed):
             if number in self.in_service:
                 self.in_service.remove(number)
-        elif not machine.disk.failed and machine.flipped is None:
+        elif not machine.explains(error):
             self.fail(f"I24: member {number} stopped by itself: {reason}")
+        elif machine.process is not None:
+            self.scheduler.after(RESTART_SECONDS, self.start, number)
         self.stops += 1
         self.kill(number, power=False)
 
@@ -182,12 +199,11 @@ class SimulatedCluster:
         return True
 
     def close(self) -> None:
-        """Kill everything and delete all files."""
+        """Kill everything."""
         for machine in self.machines:
             if machine.process is not None:
                 machine.process.kill()
         self.client_loop.kill()
-        remove_directory(self.path)
 
     # Checks
 
@@ -202,6 +218,10 @@ class SimulatedCluster:
             self.invariants.check(process)
         except Violation as violation:
             self.fail(str(violation))
+        self.paused_notifications += process.replica.parts.watches.busy
+        if process.replica.state.applying:
+            self.paused_entries += 1
+            self.on_paused_entry.fire(process)
 
     def message_sent(self, message: Message) -> None:
         """Check a Raft message, and pass it to faults and to the trace."""

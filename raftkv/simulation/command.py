@@ -47,7 +47,6 @@ def _simulate(arguments: Sequence[str]) -> int:
     parser = _parser()
     given = parser.parse_args(arguments)
     _exit_on_sigterm()
-    system.raise_file_limit()
     options = partial(draw, nodes=given.nodes, seconds=given.seconds, rate=given.rate, faults=given.faults, kinds=KINDS)
     if given.seed is None:
         if given.trace or given.shrink or given.html:
@@ -159,7 +158,7 @@ def _results(options: DrawOptions, seeds: range, jobs: int) -> Iterator[Result]:
     # The pool waits for workers that it terminates. With our handler, one that is still starting would ignore SIGTERM.
     system.register_at_fork(after_in_child=_die_on_sigterm)
     with multiprocessing.get_context("fork").Pool(jobs, _start_worker, maxtasksperchild=runs) as pool:
-        yield from pool.imap_unordered(_run_seed, map(options, seeds))
+        yield from pool.imap_unordered(run, map(options, seeds))
         # Workers exit by themselves, instead of being terminated by the pool.
         pool.close()
         pool.join()
@@ -171,13 +170,8 @@ def _start_worker() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-def _run_seed(options: Options) -> Result:
-    _exit_on_sigterm()
-    return run(options)
-
-
 def _exit_on_sigterm() -> None:
-    """Exit through an exception on SIGTERM, so that a run deletes its temporary files."""
+    """Exit through an exception on SIGTERM, so that the pool terminates its workers."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 
 

@@ -9,11 +9,14 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import SYNC_SECONDS, Process
 from raftkv.simulation.options import ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES, Options, generator
 from raftkv.simulation.scheduler import ITERATION_NS
-from raftkv.simulation.staged import FAULTS, StagedFaults, fault
+from raftkv.simulation.staged import FAULTS, fault
+from raftkv.simulation.store_faults import StoreFaults
+from raftkv.wal import votes
 
 STATIC = frozenset({ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES})
 """Fault types that are a property of the whole run instead of events."""
@@ -58,20 +61,19 @@ def plan_faults(options: Options) -> list[Fault]:
     return faults
 
 
-class Nemesis(StagedFaults):
+class Nemesis(StoreFaults):
     """Applies a plan of faults to a cluster."""
 
     def __init__(
         self,
         cluster: SimulatedCluster,
         faults: list[Fault],
-        crowd: Callable[[random.Random, float], None],
+        clients: Clients,
         trace: OnFault | None = None,
     ) -> None:
-        """`crowd` starts many client operations within some seconds. `trace` is called for every fault."""
-        super().__init__(cluster)
+        """Some faults start operations of `clients`. `trace` is called for every fault."""
+        super().__init__(cluster, clients)
         self._faults = faults
-        self._crowd = crowd
         self._trace = trace
         self.happened = 0
 
@@ -85,6 +87,7 @@ class Nemesis(StagedFaults):
         cluster = self._cluster
         cluster.on_vote.disarm()
         cluster.on_message.disarm()
+        cluster.on_paused_entry.disarm()
         cluster.invariants.on_leader.disarm()
         cluster.network.cuts.clear()
         cluster.network.held.clear()
@@ -94,6 +97,7 @@ class Nemesis(StagedFaults):
             if machine.flipped is not None:
                 self._flip_back(machine.number)
             if machine.process is not None:
+                machine.process.hold_flushes(0.0)
                 machine.process.loop.resume()
             cluster.start(machine.number)
 
@@ -105,13 +109,6 @@ class Nemesis(StagedFaults):
         member = FAULTS[planned.kind](self, rng, planned.seconds)
         if self._trace is not None:
             self._trace(planned.kind, member, planned.seconds)
-
-    def _any(self, rng: random.Random) -> int:
-        """Draw a member. The leader has a probability of at least one half."""
-        leader = self._cluster.leader()
-        if leader is not None and rng.random() < 0.5:
-            return leader.number
-        return self._cluster.any_member(rng)
 
     # Processes
 
@@ -317,6 +314,29 @@ class Nemesis(StagedFaults):
             self._later(seconds, self._flip_back, number)
         return number
 
+    @fault
+    def vote_damage(self, rng: random.Random, seconds: float) -> int:
+        """Cut the power, and damage, remove or roll back one copy of a member's vote. The member must start again."""
+        number = self._any(rng)
+        machine = self._cluster.machines[number]
+        if machine.process is None:
+            return number
+        self._cluster.kill(number, power=True)
+        disk, directory = machine.disk, machine.data_dir.wal
+        (path, vote, _), other = rng.sample(votes.read_copies(disk, directory), 2)
+        # The power failure may have torn a copy already.
+        if vote is not None and other.vote is not None:
+            data = votes.encode(vote)
+            first = votes.encode(votes.Vote(0, 0, 0, vote.identity))
+            image = rng.choice((None, first, data[: rng.randrange(len(data))], rng.randbytes(len(data))))
+            if image is None:
+                disk.remove(path)
+                disk.sync_directory(directory)
+            else:
+                disk.restore(path, image)
+        self._later(rng.choice((0.02, seconds)), self._cluster.start, number)
+        return number
+
     def _flip_back(self, number: int) -> None:
         self._cluster.machines[number].restore_bit()
         self._cluster.start(number)
@@ -326,7 +346,13 @@ class Nemesis(StagedFaults):
     @fault
     def overload(self, rng: random.Random, seconds: float) -> int:
         """Send many requests within a second."""
-        self._cluster.client_loop.run_in(self._crowd, rng, min(seconds, 1.0))
+        self._cluster.client_loop.run_in(self._clients.crowd, rng, min(seconds, 1.0))
+        return -1
+
+    @fault
+    def purge(self, rng: random.Random, seconds: float) -> int:
+        """Delete many keys, compact at that revision, and start another watcher."""
+        self._cluster.client_loop.run_in(self._clients.purge)
         return -1
 
     @fault
@@ -374,5 +400,5 @@ KINDS = (*FAULTS, *sorted(STATIC))
 
 def _defragment(process: Process) -> None:
     """Defragment a member's store, ignoring the outcome."""
-    task: asyncio.Task[tuple[int, int]] = process.loop.create_task(process.replica.parts.flusher.defragment())
+    task: asyncio.Task[tuple[int, int]] = process.loop.create_task(process.replica.parts.reclaimer.defragment())
     task.add_done_callback(lambda done: done.cancelled() or done.exception())

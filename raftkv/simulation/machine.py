@@ -3,32 +3,29 @@
 A process is assembled exactly as `raftkv` assembles it (`raftkv.member.assembly`), with simulated ports. Work that
 belongs in a thread is an event that takes some time, and the process may die in the middle of it.
 
-The log is on the simulated disk, which loses unsynced data. The store is a real LMDB file in a temporary directory: a
-flush that was interrupted by a crash has happened completely or not at all.
+The log and the store are on the simulated disk, which loses unsynced data.
 """
 
+import errno
 import hashlib
 import os
 import random
-import shutil
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
-import lmdb
-
-from raftkv import errors, system
+from raftkv import errors
 from raftkv.api.peer_calls import peer_methods
 from raftkv.api.services import client_methods
 from raftkv.config import Config, StartError
 from raftkv.member.assembly import assemble, known_members, publish, replica_options
 from raftkv.member.data_dir import DataDir
-from raftkv.member.first_start import bootstrap, check_store_exists, check_store_follows
+from raftkv.member.first_start import bootstrap, check_store_follows, open_store
 from raftkv.member.identity import Identity, first_members
 from raftkv.member.join import check_not_removed, joined_identity
-from raftkv.mvcc import LmdbBackend, Store, lmdb_backend
+from raftkv.mvcc import Store
 from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
 from raftkv.peer import SNAPSHOT, codec
@@ -40,7 +37,7 @@ from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
 from raftkv.replica.background import Done, Work
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
-from raftkv.replica.snapshot_files import StoreCopy, settle_at_start
+from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.rpc import App, Context, Method, Requests
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.disk import FaultyDisk, PowerCut
@@ -50,7 +47,8 @@ from raftkv.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, Sched
 from raftkv.simulation.trigger import Trigger
 from raftkv.status import Code, StatusError
 from raftkv.steps import SLICE_ITEMS
-from raftkv.wal import CorruptLog, Wal, WalContents
+from raftkv.storage import StoreDamaged
+from raftkv.wal import RefusedLog, Wal, WalContents, WalError
 from raftkv.wal.log import EntryLike, RecordGroup
 
 SYNC_SECONDS = 0.0008
@@ -59,6 +57,10 @@ SNAPSHOT_SECONDS = 20.0
 CONNECT_SECONDS = 1.0
 LOST_SECONDS = 0.05
 """Time until a sender notices that a connection is broken."""
+HELD_SECONDS = 0.02
+"""Interval at which a held thread checks whether it may continue."""
+THREADS = {"wal": 5, "flush": 12, "background": 12, "reclaim": 5, "read": 1, "auth": 1}
+"""The threads of a process, each with the number of disk operations within which a crash may interrupt its job."""
 
 
 class Supervisor(Protocol):
@@ -80,8 +82,11 @@ class Supervisor(Protocol):
     def kill_and_restart(self, number: int, seconds: float) -> None:
         """Cut the power of a machine, and start it again after a delay."""
 
-    def member_stopped(self, number: int, reason: str) -> None:
-        """Record that a member has stopped by itself."""
+    def member_started(self, process: "Process") -> None:
+        """Begin to observe a process, which has not applied anything yet."""
+
+    def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
+        """Record that a member has stopped by itself, or has refused to start."""
 
     def after_iteration(self, process: "Process") -> None:
         """Check a process after an iteration of its event loop."""
@@ -96,9 +101,14 @@ class Supervisor(Protocol):
 class SimulatedThread:
     """Runs jobs one after another, each of which takes virtual time."""
 
-    def __init__(self, machine: "Machine", loop: ProcessLoop) -> None:
+    def __init__(self, machine: "Machine", loop: ProcessLoop, name: str, on_job: Callable[[str], None]) -> None:
+        """`on_job` is called with `name` whenever a job begins."""
         self._machine = machine
         self._loop = loop
+        self.name = name
+        self._on_job = on_job
+        self.held_until = 0
+        """Time (ns) before which no job ends."""
         self.jobs: deque[tuple[Work, Done]] = deque()
 
     def run(self, work: Work, done: Done) -> None:
@@ -111,8 +121,12 @@ class SimulatedThread:
         if not self._loop.dead:
             when = self._loop.scheduler.now + int(self._machine.disk_seconds() * SECOND)
             self._loop.scheduler.plan(when, ScheduledEvent(self._loop, self._finish, ()))
+            self._on_job(self.name)
 
     def _finish(self) -> None:
+        if self._loop.scheduler.now < self.held_until:
+            self._loop.call_later(HELD_SECONDS, self._finish)
+            return
         work, done = self.jobs.popleft()
         error: BaseException | None = None
         try:
@@ -174,6 +188,7 @@ class Machine:
     ) -> None:
         self.number = number
         self.config = config
+        self.data_dir = DataDir(config.data_dir)
         self.url = config.initial_advertise_peer_urls[0]
         """The only address at which other members reach this one."""
         self.options = options
@@ -182,12 +197,21 @@ class Machine:
         self.supervisor = supervisor
         self.rng = random.Random(f"{options.seed}/machine/{number}")
         self.disk = FaultyDisk(f"{options.seed}/{number}")
+        self.disk.cold = self.rng.choice((0.0, 0.3, 1.0))
         self.process: Process | None = None
         self.iteration_ns = ITERATION_NS
         self._sync_seconds = SYNC_SECONDS
         self._stall_until = 0
         self.lives = 0
         """Number of processes started so far."""
+        self.starts = 0
+        """Number of those that did not refuse to start."""
+        self.jobs: Counter[str] = Counter()
+        """Number of jobs, by the name of their thread."""
+        self.on_store_job: Trigger[Process] = Trigger()
+        """Fires when a thread begins to flush, to rewrite a segment or to transfer a snapshot."""
+        self.repairs: list[Callable[[], None]] = []
+        """Undo the current damage to the store."""
         self.snapshots = 0
         """Number of snapshots received completely."""
         self.on_snapshot_received: Trigger[Process] = Trigger()
@@ -207,6 +231,7 @@ class Machine:
     def _boot(self, process: "Process") -> None:
         if process.start():
             self.flipped = None
+            self.starts += 1
             self.process = process
 
     def kill(self, *, power: bool) -> None:
@@ -239,7 +264,7 @@ class Machine:
 
     def flip_bit(self, rng: random.Random) -> None:
         """Flip a random bit in the log."""
-        self.flipped = self.disk.flip_somewhere(rng)
+        self.flipped = self.disk.flip_somewhere(rng, self.data_dir.wal)
 
     def restore_bit(self) -> None:
         """Undo `flip_bit`, unless a process has started despite it."""
@@ -247,11 +272,36 @@ class Machine:
         if self.process is None and flipped is not None:
             self.disk.flip(*flipped)
 
+    def repair_store(self) -> None:
+        """Undo all damage to the files of the store."""
+        while self.repairs:
+            self.repairs.pop()()
+
+    def names_damage(self, message: str) -> bool:
+        """Return whether a message names a file of this machine that a fault has damaged."""
+        return any(f"{path} " in message for path in self.disk.damaged)
+
+    def explains(self, error: BaseException | None) -> bool:
+        """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
+        store = self.data_dir.store
+        if self.process is None:
+            return self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
+        if isinstance(error, StoreDamaged):
+            return error.path in self.disk.damaged
+        # A member must survive a full disk, as long as it can write its log.
+        return isinstance(error, (OSError, WalError)) and any(
+            failure.errno != errno.ENOSPC or os.path.dirname(failure.filename) != store
+            for failure in self.disk.failures
+        )
+
     def calm(self) -> None:
         """End all faults of the disk and the processor, except a flipped bit."""
         self._sync_seconds = SYNC_SECONDS
         self._stall_until = 0
         self.disk.calm()
+        self.disk.outage = None
+        self.repair_store()
+        self.on_store_job.disarm()
         self.on_snapshot_received.disarm()
         self.set_iteration_ns(ITERATION_NS)
 
@@ -266,13 +316,13 @@ class Machine:
         seconds = self._sync_seconds * (0.5 + self.rng.random())
         return seconds + max(0, self._stall_until - self.scheduler.now) / SECOND
 
-    def _interrupt(self, work: Work) -> None:
+    def _interrupt(self, work: Work, operations: int) -> None:
         """Run all, none or a part of a job."""
         chance = self.rng.random()
         if chance < 0.3:
             return
         if chance < 0.8:
-            self.disk.cut_power(after=self.rng.randrange(5))
+            self.disk.cut_power(after=self.rng.randrange(operations))
             countdown = iter(range(self.rng.randrange(4)))
 
             def reached(failpoint: str) -> None:
@@ -310,7 +360,7 @@ class Process:
         )
         self.server = Server(self.loop)
         self._caller = supervisor.caller(self.number, self.loop)
-        self._threads = [SimulatedThread(machine, self.loop) for _ in range(4)]
+        self._threads = [SimulatedThread(machine, self.loop, name, self._job_began) for name in THREADS]
         self._disconnected: set[int] = set()
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
@@ -319,6 +369,15 @@ class Process:
     def idle(self) -> bool:
         """Whether no thread has a job."""
         return not any(thread.jobs for thread in self._threads)
+
+    def hold_flushes(self, seconds: float) -> None:
+        """Let no flush end within `seconds` from now, instead of any earlier such time. Other threads continue."""
+        self._threads[list(THREADS).index("flush")].held_until = self.machine.scheduler.now + int(seconds * SECOND)
+
+    def _job_began(self, thread: str) -> None:
+        self.machine.jobs[thread] += 1
+        if thread in ("flush", "background", "reclaim"):
+            self.machine.on_store_job.fire(self)
 
     def known_members(self) -> peer_pb2.KnownMembers:
         """Return the members as this one describes them to a member that joins."""
@@ -330,9 +389,9 @@ class Process:
         """Open the data directory, start the replica, and return whether that succeeded. Runs in the event loop."""
         try:
             self._start()
-        except (StartError, OSError, CorruptLog) as error:
+        except (StartError, OSError, RefusedLog) as error:
             self.kill()
-            self._supervisor.member_stopped(self.number, f"refused to start: {error}")
+            self._supervisor.member_stopped(self.number, f"refused to start: {error}", error)
         except PowerCut:
             self.kill()
             self._supervisor.kill_and_restart(self.number, 0.5)
@@ -344,31 +403,28 @@ class Process:
         if self is self.machine.process:
             self._supervisor.after_iteration(self)
 
-    def stopped(self, reason: str) -> None:
+    def stopped(self, reason: str, error: BaseException | None = None) -> None:
         """Report that this process stops by itself."""
         if self is self.machine.process:
-            self._supervisor.member_stopped(self.number, reason)
+            self._supervisor.member_stopped(self.number, reason, error)
 
-    def kill(self, interrupt: Callable[[Work], None] = lambda work: None) -> None:
+    def kill(self, interrupt: Callable[[Work, int], None] = lambda work, operations: None) -> None:
         """Stop immediately. `interrupt` is called with each thread's job in progress."""
         self.loop.kill()
         for thread in self._threads:
             if thread.jobs:
-                interrupt(thread.jobs[0][0])
+                interrupt(thread.jobs[0][0], THREADS[thread.name])
                 thread.jobs.clear()
-        close_environments(self.machine.config.data_dir)
 
     def _start(self) -> None:
         config, disk, segment_bytes = self.machine.config, self.machine.disk, self.machine.options.segment_bytes
-        data_dir = DataDir(config.data_dir)
+        data_dir = self.machine.data_dir
         slice_keys = min(SLICE_ITEMS, self.machine.options.large_keys)
         contents: WalContents | None = None
         if any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
             wal, contents = Wal.open(disk, data_dir.wal, segment_bytes)
             identity = Identity.decode(contents.identity)
-            check_store_exists(data_dir)
-            settle_at_start(data_dir.path, contents.snapshot[0])
-            store = Store(LmdbBackend(data_dir.store), slice_keys=slice_keys)
+            store = open_store(disk, data_dir, contents, slice_keys=slice_keys)
             check_store_follows(data_dir, store, contents)
             check_not_removed(config, Membership(store), identity.member_id)
         else:
@@ -378,9 +434,10 @@ class Process:
             else:
                 identity, founders = joined_identity(config, known), known.founders
             members = () if known is None else known.members
-            store = Store(LmdbBackend(data_dir.store), slice_keys=slice_keys)
+            store = open_store(disk, data_dir, None, slice_keys=slice_keys)
             wal = bootstrap(disk, data_dir, store, identity, founders, introduced=members, segment_bytes=segment_bytes)
         wal.repair()
+        store.backend.tidy()
         self._assemble(identity, wal, contents, store)
 
     def _assemble(self, identity: Identity, wal: Wal, contents: WalContents | None, store: Store) -> None:
@@ -391,6 +448,7 @@ class Process:
             replica_options(config),
             apply_budget=drawn.apply_budget,
             read_budget=drawn.large_keys,
+            watch_budget=drawn.large_keys,
             max_pending_bytes=drawn.pending_bytes,
         )
         raft_config = RaftConfig(
@@ -409,15 +467,18 @@ class Process:
         self.server.apps["client"] = App(client_methods(config, replica.api))
         calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica.api)
         self.server.apps["peer"] = App({SNAPSHOT: Method.client_stream(self._receive_snapshot), **calls})
-        replica.lifecycle.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result())))
+        replica.lifecycle.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result()), failed.result()))
         replica.lifecycle.removed.add_done_callback(lambda _: self.stopped("it was removed"))
+        self._supervisor.member_started(self)
         replica.start()
         if MEMBER_CHANGES in drawn.faults:
             self._connect()
         self._publishing = self.loop.create_task(publish(config, replica))
 
     def _ports(self) -> Ports:
-        wal_thread, flush_thread, background_thread, auth_thread = (thread.run for thread in self._threads)
+        wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (
+            thread.run for thread in self._threads
+        )
         return Ports(
             send=self._send,
             call_peer=self._call_peer,
@@ -425,6 +486,8 @@ class Process:
             wal_thread=wal_thread,
             flush_thread=flush_thread,
             background_thread=background_thread,
+            reclaim_thread=reclaim_thread,
+            read_threads=read_thread,
             auth_threads=auth_thread,
             rng=self._rng,
             clock=self.loop.time,
@@ -550,22 +613,3 @@ class Process:
         if replica.state.membership.is_removed(sender):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
         return await peer_snapshot.receive_snapshot(parts, sender, member_id, replica.parts.incoming.begin)
-
-
-_environments: list[tuple[str, lmdb.Environment]] = []
-lmdb_backend.OPEN_HOOKS.append(lambda path, environment: _environments.append((path, environment)))
-
-
-def close_environments(directory: str) -> None:
-    """Close all LMDB environments under a directory, as the end of a process does."""
-    for opened in [opened for opened in _environments if opened[0].startswith(directory + "/")]:
-        opened[1].close()
-        _environments.remove(opened)
-
-
-def remove_directory(path: str) -> None:
-    """Delete the files of a run, and close the descriptors that the end of a process would have closed."""
-    # LMDB closes its own descriptors. They are open for reading and writing, or for synchronous writing.
-    for fd in system.plain_descriptors(path):
-        os.close(fd)
-    shutil.rmtree(path, ignore_errors=True)

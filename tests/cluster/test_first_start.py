@@ -16,16 +16,17 @@ import pytest
 
 from raftkv.config import StartError
 from raftkv.config.flags import parse
+from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap
 from raftkv.member.identity import first_members
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.rejoin_check import check_rejoin, may_start
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb.peer_pb2 import Acquaintance
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
-from raftkv.wal.disk import OsDisk
+from raftkv.storage import Backend
 from tests.support import virtual
 from tests.support.disk import WrappedDisk
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
@@ -117,7 +118,8 @@ def create_initial_data(member: Process) -> None:
     identity, members = first_members(parse(member.arguments, {}))
     directory = DataDir(str(member.data))
     directory.lock()
-    backend = LmdbBackend(directory.store)
+    backend = Backend(directory.store)
+    backend.tidy()
     bootstrap(OsDisk(), directory, Store(backend), identity, members).close()
     backend.close()
     directory.close()
@@ -176,9 +178,11 @@ def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
     assert 3 in again
     assert 1 << 63 in again
     assert 4 not in again
-    (tmp_path / "heard").write_text("nonsense\n")
-    with pytest.raises(StartError, match="is damaged"):
-        KnownPeers(OsDisk(), str(tmp_path))
+    intact = (tmp_path / "heard").read_bytes()
+    for damaged in (b"nonsense\n", b"", intact[:17], intact[17:], intact.replace(b"3\n", b"2\n", 1)):
+        (tmp_path / "heard").write_bytes(damaged)
+        with pytest.raises(StartError, match="is damaged"):
+            KnownPeers(OsDisk(), str(tmp_path))
 
 
 def test_a_cancelled_call_does_not_affect_the_next_one(tmp_path: Path) -> None:

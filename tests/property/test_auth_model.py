@@ -7,10 +7,11 @@ import pytest
 from raftkv import errors
 from raftkv.auth import AuthStore, Caller
 from raftkv.auth.authorizer import Authorizer
-from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.steps import finish
+from raftkv.storage import Backend
 from tests.support.auth_cases import KEYS, Cases, Permission, Request, allowed
 
 USERS = 6
@@ -25,7 +26,7 @@ class World:
         self.cases = Cases(seed)
         rng = self.cases.rng
         self.attached = {lease: rng.sample(KEYS, rng.randrange(4)) for lease in (1, 2, 3)}
-        self.store = AuthStore(Store(MemoryBackend()))
+        self.store = AuthStore(Store(Backend()))
         self.store.load()
         self.authorizer = Authorizer(self.store, lambda lease: self.attached.get(lease, ()), lambda lease: (b"", None))
         roles = {f"r{number}": self.cases.permissions() for number in range(4)}
@@ -58,7 +59,7 @@ class World:
                 proposal.txn.CopyFrom(request)
             else:
                 proposal.lease_revoke.CopyFrom(request)
-            self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal)
+            finish(self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal))
         except errors.PermissionDenied:
             return False
         return True

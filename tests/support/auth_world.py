@@ -6,7 +6,6 @@ from typing import Any
 from raftkv import errors
 from raftkv.auth import Caller
 from raftkv.auth.authorizer import Authorizer
-from raftkv.backup.memory import MemoryBackend
 from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -14,6 +13,8 @@ from raftkv.replica import proposals as p
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState
+from raftkv.steps import finish
+from raftkv.storage import Backend
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 
@@ -22,7 +23,7 @@ class World:
     """A user `u` who may read and write `own`, and only write `drop`. Lease 1 has a key of another user."""
 
     def __init__(self) -> None:
-        store = Store(MemoryBackend())
+        store = Store(Backend())
         pending = p.Proposals(None, 1, random.Random(1), timeout_seconds=7.0)  # type: ignore[arg-type]
         self.state = ReplicatedState(store, Membership(store), pending, HeaderEncoder(1, 1))
         self.auth, self.leases = self.state.auth, self.state.leases
@@ -53,7 +54,7 @@ class World:
         proposal = log_pb2.Proposal(**operation)
         proposal.caller.user, proposal.caller.revision = "u", self.auth.revision
         try:
-            self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal)
+            finish(self.authorizer.check_proposal(proposal.WhichOneof("operation") or "", proposal))
         except errors.PermissionDenied:
             return False
         return True

@@ -16,6 +16,7 @@ CHANGES = (
 GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partition,slow-disk"
 QUICKLY_FOUND = [
     ("does-not-persist-votes", 40, "crash-after-vote", ("I6",)),
+    ("keeps-one-copy-of-votes", 20, "vote-damage", ("I6", "I24")),
     ("proposes-twice", 40, None, ("I21",)),
     ("leases-expire-early", 40, None, ("I16",)),
     ("renews-expired-leases", 120, None, ("I16",)),
@@ -26,6 +27,16 @@ QUICKLY_FOUND = [
     ("defragments-over-snapshot", 120, "defragmentation,isolation,crash", ("I5", "I24")),
     ("campaigns-before-installing-snapshot", 200, "defragmentation,isolation,crash", ("I10",)),
     ("snapshots-keep-old-users", 120, "defragmentation,isolation,crash", ("I5",)),
+    ("flushes-over-snapshot", 60, "overtaken-flush", ("I5", "I24")),
+    ("does-not-sync-segments", 20, "torn-flush", ("I24",)),
+    ("no-directory-sync-before-rename", 40, "torn-commit", ("I24",)),
+    ("no-directory-sync-after-rename", 40, "torn-flush", ("I24",)),
+    ("removes-segments-early", 40, "torn-commit", ("I24",)),
+    ("leaves-files-behind", 40, "torn-flush", ("I29",)),
+    ("does-not-verify-values", 40, "store-damage", ("I5", "I11", "I14", "DecodeError")),
+    ("damage-becomes-a-result", 40, "unreadable-store", ("I5",)),
+    ("flushes-part-of-a-revision", 40, "slow-entry", ("I5",)),
+    ("reads-see-part-of-a-revision", 40, "slow-entry", ("I11", "I14")),
     ("commits-old-terms-by-counting", 100, "short-terms", ("I4", "I5")),
     ("ignores-stale-messages", 100, "lost-campaign", ("I17", "I23")),
     ("renews-without-quorum", 100, "paused-leader", ("I16",)),
@@ -60,15 +71,15 @@ OTHERS = {
     "unchecked-txn-ranges": None,
     "progress-overtakes-events": "slow-cpu,client-partition",
     "future-watches-start-early": None,
-    "watches-skip-snapshot": None,
+    "watches-skip-snapshot": "defragmentation,isolation,crash",
     "silent-gaps-after-compaction": None,
     "new-leaders-do-not-extend-leases": None,
     "locks-for-expired-leases": None,
     "promotes-unstarted-learners": None,
     "retries-failed-fsync": None,
     "accepts-old-lease-expiries": None,
-    "inconsistent-range-slices": None,
-    "compaction-drops-deletions": None,
+    "inconsistent-range-slices": "overload,slow-cpu",
+    "compaction-drops-deletions": "purge",
 }
 """The other mutants, with their fault types. None: the seed draws them."""
 

@@ -3,7 +3,7 @@
 import random
 from pathlib import Path
 
-from raftkv.backup.memory import MemoryBackend
+from raftkv.disk import OsDisk
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
 from raftkv.raft import (
@@ -18,12 +18,13 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
+from tests.support.store_steps import open_backend
 from tests.unit.replica.ports import make_ports
+from tests.unit.replica.threads import Thread
 
 
 def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> Replica:
-    store = Store(MemoryBackend())
+    store = Store(open_backend(directory / "store"))
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=number) for number in (1, 2, 3)])
     rng = random.Random(1)
@@ -33,6 +34,6 @@ def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> 
         store=store,
         membership=membership,
         headers=HeaderEncoder(1, 1),
-        ports=make_ports(rng, send=sent.extend, wal_thread=run_wal),
+        ports=make_ports(rng, send=sent.extend, wal_thread=run_wal, flush_thread=Thread().run),
         options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
     )

@@ -10,7 +10,6 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
 from raftkv.lease import Lessor
 from raftkv.lease.lessor import LOOK_LEASES
 from raftkv.mvcc import Store
@@ -23,6 +22,8 @@ from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.state import ReplicatedState
+from raftkv.steps import finish
+from raftkv.storage import Backend
 from tests.support import virtual
 
 OPTIONS = ReplicaOptions(tick_seconds=0.1, election_ticks=10)
@@ -44,7 +45,7 @@ class Member:
     def __init__(self, group: "Group", member_id: int, election_seconds: float = OPTIONS.election_seconds) -> None:
         self.group = group
         self.node = Node(member_id)
-        self.store = Store(MemoryBackend())
+        self.store = Store(Backend())
         self.lessor = Lessor(
             clock=lambda: asyncio.get_running_loop().time() + group.iteration_seconds,
             slack_seconds=election_seconds,
@@ -62,6 +63,7 @@ class Member:
             linearizable=self.linearizable,
             call_peer=group.call_peer,
             scheduler=ReadScheduler(),
+            between_entries=self.state.between_entries,
             counts=self.store.counts,
             rng=random.Random(1),
             election_seconds=election_seconds,
@@ -83,7 +85,8 @@ class Member:
         return future
 
     def catch_up(self) -> None:
-        self.state.apply(self.group.log[self.state.index :])
+        for entry in self.group.log[self.state.index :]:
+            finish(self.state.apply(entry))
         self.leases.observe(self.state.term)
 
 
@@ -390,7 +393,7 @@ async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals(g
     follower.leases.observe(follower.state.term)
     group._append(b"")
     for entry in group.log[follower.state.index :]:
-        follower.state.apply([entry])
+        finish(follower.state.apply(entry))
         follower.leases.observe(follower.state.term)
     assert group.remaining(7) >= 40
 

@@ -1,19 +1,17 @@
 """Parts of a replica, each built alone from what its constructor asks for."""
 
-import asyncio
 import random
 from pathlib import Path
 
 import pytest
 
 from raftkv import errors
-from raftkv.auth import Caller
-from raftkv.backup.memory import MemoryBackend
+from raftkv.disk import OsDisk
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Message, RequestVote
-from raftkv.replica.alarms import ACTIVATE, NOSPACE, Alarms
+from raftkv.replica.alarms import ACTIVATE, NOSPACE
 from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.disk_monitor import DiskMonitor, WriteTimer
@@ -24,15 +22,15 @@ from raftkv.replica.log_retention import LogRetention
 from raftkv.replica.log_writer import LogWriter
 from raftkv.replica.member_changes import MemberChanges
 from raftkv.replica.membership import Membership
-from raftkv.replica.quota import RESERVE_BYTES, Quota
 from raftkv.replica.state import ReplicatedState, applied_position
-from raftkv.replica.timings import Timings
 from raftkv.replica.wakeup import Wakeup
+from raftkv.steps import finish
+from raftkv.storage import Backend
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
-from tests.support import virtual
+from tests.support.store_steps import open_backend
 from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
 from tests.unit.replica.idle import idle_proposals
+from tests.unit.replica.stores import all_keys
 from tests.unit.replica.threads import Thread
 
 # Wakeup
@@ -109,7 +107,7 @@ async def test_a_failed_write_stops_the_member_and_acknowledges_nothing(tmp_path
 
 
 def test_restore_replaces_keys_leases_users_members_and_alarms() -> None:
-    leader, follower = new_state(Store(MemoryBackend())), new_state(Store(MemoryBackend()))
+    leader, follower = new_state(Store(Backend())), new_state(Store(Backend()))
     apply(follower, lease_grant=rpc_pb2.LeaseGrantRequest(ID=8, TTL=60))
     apply(leader, lease_grant=rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))
     apply(leader, put=rpc_pb2.PutRequest(key=b"a", lease=7))
@@ -121,10 +119,10 @@ def test_restore_replaces_keys_leases_users_members_and_alarms() -> None:
     assert (follower.index, list(follower.leases.leases), list(follower.auth.users)) == (5, [7], ["ann"])
     assert follower.membership.get(1).name == "one"
     assert follower.alarms.is_on(NOSPACE, 1)
-    assert follower.store.newest(b"a") is not None
+    assert follower.store.newest(b"a")
     assert not follower.store.leases.exists(8)
     apply(follower, lease_revoke=rpc_pb2.LeaseRevokeRequest(ID=7))
-    assert follower.store.newest(b"a") is None
+    assert not follower.store.newest(b"a")
 
 
 # Flusher
@@ -132,19 +130,15 @@ def test_restore_replaces_keys_leases_users_members_and_alarms() -> None:
 
 @in_virtual_time
 async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path) -> None:
-    backend = LmdbBackend(str(tmp_path / "store"))
+    backend = open_backend(tmp_path / "store")
     state, lifecycle, thread, flushed = new_state(Store(backend)), Lifecycle(1), Thread(), list[int]()
     flusher = Flusher(
         state,
-        installing=bool,
         on_flushed=flushed.append,
         jobs=BackgroundJobs(lifecycle),
-        flush_thread=thread.run,
-        background_thread=thread.run,
+        thread=thread.run,
         lifecycle=lifecycle,
         disk=DiskMonitor(election_ticks=10, tick_seconds=0.1),
-        timings=Timings(),
-        data_dir=str(tmp_path),
     )
     apply(state, put=rpc_pb2.PutRequest(key=b"before"))
     thread.held = True
@@ -155,44 +149,9 @@ async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path)
     await settle()
     assert flushed == [1]
     backend.close()
-    reopened = Store(LmdbBackend(str(tmp_path / "store")))
-    assert (applied_position(reopened.backend), reopened.keys((b"", None))) == ((1, 1), [b"before"])
+    reopened = Store(open_backend(tmp_path / "store"))
+    assert (applied_position(reopened.backend), [kv.key for kv in all_keys(reopened)]) == ((1, 1), [b"before"])
     reopened.backend.close()
-
-
-# Quota
-
-
-@pytest.mark.parametrize(("max_bytes", "free_bytes"), [(100, 1 << 40), (-1, RESERVE_BYTES + 100)])
-def test_a_request_that_exceeds_the_quota_or_the_disk_raises_the_alarm_once(max_bytes: int, free_bytes: int) -> None:
-    async def scenario() -> None:
-        store, lifecycle, proposed = Store(MemoryBackend()), Lifecycle(1), list[str]()
-        alarms = Alarms(store)
-
-        def propose(operation: str, request: bytes, caller: Caller | None = None) -> "asyncio.Future[list[bytes]]":
-            proposed.append(operation)
-            alarms.apply(rpc_pb2.AlarmRequest.FromString(request))
-            return asyncio.ensure_future(asyncio.sleep(0, []))
-
-        quota = Quota(
-            new_node(1),
-            store,
-            alarms,
-            propose=propose,
-            max_bytes=max_bytes,
-            free_bytes=lambda: free_bytes,
-            jobs=BackgroundJobs(lifecycle),
-            thread=Thread().run,
-            lifecycle=lifecycle,
-        )
-        quota.tick()
-        await quota.admit(99)
-        for _ in range(2):
-            with pytest.raises(errors.NoSpace):
-                await quota.admit(100)
-        assert (proposed, alarms.is_on(NOSPACE, 1)) == (["alarm"], True)
-
-    virtual.run(scenario())
 
 
 # MemberChanges and ConfChanges
@@ -200,7 +159,7 @@ def test_a_request_that_exceeds_the_quota_or_the_disk_raises_the_alarm_once(max_
 
 @in_virtual_time
 async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> None:
-    node, store = new_node(1), Store(MemoryBackend())
+    node, store = new_node(1), Store(Backend())
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
     conf_changes = ConfChanges(node, membership, set_addresses=lambda book: None, on_removed=pytest.fail)
@@ -212,7 +171,8 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
         while node.has_ready():
             ready = node.ready()
             node.advance(ready)
-            state.apply(ready.committed)
+            for entry in ready.committed:
+                finish(state.apply(entry))
             node.applied_to(state.index)
 
     changes = MemberChanges(

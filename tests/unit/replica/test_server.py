@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.backup.memory import MemoryBackend
+from raftkv.disk import OsDisk
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import (
@@ -28,8 +28,8 @@ from raftkv.raft import (
 from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.leases import SLICE_KEYS
 from raftkv.replica.timings import Timings
+from raftkv.storage import Backend
 from raftkv.wal import Wal
-from raftkv.wal.disk import OsDisk
 from tests.support import virtual
 from tests.unit.replica.members import member_of_three
 
@@ -219,7 +219,6 @@ def test_a_full_member_raises_its_alarm_once_the_proposal_queue_has_room(tmp_pat
             done(None)
 
         server = member_of_three(tmp_path, [], run_wal)
-        # A store in memory counts as empty.
         server.api.quota.bytes = 0
         batch = log_pb2.Batch(proposals=[log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k"))]).SerializeToString()
         entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in (1, 2, 3)]
@@ -337,8 +336,8 @@ def test_compaction_pauses_between_its_steps_until_it_is_complete(
         await sleep(0)
 
     async def scenario() -> None:
-        store = Store(MemoryBackend())
-        for number in range(1000):
+        store = Store(Backend())
+        for number in range(2500):
             store.put(rpc_pb2.PutRequest(key=b"k%d" % (number % 500)))
         monkeypatch.setattr(asyncio, "sleep", pause)
         store.compact(store.revision)

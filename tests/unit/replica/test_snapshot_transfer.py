@@ -5,11 +5,12 @@ from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from pathlib import Path
 
-from raftkv.mvcc import LmdbBackend, Store
+from raftkv.mvcc import Store
 from raftkv.raft import InstallSnapshot
 from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.replica.snapshot_transfer import HOLD_SECONDS, RETRY_SECONDS, OutgoingSnapshots
 from tests.support import virtual
+from tests.support.store_steps import open_backend
 from tests.unit.replica.stores import NEW, copy_of, make_store
 from tests.unit.replica.threads import Thread
 
@@ -21,10 +22,9 @@ class Sender:
 
     def __init__(self, directory: Path, failures: int) -> None:
         make_store(directory, NEW, 5)
-        copy = copy_of(directory)
-        self.message = InstallSnapshot(1, PEER, 5, copy.metadata)
-        copy.close()
-        self.backend = LmdbBackend(str(directory / "store"))
+        with copy_of(directory) as copy:
+            self.message = InstallSnapshot(1, PEER, 5, copy.metadata())
+        self.backend = open_backend(directory / "store")
         self.failures = failures
         self.matched: int | None = 0
         self.reported: list[tuple[float, bool]] = []
@@ -35,7 +35,6 @@ class Sender:
             send=self._send,
             report=self.report_snapshot,
             thread=Thread().run,
-            data_dir=str(directory),
         )
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
@@ -79,7 +78,6 @@ def test_a_failed_transfer_is_repeated_after_growing_pauses(tmp_path: Path) -> N
         sender.failures = 1
         await sender.transfer()
         assert round(sender.reported[-1][0] - sender.reported[-2][0]) == first
-        assert list((tmp_path / "snapshot.sending").iterdir()) == []
         times = sender.transfers.sent[PEER]
         assert (times.successes, times.failures, times.under_way, sum(times.seconds.counts)) == (1, 8, 0, 1)
         await sender.close()
@@ -92,20 +90,38 @@ def test_the_log_is_kept_until_the_peer_has_caught_up_or_a_time_limit(tmp_path: 
         sender = Sender(tmp_path, failures=1)
         transfer = asyncio.ensure_future(sender.transfer())
         await asyncio.sleep(0)
-        assert sender.transfers.holding
+        assert sender.transfers.holding(NEW + 1)
         await transfer
-        assert not sender.transfers.holding
+        assert not sender.transfers.holding(NEW + 1)
         await sender.transfer()
         sender.matched = NEW
-        assert sender.transfers.holding
+        assert sender.transfers.holding(NEW + 1)
         sender.matched = NEW + 1
-        assert not sender.transfers.holding
+        assert not sender.transfers.holding(NEW + 1)
         await sender.transfer()
         sender.matched = NEW
         await asyncio.sleep(HOLD_SECONDS / 2)
-        assert sender.transfers.holding
-        await asyncio.sleep(HOLD_SECONDS)
-        assert not sender.transfers.holding
+        assert sender.transfers.holding(NEW + 1)
+        await asyncio.sleep(HOLD_SECONDS + 1)
+        assert not sender.transfers.holding(NEW + 1)
+        await sender.close()
+
+    virtual.run(scenario())
+
+
+def test_the_log_is_kept_while_the_peer_gains_on_the_entries_of_a_long_transfer(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        sender = Sender(tmp_path, failures=0)
+        await sender.transfer()
+        for fetched in range(1, 5):
+            sender.matched = NEW + 200 * fetched
+            assert sender.transfers.holding(NEW + 1000 + 100 * fetched)
+            await asyncio.sleep(HOLD_SECONDS * 0.6)
+        # It still fetches entries, but no faster than they are written.
+        for fetched, held in ((5, True), (6, False)):
+            sender.matched = NEW + 200 * fetched
+            assert sender.transfers.holding(sender.matched + 600) == held
+            await asyncio.sleep(HOLD_SECONDS * 0.6)
         await sender.close()
 
     virtual.run(scenario())

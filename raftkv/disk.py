@@ -1,4 +1,4 @@
-"""File access of the log, behind an interface that the simulation replaces with a simulated disk.
+"""File access of the log and the store, behind an interface that the simulation replaces with a simulated disk.
 
 Nothing here caches, retries or hides an error.
 """
@@ -16,6 +16,14 @@ from raftkv.observe.histogram import Histogram
 class File(Protocol):
     """An open file. Offsets and sizes are in bytes. All methods raise OSError."""
 
+    def read(self, offset: int, length: int) -> bytes:
+        """Read `length` bytes, or fewer at the end of the file. Several threads may read at once."""
+
+    def read_cached(self, offset: int, length: int) -> bytes | None:
+        """Read `length` bytes if that is possible without waiting for the disk; otherwise None. Never raises."""
+
+    def size(self) -> int: ...
+
     def write(self, offset: int, data: bytes) -> None:
         """Write all of `data`. It is durable after `sync`."""
 
@@ -31,7 +39,7 @@ class Disk(Protocol):
     def create(self, path: str, size: int) -> File:
         """Create or overwrite a file of `size` zero bytes, with its space allocated."""
 
-    def open(self, path: str) -> File: ...
+    def open(self, path: str, *, writable: bool = True) -> File: ...
 
     def read(self, path: str) -> bytes: ...
 
@@ -47,15 +55,39 @@ class Disk(Protocol):
 
     def sync_directory(self, path: str) -> None: ...
 
+    def free_bytes(self, directory: str) -> int:
+        """Return the free space of the file system that contains a directory."""
+
+    def salt(self) -> int:
+        """Return 32 random bits for the checksums of a new file. A simulated disk derives them from its seed."""
+
 
 class OsFile:
     """A file of the operating system."""
 
-    __slots__ = ("_fd", "_times")
+    __slots__ = ("_fd", "_purpose", "_times")
 
-    def __init__(self, fd: int, times: "DiskTimes") -> None:
+    def __init__(self, fd: int, times: "DiskTimes", purpose: str) -> None:
         self._fd = fd
         self._times = times
+        self._purpose = purpose
+
+    def read(self, offset: int, length: int) -> bytes:
+        if failpoints.SETTING:
+            failpoints.inject(f"{self._purpose}-read")
+        data = system.read_at(self._fd, length, offset)
+        # A short read must not be taken for the end of the file.
+        while len(data) < length and (more := system.read_at(self._fd, length - len(data), offset + len(data))):
+            data += more
+        return data
+
+    def read_cached(self, offset: int, length: int) -> bytes | None:
+        if failpoints.SETTING and failpoints.is_armed(f"{self._purpose}-read"):
+            return None
+        return system.read_cached(self._fd, length, offset)
+
+    def size(self) -> int:
+        return os.fstat(self._fd).st_size
 
     def write(self, offset: int, data: bytes) -> None:
         self._times.written_bytes += len(data)
@@ -70,7 +102,7 @@ class OsFile:
     def sync(self) -> None:
         started = time.perf_counter()
         if failpoints.SETTING:
-            failpoints.inject("wal-sync")
+            failpoints.inject(f"{self._purpose}-sync")
         system.sync_data(self._fd)
         self._times.syncs.observe(time.perf_counter() - started)
 
@@ -79,7 +111,7 @@ class OsFile:
 
 
 class DiskTimes:
-    """Durations of writes and syncs, and bytes written. Only one thread at a time may write."""
+    """Durations of writes and syncs, and bytes written. They are exact if only one thread at a time writes."""
 
     def __init__(self) -> None:
         self.syncs = Histogram()
@@ -90,21 +122,27 @@ class DiskTimes:
 class OsDisk:
     """The disk of the operating system."""
 
-    def __init__(self) -> None:
+    def __init__(self, purpose: str = "wal", *, owned_like: str | None = None) -> None:
+        """`purpose` is the first word in the names of its failpoints. New files get the owner and the mode of the file
+        `owned_like`, if there is one."""
+        self._owned_like = owned_like
+        self._purpose = purpose
         self.times = DiskTimes()
 
     def create(self, path: str, size: int) -> File:
-        failpoints.inject("wal-create")
+        failpoints.inject(f"{self._purpose}-create")
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
             system.allocate(fd, size)
+            if self._owned_like is not None:
+                system.copy_owner(self._owned_like, path)
         except BaseException:
             os.close(fd)
             raise
-        return OsFile(fd, self.times)
+        return OsFile(fd, self.times, self._purpose)
 
-    def open(self, path: str) -> File:
-        return OsFile(os.open(path, os.O_RDWR), self.times)
+    def open(self, path: str, *, writable: bool = True) -> File:
+        return OsFile(os.open(path, os.O_RDWR if writable else system.READ_ONLY), self.times, self._purpose)
 
     def read(self, path: str) -> bytes:
         with open(path, "rb") as file:
@@ -133,6 +171,12 @@ class OsDisk:
 
     def sync_directory(self, path: str) -> None:
         fsync(path)
+
+    def free_bytes(self, directory: str) -> int:
+        return free_bytes(directory)
+
+    def salt(self) -> int:
+        return int.from_bytes(os.urandom(4), "little")
 
 
 def free_bytes(path: str) -> int:
