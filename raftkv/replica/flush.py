@@ -48,7 +48,7 @@ class Flusher:
         self._state = state
         self._on_flushed = on_flushed
         self._jobs = jobs
-        self._thread = thread
+        self._flush_thread = thread
         self._lifecycle = lifecycle
         self._disk = disk
         self._loop = asyncio.get_running_loop()
@@ -111,7 +111,7 @@ class Flusher:
                 self._on_flushed(applied)
 
         self._disk.flush_began(flush.size_bytes)
-        self._jobs.run(self._thread, write, written)
+        self._jobs.run(self._flush_thread, write, written)
 
     def _retry(self, applied: int, backend: Backend, flush: Flush) -> None:
         if backend is not self._state.store.backend:
