@@ -50,7 +50,7 @@ def finish(steps: Steps[T]) -> T:
 def advance(steps: Steps[object], budget: int) -> tuple[int | None, Job | None]:
     """Run steps until they end, need a job, or have spent the budget.
 
-    Return what is left of the budget, which is None unless they have ended, and the job, if any.
+    Return the remaining budget if they have ended, and otherwise None. The second result is the job, if there is one.
     """
     for step in steps:
         if not isinstance(step, int):
