@@ -98,6 +98,9 @@ class Config:
     )
     strict_reconfig_check: bool = _setting(True, "Refuse membership changes that could cost the quorum.")
     max_learners: int = _setting(1, "Maximum number of learners.", kinds.COUNT)
+    auto_rejoin: bool = _setting(
+        False, "If this member's data or log is lost, rejoin the cluster with a new ID. This needs a healthy majority."
+    )
     auto_promote_learners: bool = _setting(False, "Promote learners automatically when they lack at most 100 entries.")
     force_new_cluster: bool = _setting(
         False, "Recover from the permanent loss of the majority: remove all other members."

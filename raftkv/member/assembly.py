@@ -6,15 +6,18 @@ What differs between the two is passed in: the ports (`raftkv.replica.ports`), a
 import asyncio
 import logging
 
+from raftkv import errors
+from raftkv.api.messages import decode
 from raftkv.config import Config
 from raftkv.member.identity import Identity
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, peer_pb2
 from raftkv.raft import Config as RaftConfig
-from raftkv.raft import Entry, EntryKind, HardState, RaftNode
+from raftkv.raft import Entry, EntryKind, HardState, RaftNode, Role
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports, ReplicaOptions
+from raftkv.replica.replacement import Refused
 from raftkv.replica.replica import Replica
 from raftkv.replica.state import applied_position
 from raftkv.status import StatusError
@@ -25,6 +28,7 @@ logger = logging.getLogger(__name__)
 REQUEST_OVERHEAD_BYTES = 512 << 10
 """etcd accepts this much more than --max-request-bytes on the wire, so that it can respond with its own error."""
 PUBLISH_RETRY_SECONDS = 1.0
+REJOIN = "/raftkvpb.Peer/Rejoin"
 
 
 def replica_options(config: Config) -> ReplicaOptions:
@@ -91,7 +95,29 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
         cluster_token=identity.cluster_token,
         members=replica.state.membership.members,
         founders=replica.state.membership.founders,
+        successions=replica.state.membership.successions.values(),
+        leading=replica.node.role is Role.LEADER,
     )
+
+
+async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) -> bytes:
+    """Replace the caller, which has lost its data, or tell it why not: the handler of `REJOIN`.
+
+    Raises:
+        ClusterIDMismatch: the caller belongs to another cluster.
+        NotLeader: this member does not lead.
+        Timeout: the outcome is unknown.
+    """
+    wanted = decode(peer_pb2.RejoinRequest, request)
+    if wanted.cluster_id != identity.cluster_id:
+        raise errors.ClusterIDMismatch
+    try:
+        member = await replica.api.member_changes.replace(wanted)
+    except Refused as refused:
+        return peer_pb2.RejoinResponse(outcome=refused.outcome, reason=str(refused)).SerializeToString()
+    return peer_pb2.RejoinResponse(
+        outcome=peer_pb2.RejoinResponse.REPLACED, member_id=member, known=known_members(identity, replica)
+    ).SerializeToString()
 
 
 async def publish(config: Config, replica: Replica) -> None:

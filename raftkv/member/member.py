@@ -42,7 +42,9 @@ from raftkv.http import ServerLoad
 from raftkv.http.limits import connections_allowed
 from raftkv.member import join, rejoin_check
 from raftkv.member.assembly import (
+    REJOIN,
     REQUEST_OVERHEAD_BYTES,
+    answer_rejoin,
     assemble,
     known_members,
     publish,
@@ -221,8 +223,7 @@ class Member:
             propose=api.consensus.propose,
         )
         self._run(check.run(at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds))
-        if config.auto_promote_learners:
-            self._run(api.member_changes.promote_learners())
+        self._run(api.member_changes.promote_learners(every=config.auto_promote_learners))
 
     async def _publish(self, replica: Replica) -> None:
         await publish(self.config, replica)
@@ -330,6 +331,7 @@ class Member:
         methods = {
             rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator)),
             join.MEMBERS: Method.unary(self._answer_members),
+            REJOIN: Method.unary(self._answer_rejoin),
             MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
             SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
             **peer_methods(
@@ -363,6 +365,11 @@ class Member:
         if self._replica is None:
             raise errors.Stopped
         return known_members(self.identity, self._replica).SerializeToString()
+
+    async def _answer_rejoin(self, request: bytes, context: Context) -> bytes:
+        if self._replica is None:
+            raise errors.Stopped
+        return await answer_rejoin(self.identity, self._replica, request)
 
     async def _answer_introduction(self, authenticator: PeerAuthenticator, request: bytes, context: Context) -> bytes:
         """Tell a member without data whether it has taken part before."""

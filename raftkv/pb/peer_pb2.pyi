@@ -1,6 +1,7 @@
 from raftkv.pb import log_pb2 as _log_pb2
 from raftkv.pb import rpc_pb2 as _rpc_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
@@ -28,16 +29,56 @@ class MembersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class KnownMembers(_message.Message):
-    __slots__ = ("cluster_id", "cluster_token", "members", "founders")
+    __slots__ = ("cluster_id", "cluster_token", "members", "founders", "successions", "leading")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     FOUNDERS_FIELD_NUMBER: _ClassVar[int]
+    SUCCESSIONS_FIELD_NUMBER: _ClassVar[int]
+    LEADING_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     cluster_token: str
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     founders: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
-    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ...) -> None: ...
+    successions: _containers.RepeatedCompositeFieldContainer[_log_pb2.Succession]
+    leading: bool
+    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., successions: _Optional[_Iterable[_Union[_log_pb2.Succession, _Mapping]]] = ..., leading: bool = ...) -> None: ...
+
+class RejoinRequest(_message.Message):
+    __slots__ = ("cluster_id", "name", "peer_urls", "former_id")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PEER_URLS_FIELD_NUMBER: _ClassVar[int]
+    FORMER_ID_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: int
+    name: str
+    peer_urls: _containers.RepeatedScalarFieldContainer[str]
+    former_id: int
+    def __init__(self, cluster_id: _Optional[int] = ..., name: _Optional[str] = ..., peer_urls: _Optional[_Iterable[str]] = ..., former_id: _Optional[int] = ...) -> None: ...
+
+class RejoinResponse(_message.Message):
+    __slots__ = ("outcome", "reason", "member_id", "known")
+    class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        WAIT: _ClassVar[RejoinResponse.Outcome]
+        REPLACED: _ClassVar[RejoinResponse.Outcome]
+        NOT_A_MEMBER: _ClassVar[RejoinResponse.Outcome]
+        ALIVE: _ClassVar[RejoinResponse.Outcome]
+        NO_MAJORITY: _ClassVar[RejoinResponse.Outcome]
+    WAIT: RejoinResponse.Outcome
+    REPLACED: RejoinResponse.Outcome
+    NOT_A_MEMBER: RejoinResponse.Outcome
+    ALIVE: RejoinResponse.Outcome
+    NO_MAJORITY: RejoinResponse.Outcome
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_FIELD_NUMBER: _ClassVar[int]
+    outcome: RejoinResponse.Outcome
+    reason: str
+    member_id: int
+    known: KnownMembers
+    def __init__(self, outcome: _Optional[_Union[RejoinResponse.Outcome, str]] = ..., reason: _Optional[str] = ..., member_id: _Optional[int] = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ...) -> None: ...
 
 class MemberChange(_message.Message):
     __slots__ = ("add", "remove", "update", "promote")

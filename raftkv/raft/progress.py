@@ -51,6 +51,11 @@ class Progress:
         self._window = self._max_messages = max_messages
         self._max_bytes = max_bytes
 
+    @property
+    def observed_silence(self) -> int:
+        """Ticks for which this leader has waited in vain: since the last response, or since it began to wait."""
+        return self.silent_ticks % NEVER
+
     def paused(self) -> bool:
         """Whether nothing may be sent now."""
         if self.state is ProgressState.PROBE:

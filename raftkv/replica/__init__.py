@@ -33,7 +33,8 @@ Other requests:
     authentication      passwords and tokens
     leases              renewals, and expiry on the leader
     member_changes      checks and proposes a membership change
-    conf_changes        puts an applied one into force
+    replacement         the checks for a member that rejoins
+    conf_changes        puts an applied change into force
     leadership          waits for a leader, and transfers leadership
     quota               the space quota
     maintenance         hashes, backups and defragmentation

@@ -18,6 +18,7 @@ from raftkv import errors
 from raftkv.config.flag_types import url_problem
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import NodeId, ProposalDropped, RaftNode, Role
+from raftkv.replica import replacement
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.membership import Membership
 from raftkv.replica.protocols import CallPeer, Linearizable
@@ -167,11 +168,33 @@ class MemberChanges:
         logger.info("the members have changed (%s): %s", change.WhichOneof("change"), self._membership.conf_state)
         return peer_pb2.MemberChanged(member=change.add if change.HasField("add") else None, members=members)
 
+    async def replace(self, request: peer_pb2.RejoinRequest) -> NodeId:
+        """As the leader, replace a member that has lost its data by a learner, and return the learner's ID.
+
+        --max-learners does not apply: the learner takes a place that exists.
+
+        Raises:
+            Refused: a rule in `replacement` forbids it.
+            NotLeader: this member does not lead.
+            Timeout: the outcome is unknown.
+        """
+        async with self._lock:
+            await self._wait_for_earlier_changes()
+            old = replacement.choose(self._node, self._membership, request)
+            change = log_pb2.Replacement(old=old, new=self._unused_id(), name=request.name)
+            await self._through_the_log(log_pb2.ConfChange(replace=change))
+        logger.warning("member %s (%x) has lost its data, and was replaced by learner %x", change.name, old, change.new)
+        return change.new
+
     # Through the log
 
     async def _decided(self, wanted: peer_pb2.MemberChange) -> log_pb2.ConfChange:
         """Check a change and return what to propose. It must be proposed in the same event loop iteration, while the
         members are still those that it was checked against."""
+        await self._wait_for_earlier_changes()
+        return self._decide(wanted)
+
+    async def _wait_for_earlier_changes(self) -> None:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout_seconds
         while self._node.role is Role.LEADER and not self._node.may_change_conf and loop.time() < deadline:
@@ -180,7 +203,6 @@ class MemberChanges:
             raise errors.NotLeader
         if not self._node.may_change_conf:
             raise errors.Timeout
-        return self._decide(wanted)
 
     async def _through_the_log(self, change: log_pb2.ConfChange) -> None:
         change.id = self._rng.getrandbits(63) | 1
@@ -225,10 +247,13 @@ class MemberChanges:
         self._membership.check_urls(urls)
         if request.isLearner and len(conf_state.learners) >= self._max_learners:
             raise errors.TooManyLearners
-        used = {0, *conf_state.members(), *self._membership.removed}
+        return log_pb2.ConfChange(add=rpc_pb2.Member(ID=self._unused_id(), peerURLs=urls, isLearner=request.isLearner))
+
+    def _unused_id(self) -> NodeId:
+        used = {0, *self._node.conf_state.members(), *self._membership.removed}
         while (chosen := self._rng.getrandbits(64)) in used:
             pass
-        return log_pb2.ConfChange(add=rpc_pb2.Member(ID=chosen, peerURLs=urls, isLearner=request.isLearner))
+        return chosen
 
     def _decide_remove(self, member: NodeId) -> log_pb2.ConfChange:
         self._membership.get(member)
@@ -282,13 +307,16 @@ class MemberChanges:
 
     # Automatic promotion
 
-    async def promote_learners(self) -> None:
-        """Promote learners that have caught up, whenever this member leads. Runs until cancelled."""
+    async def promote_learners(self, *, every: bool) -> None:
+        """Promote learners that have caught up, whenever this member leads: `every` one, or only those that have
+        replaced a voter. Runs until cancelled."""
         while True:
             await asyncio.sleep(PROMOTE_SECONDS)
             if self._node.role is not Role.LEADER:
                 continue
             for learner in self._node.conf_state.learners:
+                if not every and not self._membership.succession(learner).promote:
+                    continue
                 if self._reached(learner) and self._matched(learner) + PROMOTE_LAG >= self._node.log.last_index:
                     wanted = peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=learner))
                     try:

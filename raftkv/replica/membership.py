@@ -56,6 +56,7 @@ class Membership:
 
     Invariants:
     1. The IDs of `members` are those of the configuration, and none of them was ever removed.
+    2. `successions` has only current members, and all their predecessors are in `removed`.
     """
 
     def __init__(self, store: Store) -> None:
@@ -69,6 +70,8 @@ class Membership:
         log."""
         self.removed: set[NodeId] = set()
         """IDs of all members that have been removed; they are never used again."""
+        self.successions: dict[NodeId, log_pb2.Succession] = {}
+        """The members that have replaced others, by ID. This tells a replacement from a removal by an operator."""
         self.points: list[tuple[int, ConfState]] = []
         """The configurations since the start of the log, each with the index from which it is in force."""
         self.changed_at = 0
@@ -85,6 +88,7 @@ class Membership:
         self.founders = tuple(history.founders)
         self._introduced = tuple(history.introduced)
         self.removed = set(history.removed)
+        self.successions = {succession.member: succession for succession in history.successions}
         self.changed_at = history.changed_at
         self.points = [(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
 
@@ -97,6 +101,7 @@ class Membership:
         self._introduced = _unnamed(introduced)
         self._members = {member.ID: _copy(member) for member in self.founders}
         self.removed = set()
+        self.successions = {}
         self.changed_at = 0
         self.points = [(0, ConfState(voters=tuple(sorted(self._members))))]
         self._save()
@@ -108,6 +113,7 @@ class Membership:
             founders=self.founders,
             introduced=self._introduced,
             removed=sorted(self.removed),
+            successions=[self.successions[member] for member in sorted(self.successions)],
             changed_at=self.changed_at,
             points=[log_pb2.ConfPoint(index=index, conf_state=asdict(conf)) for index, conf in self.points],
         )
@@ -167,6 +173,10 @@ class Membership:
         """Whether the member with this ID has been removed."""
         return member in self.removed
 
+    def succession(self, member: NodeId) -> log_pb2.Succession:
+        """Return how a member has come from replacements; empty if it has replaced nobody."""
+        return self.successions.get(member) or log_pb2.Succession()
+
     def check_urls(self, urls: Iterable[str], owner: NodeId = 0) -> None:
         """Check that no member except `owner` uses one of these peer URLs.
 
@@ -219,6 +229,8 @@ class Membership:
             return self._update(change.update)
         if kind == "sole":
             return self._stay_alone(change.sole)
+        if kind == "replace":
+            return self._replace(change.replace)
         raise UnknownEntry("a kind of membership change")
 
     def _add(self, member: rpc_pb2.Member) -> ConfState:
@@ -237,6 +249,24 @@ class Membership:
         conf_state = self.conf_state.remove(member)
         del self._members[member]
         self.removed.add(member)
+        self.successions.pop(member, None)
+        return conf_state
+
+    def _replace(self, change: log_pb2.Replacement) -> ConfState:
+        """Remove a member and add a learner. The voters change by at most one, as in any other change."""
+        old, before = self.get(change.old), self.succession(change.old)
+        if change.new in self._members or change.new in self.removed:
+            raise errors.MemberExist
+        conf_state = self._remove(change.old).add_learner(change.new)
+        self._members[change.new] = rpc_pb2.Member(
+            ID=change.new, name=change.name, peerURLs=old.peerURLs, clientURLs=old.clientURLs, isLearner=True
+        )
+        self.successions[change.new] = log_pb2.Succession(
+            member=change.new,
+            predecessors=[*before.predecessors, change.old],
+            promote=before.promote or not old.isLearner,
+            attempts=before.attempts + 1,
+        )
         return conf_state
 
     def _promote(self, member: NodeId) -> ConfState:
@@ -244,8 +274,13 @@ class Membership:
         if not found.isLearner:
             raise errors.MemberNotLearner
         conf_state = self.conf_state.add_voter(member)
-        found.isLearner = False
+        self._make_voter(found)
         return conf_state
+
+    def _make_voter(self, member: rpc_pb2.Member) -> None:
+        member.isLearner = False
+        if (succession := self.successions.get(member.ID)) is not None:
+            succession.promote, succession.attempts = False, 0
 
     def _update(self, member: rpc_pb2.Member) -> ConfState:
         found = self.get(member.ID)
@@ -255,7 +290,8 @@ class Membership:
 
     def _stay_alone(self, member: rpc_pb2.Member) -> ConfState:
         own = self._members.get(member.ID) or _copy(member)
-        own.isLearner = False
+        self._make_voter(own)
+        self.successions = {own.ID: self.successions[own.ID]} if own.ID in self.successions else {}
         self.removed.update(other for other in self._members if other != own.ID)
         self.removed.discard(own.ID)
         self._members = {own.ID: own}

@@ -262,6 +262,7 @@ PEER_CALLS = [
     "Introduce",
     "Members",
     "ChangeMembers",
+    "Rejoin",
     "LeaseRenew",
     "LeaseTimeToLive",
     "HashKV",
