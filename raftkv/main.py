@@ -35,9 +35,15 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("raftkv")
 
-WAL_USAGE = (
-    "Usage: raftkv wal dump DIR\n\n  Print a stopped member's log, a line per record; DIR is its data directory."
-)
+WAL_USAGE = """\
+Usage: raftkv wal dump DIR
+       raftkv wal accept-loss DIR
+
+  DIR is the data directory of a stopped member.
+
+  dump         Print its log, a line per record.
+  accept-loss  Let a recovering member vote normally, although it may have lost the end of its log. Use this
+               only if a voter is gone for good: acknowledged writes that no remaining member holds are lost."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -104,8 +110,10 @@ def _wal(arguments: Sequence[str]) -> int:
     if any(argument in ("-h", "--help") for argument in arguments):
         print(WAL_USAGE)
         return 0
-    if len(arguments) != 2 or arguments[0] != "dump":
-        return _refuse("usage: raftkv wal dump DIR")
+    if len(arguments) != 2 or arguments[0] not in ("dump", "accept-loss"):
+        return _refuse("usage: raftkv wal dump DIR, or raftkv wal accept-loss DIR")
+    if arguments[0] == "accept-loss":
+        return _accept_loss(arguments[1])
     from raftkv.member.data_dir import member_directory
     from raftkv.wal.dump import dump
 
@@ -115,6 +123,22 @@ def _wal(arguments: Sequence[str]) -> int:
     except OSError as error:
         problem = f"cannot read {error.filename}: {(error.strerror or str(error)).lower()}"
     return 0 if problem is None else _refuse(problem)
+
+
+def _accept_loss(directory: str) -> int:
+    from raftkv.backup.snapshot_file import OfflineError
+    from raftkv.member.offline import accept_loss
+
+    try:
+        last = accept_loss(directory)
+    except OfflineError as error:
+        return _refuse(error)
+    if last is None:
+        return _print(f"The member in {directory} is not recovering. Nothing was changed.")
+    return _print(
+        f"The member in {directory} votes normally from its next start. Acknowledged writes after entry {last} are "
+        "lost, unless a remaining member holds them. Remove the missing voter, and never start it again."
+    )
 
 
 def _simulate(arguments: Sequence[str]) -> int:
@@ -150,7 +174,7 @@ COMMANDS = {
     "cluster": Command(_cluster, "[FLAGS]", "Start a cluster on this machine, with its first member on port 2379."),
     "lab": Command(_lab, "[FLAGS]", "Start a cluster, and watch and break it in a web browser."),
     "sim": Command(_simulate, "[FLAGS]", "Run whole clusters under virtual time with faults, and check them."),
-    "wal": Command(_wal, "dump DIR", "Print the log of a stopped member."),
+    "wal": Command(_wal, "COMMAND DIR", "Print the log of a stopped member, or end its recovery."),
 }
 """The commands by name. `main`, the help text and the error for an unknown command all use this table."""
 

@@ -72,7 +72,7 @@ def assemble(
     node = RaftNode(
         raft_config,
         before[-1] if before else membership.conf_state,
-        HardState(term=term, voted_for=voted_for, commit=commit),
+        HardState(term=term, voted_for=voted_for, commit=commit, losses=found.losses, recovering=found.recovering),
         [Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found.entries],
         snapshot_index=snapshot_index,
         snapshot_term=snapshot_term,

@@ -17,12 +17,12 @@ from raftkv.member.identity import Identity
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
-from raftkv.replica.membership import Membership
+from raftkv.replica.membership import Membership, encode_conf_state, stored_conf_state
 from raftkv.replica.snapshot_files import open_backend
 from raftkv.replica.state import applied_position
 from raftkv.steps import SLICE_ITEMS
 from raftkv.storage import MANIFEST, StoreDamaged, UnsupportedFormat
-from raftkv.wal import RefusedLog, Wal, WalContents
+from raftkv.wal import RefusedLog, Wal, WalContents, WalError
 from raftkv.wal.log import SEGMENT_BYTES
 
 logger = logging.getLogger(__name__)
@@ -113,25 +113,54 @@ def check_store_exists(disk: Disk, data_dir: DataDir) -> None:
 
 
 def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) -> None:
-    """Raise StartError if a store and a log do not belong together.
+    """Raise StartError if a store and a log do not belong together. Its cause is a `RefusedLog` if the log is at fault.
 
-    If the store is ahead of the log, the log has lost acknowledged entries or is an older copy. If the store ends
-    before the start of the log, the store is an older copy.
+    If the store ends before the start of the log, the store is an older copy. If the store is ahead of the log, the log
+    has lost acknowledged entries or is an older copy. A recovering member expects that: see `continue_from_store`.
     """
     index, term = applied_position(store.backend)
-    first = contents.snapshot[0] + 1
-    if index < first - 1 or (contents.entries and contents.entries[0][1] != first):
+    remedy = f"restore both parts of {data_dir.path} from the same copy, or remove the member and add it as a new one"
+    first = contents.entries[0][1] if contents.entries else contents.snapshot[0] + 1
+    if index < first - 1:
         raise StartError(
-            f"{data_dir.store} contains entries up to {index}, but the log begins after {first - 1}: restore both "
-            f"parts of {data_dir.path} from the same copy, or remove the member and add it as a new one"
+            f"{data_dir.store} contains entries up to {index}, but the log begins after {first - 1}: {remedy}"
         )
+    if _log_leads_to(contents, index, term) or (contents.recovering and term <= contents.hard_state[0]):
+        return
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
-    found = next((entry[0] for entry in reversed(contents.entries) if entry[1] == index), term)
-    if index > last or found != term:
-        raise StartError(
-            f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs: "
-            f"restore both parts of {data_dir.path} from the same copy, or remove the member and add it as a new one"
-        )
+    problem = f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs: {remedy}"
+    raise StartError(problem) from RefusedLog(problem)
+
+
+def _log_leads_to(contents: WalContents, index: int, term: int) -> bool:
+    """Whether a log continues its snapshot point without a gap, and includes this position."""
+    entries, start = contents.entries, contents.snapshot[0]
+    if entries and entries[0][1] != start + 1:
+        return False
+    return index == start or (start < index <= start + len(entries) and entries[index - start - 1][0] == term)
+
+
+def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
+    """Let a log that has lost its end continue from the store, unless it still leads there. Blocks.
+
+    The lost records may include entries that the store has applied, or a snapshot record after which the store was
+    replaced or segments were removed. The store holds only committed entries, so it serves as a snapshot.
+
+    Raises:
+        StartError: the log cannot be written.
+    """
+    index, term = applied_position(store.backend)
+    if not contents.recovering or _log_leads_to(contents, index, term):
+        return
+    # One leader wrote all entries of a term, so a successor of the same term matches as well.
+    matches = any(entry[0] == term and entry[1] in (index, index + 1) for entry in contents.entries)
+    contents.entries = [entry for entry in contents.entries if matches and entry[1] > index]
+    contents.snapshot = index, term, encode_conf_state(stored_conf_state(store.backend))
+    try:
+        wal.write([wal.encode(None, (), snapshot=contents.snapshot, restored=not matches)])
+    except WalError as error:
+        raise StartError(f"{error}: check the disk and its free space") from error
+    logger.warning("the log continues from the store, which has applied the entries up to %d", index)
 
 
 def force_new_cluster(config: Config, wal: Wal, contents: WalContents, membership: Membership, member: NodeId) -> bool:

@@ -2,18 +2,25 @@
 
 This record distinguishes a member that starts for the first time from one that has lost its data
 (`raftkv.member.rejoin_check`). It has a file of its own, written at most once for each other member: 16 hexadecimal
-digits per line, then a line with their checksum. It is replaced as a whole.
+digits per line, then a line with their checksum. It is replaced as a whole. The first start creates it, so that
+its loss is noticed.
 """
 
 import asyncio
+import errno
+import logging
 import os
 from collections.abc import Iterable
 
 import google_crc32c
 
-from raftkv.config import StartError
 from raftkv.disk import Disk
-from raftkv.raft import NodeId
+from raftkv.pb import log_pb2
+from raftkv.raft import EntryKind, NodeId
+from raftkv.replica.membership import Membership
+from raftkv.wal import WalContents
+
+logger = logging.getLogger(__name__)
 
 FILE = "heard"
 
@@ -44,6 +51,14 @@ def note_heard(disk: Disk, directory: str, members: Iterable[NodeId]) -> None:
     disk.sync_directory(directory)
 
 
+def _added(contents: WalContents) -> set[NodeId]:
+    """Return the members that the entries of a log name."""
+    changes = [
+        log_pb2.ConfChange.FromString(entry[3]) for entry in contents.entries if entry[2] == EntryKind.CONF_CHANGE
+    ]
+    return {change.add.ID or change.replace.new for change in changes} - {0}
+
+
 class KnownPeers:
     """The members in the file `heard` of a data directory.
 
@@ -52,22 +67,43 @@ class KnownPeers:
     """
 
     def __init__(self, disk: Disk, directory: str) -> None:
-        """Read the file; a missing one means no members.
+        """Read the file. `mend` must be called before the first question or message.
 
         Raises:
-            StartError: the file is damaged.
+            OSError: it cannot be read, for a reason other than its absence or an I/O error.
         """
         self._disk = disk
         self._directory = directory
         self._durable: frozenset[NodeId] = frozenset()
-        path = os.path.join(directory, FILE)
-        if FILE in disk.list(directory):
-            try:
-                self._durable = _decode(disk.read(path))
-            except ValueError as error:
-                raise StartError(f"{path} is damaged: restore it, or replace this member") from error
+        self._path = os.path.join(directory, FILE)
+        self._problem = ""
+        try:
+            self._durable = _decode(disk.read(self._path))
+        except FileNotFoundError:
+            self._problem = "missing"
+        except ValueError:
+            self._problem = "damaged"
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            self._problem = "unreadable"
         self._noted = set(self._durable)
         self._writing = asyncio.Lock()
+
+    def mend(self, membership: Membership, contents: WalContents | None) -> None:
+        """Write the file if it is missing or damaged. `contents` are those of the log; None for a new one. Blocks.
+
+        Every member that the store or the log names then counts as heard. At worst, one that has never started is
+        refused, and must be added again. A member without a term has counted nothing, and so has heard nobody.
+        """
+        if not self._problem:
+            return
+        if contents is not None and contents.hard_state[0]:
+            logger.warning("%s is %s: rewriting it with all known members", self._path, self._problem)
+            self._noted.update(member.ID for member in membership.members)
+            self._noted.update(_added(contents))
+        note_heard(self._disk, self._directory, self._noted)
+        self._durable, self._problem = frozenset(self._noted), ""
 
     def __contains__(self, member: NodeId) -> bool:
         return member in self._noted

@@ -55,6 +55,7 @@ from raftkv.member.first_election import hold_first_election
 from raftkv.member.first_start import (
     bootstrap,
     check_store_follows,
+    continue_from_store,
     etcd_import_command,
     force_new_cluster,
     open_store,
@@ -185,6 +186,9 @@ class Member:
         wal.repair()
         store.backend.tidy()
         membership = Membership(store)
+        self._known_peers.mend(membership, contents)
+        if contents is not None:
+            continue_from_store(wal, contents, store)
         if config.force_new_cluster and contents is not None:
             force_new_cluster(config, wal, contents, membership, self.identity.member_id)
         identity = self.identity

@@ -1,4 +1,4 @@
-"""Maintenance without a running member: defragmenting its store, and hashing a store or a snapshot."""
+"""Maintenance without a running member: defragmenting, hashing a store or a snapshot, and ending a recovery."""
 
 import contextlib
 import os
@@ -12,10 +12,11 @@ from raftkv.backup.snapshot_file import OfflineError, has_digest
 from raftkv.config import StartError
 from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
-from raftkv.member.first_start import check_store_exists
+from raftkv.member.first_start import check_store_exists, check_store_follows, continue_from_store
 from raftkv.mvcc import EtcdHash, Store, hash_as_etcd
 from raftkv.status import StatusError
 from raftkv.storage import MANIFEST, RECEIVED, Backend, StoreDamaged, UnsupportedFormat
+from raftkv.wal import RefusedLog, Wal, WalError
 
 
 def defragment(path: str) -> tuple[int, int]:
@@ -40,6 +41,30 @@ def defragment(path: str) -> tuple[int, int]:
             store.flush()
             first = rewrite.end
         return before, backend.size_bytes
+
+
+def accept_loss(path: str) -> int | None:
+    """Let the recovering member in a data directory vote normally, although it may lack acknowledged entries.
+
+    Return the last index of its log, or None if it is not recovering, in which case nothing is changed.
+
+    Raises:
+        OfflineError: the directory is in use, holds no member or is damaged.
+    """
+    with _stopped_member(path) as (data_dir, backend):
+        try:
+            wal, contents = Wal.open(OsDisk(owned_like=os.path.join(data_dir.store, MANIFEST)), data_dir.wal)
+            with contextlib.closing(wal):
+                if not contents.recovering:
+                    return None
+                store = Store(backend)
+                check_store_follows(data_dir, store, contents)
+                wal.repair()
+                continue_from_store(wal, contents, store)
+                wal.write([wal.encode(contents.hard_state, (), recovered=True)])
+        except (RefusedLog, WalError) as error:
+            raise OfflineError(str(error)) from error
+        return contents.snapshot[0] + len(contents.entries)
 
 
 def _compacted(backend: Backend) -> Store:

@@ -195,12 +195,14 @@ class RequestVote(_message.Message):
     def __init__(self, last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., transfer: bool = ...) -> None: ...
 
 class RequestVoteResponse(_message.Message):
-    __slots__ = ("granted", "pre_vote")
+    __slots__ = ("granted", "pre_vote", "recovering")
     GRANTED_FIELD_NUMBER: _ClassVar[int]
     PRE_VOTE_FIELD_NUMBER: _ClassVar[int]
+    RECOVERING_FIELD_NUMBER: _ClassVar[int]
     granted: bool
     pre_vote: bool
-    def __init__(self, granted: bool = ..., pre_vote: bool = ...) -> None: ...
+    recovering: bool
+    def __init__(self, granted: bool = ..., pre_vote: bool = ..., recovering: bool = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("prev_log_index", "prev_log_term", "entries", "commit", "silent")
@@ -217,34 +219,42 @@ class AppendEntries(_message.Message):
     def __init__(self, prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., commit: _Optional[int] = ..., silent: bool = ...) -> None: ...
 
 class AppendEntriesResponse(_message.Message):
-    __slots__ = ("rejected", "index", "hint_index", "hint_term")
+    __slots__ = ("rejected", "index", "hint_index", "hint_term", "losses")
     REJECTED_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     HINT_INDEX_FIELD_NUMBER: _ClassVar[int]
     HINT_TERM_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
     rejected: bool
     index: int
     hint_index: int
     hint_term: int
-    def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ...) -> None: ...
+    losses: int
+    def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("commit", "context")
+    __slots__ = ("commit", "context", "losses", "recovered")
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
+    RECOVERED_FIELD_NUMBER: _ClassVar[int]
     commit: int
     context: bytes
-    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ...) -> None: ...
+    losses: int
+    recovered: bool
+    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("context", "disk_ticks", "stalled_recently")
+    __slots__ = ("context", "disk_ticks", "stalled_recently", "losses")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     DISK_TICKS_FIELD_NUMBER: _ClassVar[int]
     STALLED_RECENTLY_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
     context: bytes
     disk_ticks: int
     stalled_recently: bool
-    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ...) -> None: ...
+    losses: int
+    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ..., losses: _Optional[int] = ...) -> None: ...
 
 class InstallSnapshot(_message.Message):
     __slots__ = ("metadata",)

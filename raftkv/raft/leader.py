@@ -251,12 +251,24 @@ class Leader:
     def _send_heartbeats(self, peers: Iterable[NodeId], context: bytes) -> None:
         for peer in peers:
             # The follower's log may differ from ours after the last entry that is known to match.
-            commit = min(self._progress[peer].match, self._log.commit)
-            self._out.messages.append(Heartbeat(self._id, peer, self._term, commit, context))
+            progress = self._progress[peer]
+            commit = min(progress.match, self._log.commit)
+            self._out.messages.append(
+                Heartbeat(self._id, peer, self._term, commit, context, progress.losses, progress.recovered())
+            )
+
+    def _responder(self, peer: NodeId, losses: int) -> Progress | None:
+        """Return the state of a follower that has responded; None if it is no member, or has lost entries since."""
+        progress = self._progress.get(peer)
+        if progress is None or losses < progress.losses:
+            return None
+        if losses > progress.losses:
+            progress.lost_entries(losses, self._log.last_index)
+        return progress
 
     def _append_answered(self, message: AppendEntriesResponse) -> None:
         """Update the follower's position, and continue replicating."""
-        progress = self._progress.get(message.sender)
+        progress = self._responder(message.sender, message.losses)
         if progress is None:
             return
         progress.active = True
@@ -275,7 +287,11 @@ class Leader:
                 f"member {message.sender:x} has entry {message.index}, but this leader's log ends at {log.last_index}"
             )
         was_paused = progress.paused()
+        recovers = progress.match < progress.recovery_index <= message.index
         progress.accepted(message.index)
+        if recovers:
+            # Not with the next tick: a transferee needs its own vote.
+            self._send_heartbeats((message.sender,), b"")
         has_snapshot = progress.state is ProgressState.SNAPSHOT and progress.match >= log.snapshot_index
         if progress.state is ProgressState.PROBE or has_snapshot:
             progress.become_replicate()
@@ -288,7 +304,7 @@ class Leader:
 
     def _heartbeat_answered(self, message: HeartbeatResponse) -> None:
         """Record that a follower is alive. Its response may confirm reads, and may reveal that appends were lost."""
-        progress = self._progress.get(message.sender)
+        progress = self._responder(message.sender, message.losses)
         if progress is None:
             return
         progress.active = True

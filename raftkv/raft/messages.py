@@ -53,6 +53,11 @@ class HardState:
     term: int = 0
     voted_for: NodeId = NOBODY
     commit: int = 0
+    losses: int = 0
+    """Number of times that the end of the log was dropped although it may have been acknowledged. A node never changes
+    it: the log counts it when it is opened."""
+    recovering: bool = False
+    """Whether the log may still lack entries that the node has acknowledged (docs/decisions/0027)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,11 +88,14 @@ class RequestVote:
 
 @dataclass(slots=True)
 class RequestVoteResponse:
+    """Grant or refuse a vote. That of a `recovering` voter counts only if every voter grants its own."""
+
     sender: NodeId
     to: NodeId
     term: int
     granted: bool
     pre_vote: bool
+    recovering: bool = False
 
 
 @dataclass(slots=True)
@@ -111,7 +119,7 @@ class AppendEntries:
 @dataclass(slots=True)
 class AppendEntriesResponse:
     """Accepted: `index` is the last entry that matches the leader's log. Rejected: `index` is the refused
-    prev_log_index, and the hint is the newest entry that may match."""
+    prev_log_index, and the hint is the newest entry that may match. `losses` is that of the sender's `HardState`."""
 
     sender: NodeId
     to: NodeId
@@ -120,17 +128,24 @@ class AppendEntriesResponse:
     index: int
     hint_index: int
     hint_term: int
+    losses: int = 0
 
 
 @dataclass(slots=True)
 class Heartbeat:
-    """Prevent elections. `context` identifies the round of reads that the response confirms (section 6.4)."""
+    """Prevent elections. `context` identifies the round of reads that the response confirms (section 6.4).
+
+    `commit` and `recovered` rest on acknowledgements that the follower sent with this number of `losses`. `recovered`
+    says that it has since acknowledged all that it may have lost.
+    """
 
     sender: NodeId
     to: NodeId
     term: int
     commit: int
     context: bytes
+    losses: int = 0
+    recovered: bool = False
 
 
 @dataclass(slots=True)
@@ -143,6 +158,7 @@ class HeartbeatResponse:
     context: bytes
     disk_ticks: int = 0
     stalled_recently: bool = False
+    losses: int = 0
 
 
 @dataclass(slots=True)

@@ -14,7 +14,8 @@ methods change the term and the role. Within a term, a node also grants its vote
 leads (`_follow`).
 
 Differences from the dissertation: PreVote (9.6) and CheckQuorum (6.2) are on by default; followers forward proposals;
-and a configuration takes effect when it is applied, not when it is appended.
+and a configuration takes effect when it is applied, not when it is appended. A node may also restart without the end of
+its log, and is `recovering` until a leader has sent it again (docs/decisions/0027).
 """
 
 from collections import deque
@@ -37,6 +38,7 @@ from .messages import (
     HeartbeatResponse,
     InstallSnapshot,
     InvariantViolation,
+    LostEntries,
     Message,
     ProposalDropped,
     Propose,
@@ -105,6 +107,9 @@ class RaftNode:
             raise InvariantViolation(f"last entry of term {self.log.last_term}, but term is {hard_state.term}")
         self.term = hard_state.term
         self.voted_for = hard_state.voted_for
+        self.losses = hard_state.losses
+        self.recovering = hard_state.recovering
+        """Whether our log may lack entries that we have acknowledged."""
         self.role = Role.FOLLOWER
         self.leader: NodeId = NOBODY
         self.disk = DiskStatus()
@@ -112,7 +117,7 @@ class RaftNode:
         self._members = ConfigurationHistory(conf_state, snapshot_index)
         self._poison: InvariantViolation | None = None
         self._durable_vote = (self.term, self.voted_for)
-        self._handed_state = HardState(term=self.term, voted_for=self.voted_for, commit=commit)
+        self._handed_state = self._hard_state()
         """Hard state of the latest Ready that contained one."""
         self._handed_leader: NodeId = NOBODY
         self._out = Outbox()
@@ -122,6 +127,8 @@ class RaftNode:
         """The Readys that have not been advanced yet."""
         self._leading: Leader | None = None
         self._votes: dict[NodeId, bool] = {}
+        self._recovering_voters: set[NodeId] = set()
+        """Those in `_votes` that were recovering when they voted."""
         self._election_elapsed = 0
         self._randomized_timeout = 0
         self._reset_election_timer()
@@ -288,11 +295,21 @@ class RaftNode:
         )
 
     def _has_new_state(self) -> bool:
-        """Whether a new term or vote must be written, or a commit index that a leader waits for
+        """Whether a new term or vote must be written, the end of a recovery, or a commit index that a leader waits for
         (`Leader._maybe_commit`)."""
         log, handed = self.log, self._handed_state
         awaited = log.decided != log.commit and log.decided != handed.commit
-        return awaited or self.term != handed.term or self.voted_for != handed.voted_for
+        voted = self.term != handed.term or self.voted_for != handed.voted_for
+        return awaited or voted or self.recovering != handed.recovering
+
+    def _hard_state(self) -> HardState:
+        return HardState(
+            term=self.term,
+            voted_for=self.voted_for,
+            commit=self.log.decided,
+            losses=self.losses,
+            recovering=self.recovering,
+        )
 
     @_guarded
     def take_messages(self) -> list[Message]:
@@ -320,7 +337,7 @@ class RaftNode:
         if entries or self._snapshot is not None or self._has_new_state():
             # The commit index may be lost in a crash, but not before later entries. A member that holds an entry
             # proposed under a new configuration must not forget, over a restart, that this configuration is in force.
-            state = HardState(term=self.term, voted_for=self.voted_for, commit=log.decided)
+            state = self._hard_state()
             if state != self._handed_state:
                 hard_state = self._handed_state = state
         ready = Ready(
@@ -353,7 +370,7 @@ class RaftNode:
             self.log.commit_to(state.commit)
             self._durable_vote = (state.term, state.voted_for)
             if self.role is Role.CANDIDATE and self._durable_vote == (self.term, self.id):
-                self._count_vote(self.id, granted=True)
+                self._count_vote(self.id, granted=True, recovering=self.recovering)
         if ready.entries:
             self.log.persisted()
             if self._leading is not None:
@@ -413,7 +430,7 @@ class RaftNode:
         self.leader = NOBODY
         self.role = Role.PRE_CANDIDATE
         self._reset_election_timer()
-        self._count_vote(self.id, granted=True)
+        self._count_vote(self.id, granted=True, recovering=self.recovering)
         if self.role is Role.PRE_CANDIDATE:
             self._request_votes(self.term + 1, pre_vote=True, transfer=False)
 
@@ -431,6 +448,8 @@ class RaftNode:
         self._enter_term(self.term)
         self.role = Role.LEADER
         self.leader = self.id
+        # The election has shown that no member has a committed entry that we lack.
+        self.recovering = False
         self._leading = Leader(self.config, self.term, self.log, self._members, self._out)
 
     def _enter_term(self, term: int) -> None:
@@ -476,17 +495,32 @@ class RaftNode:
             if peer != self.id:
                 out.append(RequestVote(self.id, peer, term, log.last_index, log.last_term, pre_vote, transfer))
 
-    def _count_vote(self, voter: NodeId, *, granted: bool) -> None:
-        votes, conf_state = self._votes, self.conf_state
-        votes.setdefault(voter, granted)
-        if conf_state.has_quorum({peer for peer, vote in votes.items() if vote}):
+    def _count_vote(self, voter: NodeId, *, granted: bool, recovering: bool) -> None:
+        votes = self._votes
+        if voter not in votes:
+            votes[voter] = granted
+            if recovering:
+                self._recovering_voters.add(voter)
+            else:
+                self._recovering_voters.discard(voter)
+        if self._elects({peer for peer, vote in votes.items() if vote}):
             if self.role is Role.PRE_CANDIDATE:
                 self._become_candidate(transfer=False)
             else:
                 self._become_leader()
-        elif not conf_state.has_quorum({peer for peer in conf_state.voters if votes.get(peer, True)}):
+        elif not self._elects({peer for peer in self.conf_state.voters if votes.get(peer, True)}):
             # Too many have refused.
             self._become_follower(self.term, NOBODY)
+
+    def _elects(self, granting: set[NodeId]) -> bool:
+        """Whether the votes of these members elect us.
+
+        A recovering voter may grant its vote although we lack an entry that it has helped to commit. Any other voter
+        may be the last one that holds that entry, so all of them must agree.
+        """
+        conf_state = self.conf_state
+        doubtful = self._recovering_voters.intersection(self._votes)
+        return conf_state.has_quorum(granting - doubtful) or granting.issuperset(conf_state.voters)
 
     def _in_lease(self) -> bool:
         """Whether we heard from a leader so recently that vote requests must be ignored (section 4.2.3)."""
@@ -530,7 +564,7 @@ class RaftNode:
             self._election_elapsed = 0
 
     def _answer_vote(self, message: RequestVote, term: int, *, granted: bool) -> None:
-        answer = RequestVoteResponse(self.id, message.sender, term, granted, message.pre_vote)
+        answer = RequestVoteResponse(self.id, message.sender, term, granted, message.pre_vote, self.recovering)
         self._out.messages_after_persist.append(answer)
 
     def _handle_vote_response(self, message: RequestVoteResponse) -> None:
@@ -538,7 +572,7 @@ class RaftNode:
             return
         if message.pre_vote and message.granted and message.term != self.term + 1:
             return
-        self._count_vote(message.sender, granted=message.granted)
+        self._count_vote(message.sender, granted=message.granted, recovering=message.recovering)
 
     def _handle_timeout_now(self, message: TimeoutNow) -> None:
         # With a stalled disk, the vote requests would leave when the stall ends, and depose the leader at that time.
@@ -576,15 +610,21 @@ class RaftNode:
     def _answer_append(
         self, leader: NodeId, index: int = 0, hint_index: int = 0, hint_term: int = 0, *, rejected: bool = False
     ) -> None:
-        answer = AppendEntriesResponse(self.id, leader, self.term, rejected, index, hint_index, hint_term)
+        answer = AppendEntriesResponse(self.id, leader, self.term, rejected, index, hint_index, hint_term, self.losses)
         self._out.messages_after_persist.append(answer)
 
     def _handle_heartbeat(self, message: Heartbeat) -> None:
         self._follow(message.sender)
-        self.log.commit_to(message.commit)
+        if message.losses > self.losses:
+            raise LostEntries(f"it has reported {message.losses} losses of entries, but remembers {self.losses}")
+        # Otherwise the leader relies on entries that we may have lost, or that replaced those which we now hold again.
+        if message.losses == self.losses:
+            self.log.commit_to(message.commit)
+            if message.recovered:
+                self.recovering = False
         disk = self.disk
         answer = HeartbeatResponse(
-            self.id, message.sender, self.term, message.context, disk.ticks, disk.stalled_recently
+            self.id, message.sender, self.term, message.context, disk.ticks, disk.stalled_recently, self.losses
         )
         # Only a durable term may be revealed. If it is durable, the response need not wait for entries that are being
         # written.

@@ -26,7 +26,7 @@ class Progress:
     """One follower from the leader's point of view.
 
     Invariants:
-    1. `match < next`, and `match` never decreases during a leader's term.
+    1. `match < next`, and only `lost_entries` decreases `match`.
     2. `_inflight_bytes` is the sum over `_inflight`; both are empty except in REPLICATE.
     3. `1 <= _window <= _max_messages`.
     """
@@ -35,6 +35,10 @@ class Progress:
         self.state = ProgressState.PROBE
         self.match = 0
         self.next = next_index
+        self.losses = 0
+        """The highest `HardState.losses` that the follower has reported."""
+        self.recovery_index = 0
+        """The leader's last index when `losses` was first reported. The follower cannot have lost a later entry."""
         self.active = active
         """Whether the follower has responded recently."""
         self.silent_ticks = NEVER
@@ -102,6 +106,17 @@ class Progress:
         self.next = max(min(index, hint + 1), self.match + 1)
         self.probe_sent = False
         return True
+
+    def lost_entries(self, losses: int, last_index: int) -> None:
+        """Forget the follower's acknowledgements, because it has dropped the end of its log since."""
+        self.losses, self.recovery_index = losses, last_index
+        self.match = 0
+        if self.state is ProgressState.REPLICATE:
+            self._reset(ProgressState.PROBE)
+
+    def recovered(self) -> bool:
+        """Whether the follower has reported a loss, and durably holds all that it may have lost."""
+        return 0 < self.recovery_index <= self.match
 
     def become_probe(self, *, after_snapshot: bool = False) -> None:
         """Look for the last matching entry. `after_snapshot`: the follower has installed the snapshot."""

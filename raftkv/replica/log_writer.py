@@ -122,6 +122,7 @@ class LogWriter:
             ready.entries,
             snapshot=None if ready.snapshot is None else _recorded(ready.snapshot),
             restored=ready.snapshot is not None,
+            recovered=state is not None and not state.recovering,
         )
         self._retention.logged(len(group.records))
         return group

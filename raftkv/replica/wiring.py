@@ -41,6 +41,7 @@ from raftkv.replica.quota import Quota
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.reclaimer import Reclaimer
+from raftkv.replica.recovery import RecoveryLog
 from raftkv.replica.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import ReplicatedState
@@ -289,7 +290,7 @@ def connect(
     ticker = Ticker(
         node,
         disk,
-        (reads, leadership, leases, quota, flusher, reclaimer),
+        (reads, leadership, leases, quota, flusher, reclaimer, RecoveryLog(node)),
         stall_handover=StallHandover(node),
         tick_seconds=options.tick_seconds,
         rng=rng,

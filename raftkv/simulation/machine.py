@@ -22,7 +22,7 @@ from raftkv.api.services import client_methods
 from raftkv.config import Config, StartError
 from raftkv.member.assembly import assemble, known_members, publish, replica_options
 from raftkv.member.data_dir import DataDir
-from raftkv.member.first_start import bootstrap, check_store_follows, open_store
+from raftkv.member.first_start import bootstrap, check_store_follows, continue_from_store, open_store
 from raftkv.member.identity import Identity, first_members
 from raftkv.member.join import check_not_removed, joined_identity
 from raftkv.mvcc import Store
@@ -438,6 +438,8 @@ class Process:
             wal = bootstrap(disk, data_dir, store, identity, founders, introduced=members, segment_bytes=segment_bytes)
         wal.repair()
         store.backend.tidy()
+        if contents is not None:
+            continue_from_store(wal, contents, store)
         self._assemble(identity, wal, contents, store)
 
     def _assemble(self, identity: Identity, wal: Wal, contents: WalContents | None, store: Store) -> None:

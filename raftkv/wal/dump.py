@@ -43,7 +43,8 @@ def dump(directory: str, out: TextIO) -> str | None:
 
 
 def _describe_vote(vote: votes.Vote) -> str:
-    return f"term={vote.term} vote={vote.voted_for:x} sequence={vote.sequence} identity={vote.identity.hex()}"
+    text = f"term={vote.term} vote={vote.voted_for:x} sequence={vote.sequence} identity={vote.identity.hex()}"
+    return text + (f" losses={vote.losses}" if vote.losses else "") + (" recovering" if vote.recovering else "")
 
 
 def _dump_segment(name: str, reader: Reader, contents: WalContents, out: TextIO, *, last: bool) -> None:

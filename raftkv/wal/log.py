@@ -3,24 +3,26 @@
 `encode` runs on the event loop. `write` runs in a thread, one call at a time, and returns when the records are durable;
 only then are they acknowledged, and only then is the next group written. An unreadable record therefore means:
 
-- No marker after it: the last write was torn and never acknowledged. It is removed.
+- No marker after it: the last write was torn and never acknowledged, or the end of the log was damaged later.
 - A marker of a *later* group after it: the damaged group was acknowledged. The log is refused.
-- Only the marker of its own group after it: the write was torn if a sector of the group still holds the zeros from
+- Only the marker of its own group after it: the write may be torn if a sector of the group still holds the zeros from
   before, as sectors reach a disk in any order. Otherwise the whole group was written and damaged later: the log is
   refused.
 
-Term and vote do not depend on this distinction, because they are also kept apart from the segments (`votes.py`).
+Damage can imitate every torn write. So such a tail is removed only after the member is durably marked as recovering
+(docs/decisions/0027), and the same mark is set if the log ends earlier than `extent.py` says. Mark, term and vote are
+kept apart from the segments (`votes.py`).
 """
 
 import errno
 from collections.abc import Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from raftkv.disk import Disk, File
+from raftkv.wal import extent, votes
 from raftkv.wal import format as fmt
-from raftkv.wal import votes
 from raftkv.wal.format import CorruptLog, LogRecord, RecordType, SegmentHeader, WalError
 from raftkv.wal.reader import Reader
 
@@ -35,6 +37,9 @@ the zeros, one group pays for this instead of every group that reaches a new blo
 """
 SMALL_GROUP_BYTES = 16 << 10
 """Maximum size of a group that is followed by zeros. Large groups would gain little from writing each block twice."""
+BLOCK_BYTES = 4 << 10
+"""Size of a block of the file system. The extent is updated only after groups up to this size: a larger one cannot
+vanish with a single block, and a busy member saves the system call."""
 
 
 class EntryLike(Protocol):
@@ -60,6 +65,8 @@ class RecordGroup:
     """Highest index of the group's entries; 0 if it has none."""
     hard_state: tuple[int, int, int] = (0, 0, 0)
     snapshot: tuple[int, int, bytes] = (0, 0, b"")
+    recovered: bool = False
+    """Whether the member is known not to be recovering."""
 
 
 @dataclass(slots=True)
@@ -67,7 +74,8 @@ class WalContents:
     """Contents of an opened log.
 
     `entries` are (term, index, kind, data). `hard_state` is (term, vote, commit), `snapshot` (index, term, conf state).
-    `repaired` describes what `Wal.repair` will mend, if anything: a torn write, or a copy of the vote.
+    `repaired` describes what `Wal.repair` will mend, if anything: the end of the log, or a copy of the vote. `losses`
+    and `recovering` are those of `votes.Vote` after that.
     """
 
     identity: bytes
@@ -75,6 +83,8 @@ class WalContents:
     entries: list[tuple[int, int, int, bytes]] = field(default_factory=list)
     snapshot: tuple[int, int, bytes] = (0, 0, b"")
     repaired: str | None = None
+    losses: int = 0
+    recovering: bool = False
 
     def add(self, record: LogRecord) -> int:
         """Apply the next record, and return its index if it is an entry, otherwise 0.
@@ -122,6 +132,7 @@ class Log(Protocol):
         *,
         snapshot: tuple[int, int, bytes] | None = None,
         restored: bool = False,
+        recovered: bool = False,
     ) -> RecordGroup: ...
 
     def write(self, groups: Sequence[RecordGroup]) -> None: ...
@@ -137,6 +148,7 @@ class Wal:
     2. `_encoded` is the last encoded group, and `_written` the last durable one.
     3. After an error in `write`, every later call raises.
     4. Both copies of the vote are durable before a segment contains their term and vote.
+    5. The extent names only durable segments, and no more of the last one than is durable.
     """
 
     def __init__(self, disk: Disk, directory: str, identity: bytes, segment_bytes: int) -> None:
@@ -148,11 +160,14 @@ class Wal:
         self._segments: list[_Segment] = []
         self._file: File | None = None
         self._votes: votes.VoteFiles | None = None
+        self._extent: File | None = None
         self._size = 0
         self._position = 0
         self._encoded = self._written = RecordGroup()
         self._failed: BaseException | None = None
         self._unrepaired: tuple[int, bytes] | None = None
+        self._lost_end = False
+        self._has_extent = False
 
     @classmethod
     def create(cls, disk: Disk, directory: str, identity: bytes, segment_bytes: int = SEGMENT_BYTES) -> "Wal":
@@ -169,6 +184,7 @@ class Wal:
         for name in disk.list(directory):
             if name.endswith(".tmp"):
                 disk.remove(f"{directory}/{name}")
+        wal._open_extent()
         wal._rotate(0)
         return wal
 
@@ -177,7 +193,7 @@ class Wal:
         """Read the log without changing it. `repair` must be called next.
 
         Raises:
-            CorruptLog: acknowledged records are damaged.
+            CorruptLog: acknowledged records are damaged, or a segment is missing.
             LostVote: neither copy of the vote can be used.
             UnsupportedLog: another version of raftkv wrote the log.
             OSError: a file cannot be read.
@@ -199,10 +215,26 @@ class Wal:
             assert self._file is not None, "the log is closed"
             assert self._votes is not None
             self._votes.repair()
+            if self._lost_end:
+                # First, because the next steps erase the evidence.
+                self._votes.begin_recovery()
             self._file.write(*self._unrepaired)
             self._file.sync()
+            self._open_extent()
             self._disk.sync_directory(self._directory)
+            self._save_extent(sync=True)
             self._unrepaired = None
+
+    def _open_extent(self) -> None:
+        path = f"{self._directory}/{extent.NAME}"
+        self._extent = self._disk.open(path) if self._has_extent else self._disk.create(path, extent.BYTES)
+
+    def _save_extent(self, *, sync: bool) -> None:
+        assert self._extent is not None, "the log is closed"
+        first, last = self._segments[0].sequence, self._segments[-1].sequence
+        self._extent.write(0, extent.encode(extent.Extent(first, last, self._size, self._position)))
+        if sync:
+            self._extent.sync()
 
     def encode(
         self,
@@ -211,11 +243,12 @@ class Wal:
         *,
         snapshot: tuple[int, int, bytes] | None = None,
         restored: bool = False,
+        recovered: bool = False,
     ) -> RecordGroup:
         """Encode records that must become durable together. Groups must be written in the order of encoding.
 
         A snapshot replaces the entries up to its index. A `restored` one was received from another member and replaces
-        all entries, including those with a higher index.
+        all entries, including those with a higher index. `recovered` ends a recovery, if there is one.
         """
         last = self._encoded
         chain = last.chain
@@ -235,7 +268,7 @@ class Wal:
             record, chain = fmt.encode_record(RecordType.ENTRY, payload, chain)
             parts.append(record)
         self._encoded = RecordGroup(
-            b"".join(parts), chain, last_index, hard_state or last.hard_state, snapshot or last.snapshot
+            b"".join(parts), chain, last_index, hard_state or last.hard_state, snapshot or last.snapshot, recovered
         )
         return self._encoded
 
@@ -273,6 +306,10 @@ class Wal:
         self._position += needed
         self._written = groups[-1]
         segment.last_index = max(segment.last_index, *(group.last_index for group in groups))
+        if needed <= BLOCK_BYTES:
+            self._save_extent(sync=False)
+        if self._votes.current.recovering and any(group.recovered for group in groups):
+            self._votes.end_recovery()
 
     def _zeros_after(self, group_bytes: int) -> bytes:
         end = self._position + group_bytes
@@ -286,7 +323,10 @@ class Wal:
         A snapshot record of `index` or later must be durable, because the remaining entries continue from it.
         """
         while len(self._segments) > 1 and self._segments[0].last_index <= index:
-            self._disk.remove(self._segments.pop(0).path)
+            path = self._segments.pop(0).path
+            self._save_extent(sync=True)
+            with suppress(FileNotFoundError):
+                self._disk.remove(path)
             # Sync each removal before the next one. Otherwise a crash could leave a gap between two segments.
             self._disk.sync_directory(self._directory)
 
@@ -294,6 +334,9 @@ class Wal:
         """Close the files."""
         if self._votes is not None:
             self._votes.close()
+        if self._extent is not None:
+            self._extent.close()
+            self._extent = None
         self._close_segment()
 
     def _close_segment(self) -> None:
@@ -317,6 +360,7 @@ class Wal:
         self._close_segment()
         self._file, self._size, self._position = file, size, len(header)
         self._segments.append(_Segment(path, sequence, salt))
+        self._save_extent(sync=True)
 
     def _allocate(self, path: str, needed: int) -> tuple[File, int]:
         size = max(self._segment_bytes, needed)
@@ -335,16 +379,39 @@ class Wal:
     # Opening
 
     def _load(self) -> WalContents:
+        known = extent.read(self._disk, self._directory)
         contents, chain = self._load_segments()
+        if known is not None:
+            self._has_extent = True
+            self._compare(known, contents)
+        self._lost_end = contents.repaired is not None
         copies = votes.read_copies(self._disk, self._directory)
         vote = votes.newest(copies, contents.identity, contents.latest_vote())
         self._votes = votes.VoteFiles(self._disk, copies, vote)
         contents.hard_state = vote.term, vote.voted_for, contents.hard_state[2]
+        contents.losses = vote.losses + int(self._lost_end)
+        contents.recovering = vote.recovering or self._lost_end
         torn = [] if contents.repaired is None else [contents.repaired]
         contents.repaired = "; ".join(torn + self._votes.repairs()) or None
         self._encoded = self._written = RecordGroup(b"", chain, 0, contents.hard_state, contents.snapshot)
         self._file = self._disk.open(self._segments[-1].path)
         return contents
+
+    def _compare(self, known: extent.Extent, contents: WalContents) -> None:
+        """Refuse a log that lacks a segment, and note in `contents` if its last segment ends early."""
+        first, last = self._segments[0], self._segments[-1]
+        if last.sequence < known.last:
+            raise CorruptLog(last.path, self._position, f"segment {known.last} is missing after this one")
+        complete = bool(contents.entries) and contents.entries[0][1] <= contents.snapshot[0] + 1
+        if first.sequence > known.first and not complete:
+            raise CorruptLog(first.path, 0, f"segment {known.first} is missing before this one")
+        if last.sequence > known.last:
+            return
+        if self._position < known.synced:
+            contents.repaired = f"{last.path}: lost the synced records from byte {self._position} to {known.synced}"
+        elif self._size < min(known.size, self._position + fmt.HEADER_BYTES):
+            # Only the zeros after the last group would show that no other one followed.
+            contents.repaired = f"{last.path}: truncated from {known.size} to {self._size} bytes"
 
     def _load_segments(self) -> tuple[WalContents, int]:
         """Return the contents of all segments, and the chain value after them."""

@@ -1,4 +1,4 @@
-"""Term, vote and identity, in two files apart from the log's segments.
+"""Term, vote, identity and the record of lost entries, in two files apart from the log's segments.
 
 The end of the log may be removed as a torn write, but a member must never forget a term or vote that it has sent.
 The copies are overwritten in place, which needs no free space, and one after the other, so that a crash tears at most
@@ -22,8 +22,10 @@ _MAGIC = b"rkv.vote"
 _PREFIX = struct.Struct("<8sII")
 """Magic, checksum of all that follows it, and version. Every version begins like this."""
 _CHECKED_FROM = 12
-_FIELDS = struct.Struct("<QQQQ")
-"""Sequence, term, vote and flags, which are followed by the identity. No flag is defined yet."""
+_FIELDS = struct.Struct("<QQQII")
+"""Sequence, term, vote, flags and losses, which are followed by the identity."""
+_RECOVERING = 1
+"""The only flag."""
 
 
 class Vote(NamedTuple):
@@ -33,6 +35,10 @@ class Vote(NamedTuple):
     term: int
     voted_for: int
     identity: bytes
+    losses: int = 0
+    """Number of times that the end of the log was dropped although it may have been acknowledged."""
+    recovering: bool = False
+    """Whether the log may still lack acknowledged entries."""
 
 
 class Copy(NamedTuple):
@@ -45,7 +51,8 @@ class Copy(NamedTuple):
 
 def encode(vote: Vote) -> bytes:
     """Encode a copy."""
-    body = _FIELDS.pack(vote.sequence, vote.term, vote.voted_for, 0) + vote.identity
+    flags = _RECOVERING if vote.recovering else 0
+    body = _FIELDS.pack(vote.sequence, vote.term, vote.voted_for, flags, vote.losses) + vote.identity
     crc = fmt.checksum(0, struct.pack("<I", FORMAT_VERSION) + body)
     return _PREFIX.pack(_MAGIC, crc, FORMAT_VERSION) + body
 
@@ -61,12 +68,12 @@ def decode(path: str, data: bytes) -> Vote | None:
     magic, crc, version = _PREFIX.unpack_from(data)
     if magic != _MAGIC or crc != fmt.checksum(0, data[_CHECKED_FROM:]):
         return None
-    sequence, term, voted_for, flags = _FIELDS.unpack_from(data, _PREFIX.size)
+    sequence, term, voted_for, flags, losses = _FIELDS.unpack_from(data, _PREFIX.size)
     if version != FORMAT_VERSION:
         raise UnsupportedLog(path, f"format version {version} (expected {FORMAT_VERSION})")
-    if flags:
+    if flags & ~_RECOVERING:
         raise UnsupportedLog(path, f"unknown flags {flags:#x}")
-    return Vote(sequence, term, voted_for, data[_PREFIX.size + _FIELDS.size :])
+    return Vote(sequence, term, voted_for, data[_PREFIX.size + _FIELDS.size :], losses, bool(flags))
 
 
 def read_copies(disk: Disk, directory: str) -> list[Copy]:
@@ -168,12 +175,24 @@ class VoteFiles:
         """Make a term and vote durable in both copies, unless they are the current ones."""
         current = self.current
         if (term, voted_for) != (current.term, current.voted_for):
-            vote = Vote(current.sequence + 1, term, voted_for, current.identity)
-            for copy in self._found:
-                file = self._files[copy.path]
-                file.write(0, encode(vote))
-                file.sync()
-            self.current = vote
+            self._change(current._replace(term=term, voted_for=voted_for))
+
+    def begin_recovery(self) -> None:
+        """Record durably that the log is about to lose its end."""
+        self._change(self.current._replace(losses=self.current.losses + 1, recovering=True))
+
+    def end_recovery(self) -> None:
+        """Record durably that the log lacks nothing any more, unless that is known."""
+        if self.current.recovering:
+            self._change(self.current._replace(recovering=False))
+
+    def _change(self, vote: Vote) -> None:
+        vote = vote._replace(sequence=vote.sequence + 1)
+        for copy in self._found:
+            file = self._files[copy.path]
+            file.write(0, encode(vote))
+            file.sync()
+        self.current = vote
 
     def close(self) -> None:
         """Close the files."""

@@ -20,13 +20,17 @@ from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap
 from raftkv.member.identity import first_members
-from raftkv.member.known_peers import KnownPeers
+from raftkv.member.known_peers import KnownPeers, note_heard
 from raftkv.member.rejoin_check import check_rejoin, may_start
 from raftkv.mvcc import Store
+from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.pb.peer_pb2 import Acquaintance
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
+from raftkv.raft import EntryKind
+from raftkv.replica.membership import Membership
 from raftkv.storage import Backend
+from raftkv.wal import WalContents
 from tests.support import virtual
 from tests.support.disk import WrappedDisk
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
@@ -178,11 +182,30 @@ def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
     assert 3 in again
     assert 1 << 63 in again
     assert 4 not in again
-    intact = (tmp_path / "heard").read_bytes()
+
+
+def test_lost_known_peers_are_replaced_by_all_members(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    path = tmp_path / "heard"
+    membership = Membership(Store(Backend()))
+    membership.bootstrap([rpc_pb2.Member(ID=3), rpc_pb2.Member(ID=4)], ())
+    added = log_pb2.ConfChange(add=rpc_pb2.Member(ID=5)).SerializeToString()
+    contents = WalContents(b"", (1, 0, 0), [(1, 1, EntryKind.CONF_CHANGE, added)])
+
+    def heard(contents: WalContents | None) -> list[int]:
+        KnownPeers(OsDisk(), str(tmp_path)).mend(membership, contents)
+        peers = KnownPeers(OsDisk(), str(tmp_path))
+        return [member for member in range(9) if member in peers]
+
+    assert heard(None) == heard(contents) == [], "the first start did not create the file"
+    note_heard(OsDisk(), str(tmp_path), [3, 4])
+    assert heard(contents) == [3, 4]
+    intact = path.read_bytes()
     for damaged in (b"nonsense\n", b"", intact[:17], intact[17:], intact.replace(b"3\n", b"2\n", 1)):
-        (tmp_path / "heard").write_bytes(damaged)
-        with pytest.raises(StartError, match="is damaged"):
-            KnownPeers(OsDisk(), str(tmp_path))
+        path.write_bytes(damaged)
+        assert heard(contents) == [3, 4, 5]
+    path.unlink()
+    assert heard(contents) == [3, 4, 5]
+    assert f"{path} is missing" in caplog.text
 
 
 def test_a_cancelled_call_does_not_affect_the_next_one(tmp_path: Path) -> None:

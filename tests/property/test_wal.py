@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from raftkv.disk import File, OsDisk
 from raftkv.raft import Entry, EntryKind
-from raftkv.wal import CorruptLog, Wal, WalError
+from raftkv.wal import CorruptLog, Wal, WalError, extent
 from raftkv.wal.format import ENTRY, HEADER_BYTES, SECTOR_BYTES
-from raftkv.wal.log import SMALL_GROUP_BYTES, ZERO_AHEAD_BYTES
+from raftkv.wal.log import BLOCK_BYTES, SMALL_GROUP_BYTES, ZERO_AHEAD_BYTES
 from raftkv.wal.reader import WINDOW_BYTES
 from tests.support.disk import WrappedDisk
 
@@ -86,6 +86,7 @@ def test_small_groups_write_zeros_ahead_within_their_segment(tmp_path: Path, siz
     files = [path.read_bytes() for path in tmp_path.glob("*.wal")]
     assert [len(data) for data in files] == [segment, segment]
     extra = disk.times.written_bytes - sum(len(data.rstrip(b"\0")) for data in files)
+    extra -= extent.BYTES * len(made) if size < BLOCK_BYTES else 0
     assert extra / ZERO_AHEAD_BYTES == pytest.approx(zeros, abs=0.02)
     assert read(tmp_path) == (replay(made), (1, 0, 0), None)
 
@@ -103,7 +104,8 @@ def test_a_log_truncated_within_its_header_is_refused_or_empty(tmp_path: Path) -
         except CorruptLog:
             found.append("refused")
         else:
-            assert (contents.entries, contents.repaired) == ([], None)
+            # Without the zeros after the header, groups may be missing.
+            assert (contents.entries, contents.recovering) == ([], length < 80 + HEADER_BYTES)
             found.append("empty")
     assert found == ["refused"] * 79 + ["empty"] * 25
 
@@ -320,7 +322,7 @@ class FailingFile:
         self._file.close()  # type: ignore[attr-defined]
 
 
-@pytest.mark.parametrize("fail_at", [4, 5, 6], ids=["first copy of the vote", "second copy", "segment"])
+@pytest.mark.parametrize("fail_at", [5, 6, 7], ids=["first copy of the vote", "second copy", "segment"])
 def test_nothing_is_acknowledged_after_a_failed_fsync(tmp_path: Path, fail_at: int) -> None:
     wal = Wal.create(FailingDisk(fail_at), str(tmp_path), b"identity", SEGMENT)
     with pytest.raises(WalError, match="Input/output error"):
@@ -424,8 +426,9 @@ def test_a_torn_group_with_zeros_ahead_is_removed(lost: int, tmp_path: Path) -> 
     for group in made:
         wal.write([wal.encode((1, 0, 0), group)])
     wal.close()
-    # Each copy of the vote was written twice.
-    assert disk.times.written_bytes == 2 * ZERO_AHEAD_BYTES + 4 * (tmp_path / "vote.0").stat().st_size
+    # Each copy of the vote was written twice, and so was the extent.
+    others = 4 * (tmp_path / "vote.0").stat().st_size + 2 * extent.BYTES
+    assert disk.times.written_bytes == 2 * ZERO_AHEAD_BYTES + others
     with next(tmp_path.glob("*.wal")).open("r+b") as file:
         file.seek(ZERO_AHEAD_BYTES + lost * SECTOR_BYTES)
         file.write(bytes(SECTOR_BYTES))

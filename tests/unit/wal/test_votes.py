@@ -11,6 +11,7 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.wal import LostVote, RefusedLog, UnsupportedLog, Wal, WalError, votes
 from raftkv.wal import format as fmt
+from raftkv.wal.log import BLOCK_BYTES
 
 IDENTITY = b"identity"
 COPIES = ("wal/vote.0", "wal/vote.1")
@@ -36,10 +37,10 @@ class GarblingDisk(FaultyDisk):
         super().crash()
 
 
-def voted(seed: int = 0) -> tuple[FaultyDisk, Wal]:
+def voted(seed: int = 0, segment_bytes: int = SEGMENT_BYTES) -> tuple[FaultyDisk, Wal]:
     """Return a log that entered term 2, and then voted for member 7."""
     disk = (GarblingDisk if seed % 3 else FaultyDisk)(seed)
-    wal = Wal.create(disk, "wal", IDENTITY, SEGMENT_BYTES)
+    wal = Wal.create(disk, "wal", IDENTITY, segment_bytes)
     wal.write([wal.encode((2, 0, 0), [Entry(1, 1, EntryKind.NORMAL, b"data")])])
     wal.write([wal.encode((2, 7, 1), ())])
     return disk, wal
@@ -103,7 +104,9 @@ def test_a_vote_outlives_the_end_of_the_log() -> None:
     before = disk.read(SEGMENT)
     wal.write([wal.encode((3, 9, 1), ())])
     disk.restore(SEGMENT, before)
-    assert restart(disk) == ((3, 9), None)
+    vote, repaired = restart(disk)
+    assert vote == (3, 9)
+    assert "lost the synced records" in str(repaired)
 
 
 def test_two_lost_copies_are_refused() -> None:
@@ -174,12 +177,15 @@ def test_a_log_of_version_1_is_refused_with_the_way_to_move_its_data() -> None:
 
 
 def test_an_append_takes_one_write_and_one_sync() -> None:
-    disk, wal = voted()
+    """A small one also writes the extent, without a sync."""
+    disk, wal = voted(segment_bytes=4 * BLOCK_BYTES)
     disk.cut_power(after=2)
-    wal.write([wal.encode((2, 7, 2), [Entry(2, 2, EntryKind.NORMAL, b"data")])])
+    wal.write([wal.encode((2, 7, 2), [Entry(2, 2, EntryKind.NORMAL, bytes(BLOCK_BYTES))])])
+    disk.cut_power(after=3)
+    wal.write([wal.encode(None, [Entry(2, 3, EntryKind.NORMAL, b"data")])])
 
 
-@pytest.mark.parametrize("operations", range(17))
+@pytest.mark.parametrize("operations", range(20))
 def test_an_interrupted_first_start_can_be_repeated(operations: int) -> None:
     for seed in range(10):
         disk = FaultyDisk(seed)

@@ -1,0 +1,58 @@
+"""Tells the operator about a member that may have lost acknowledged entries (docs/decisions/0027)."""
+
+import logging
+
+from raftkv.raft import RaftNode
+
+logger = logging.getLogger(__name__)
+
+FIRST_ELECTIONS = 5
+"""Election timeouts without a leader before the log explains the wait."""
+REPEAT_ELECTIONS = 60
+"""Election timeouts between two such explanations."""
+
+
+class RecoveryLog:
+    """Logs the start and the end of a recovery, and how to end the wait if no leader is elected."""
+
+    def __init__(self, node: RaftNode) -> None:
+        """`node` is only read."""
+        self._node = node
+        self._recovering = node.recovering
+        self._leaderless_ticks = 0
+        if node.recovering and node.conf_state.voters == (node.id,):
+            logger.warning(
+                "member %x may have lost acknowledged writes after entry %d. It is the only voter, so it continues "
+                "without them. After a power failure, this is normally a write that was never acknowledged",
+                node.id,
+                node.log.last_index,
+            )
+            self._recovering = False
+        elif node.recovering:
+            logger.warning(
+                "member %x is recovering: it may have lost acknowledged entries after %d. Until a leader has sent them "
+                "again, its vote counts only if every voter grants its own",
+                node.id,
+                node.log.last_index,
+            )
+
+    def tick(self) -> None:
+        """Log a change, or a long wait."""
+        node = self._node
+        if not self._recovering:
+            return
+        if not node.recovering:
+            self._recovering = False
+            logger.info("member %x has recovered its log, and votes normally again", node.id)
+            return
+        self._leaderless_ticks = 0 if node.leader else self._leaderless_ticks + 1
+        ticks = node.config.election_ticks
+        if self._leaderless_ticks % (REPEAT_ELECTIONS * ticks) == FIRST_ELECTIONS * ticks:
+            logger.warning(
+                "member %x is still recovering, and there is no leader: start all voters (%s). If one is gone for "
+                "good, stop this member, run `raftkv wal accept-loss DATA_DIR`, and start it again. Acknowledged "
+                "writes after entry %d are then lost, unless a remaining member holds them",
+                node.id,
+                ", ".join(f"{voter:x}" for voter in node.conf_state.voters),
+                node.log.last_index,
+            )
