@@ -28,6 +28,7 @@ MODULES = (
     "mvcc/duplicates mvcc/events mvcc/responses mvcc/txn mvcc/view mvcc/writer",
     "storage/history storage/segment",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
+    "raft/succession",
     "rpc/app rpc/framing rpc/cancellation rpc/counters rpc/method rpc/multiplexer rpc/requests",
     "rpc/stream_responses rpc/unary_call",
     "replica/alarms replica/applier replica/background replica/conf_changes replica/consensus replica/disk_monitor",

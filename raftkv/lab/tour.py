@@ -53,11 +53,12 @@ def election(stage: Stage) -> Observations:
 
 @scene(
     "A lost leader",
+    "The followers of a crashed leader see its connections close, and hold an election at once. "
     "A write is acknowledged once a majority has it on disk. Members vote only for a candidate whose log is at least "
     "as up to date as their own, so every new leader has all acknowledged writes.",
     action="Crash the leader",
     look_for=(
-        "The others elect a new leader.",
+        "The others elect a new leader without waiting for a timeout.",
         "Writes succeed again.",
         "No acknowledged write is lost.",
         "The old leader restarts as a follower and catches up.",
@@ -70,7 +71,7 @@ def lost_leader(stage: Stage) -> Observations:
         killed = stage.now()
         yield "{} leads term {}".format(*stage.new_leader())
         elected = stage.now()
-        yield f"{stage.write()['time'] - killed:.1f} s after the crash"
+        yield f"{stage.write()['time'] - killed:.2f} s after the crash"
         stage.event(lambda checks: checks["audited"] > elected, lost=lost_before)
         yield "the writes were read back from the new leader"
     yield f"{stage.leader} has committed entry {stage.caught_up(stage.leader)}"
@@ -145,7 +146,7 @@ def term_at(state: Json, index: int) -> int | None:
 @scene(
     "A split vote",
     "Each member has one vote per term, so simultaneous candidates can block each other. Random timeouts make this "
-    "rare. To force it, the lab kills the leader, holds back all pre-votes and releases them together.",
+    "rare. To force it, the lab freezes the leader, holds back all pre-votes and releases them together.",
     action="Force a tie",
     look_for=(
         "All remaining members become candidates in the same term.",
@@ -169,8 +170,9 @@ def split_vote(stage: Stage) -> Observations:
     with stage.traffic.pause():
         stage.wait(lambda: not stage.traffic.calls)
         stage.wait(lambda: len({stage.state(name)["last"] for name in cluster.names()}) == 1)
-        crash = cluster.kill(stage.leader)
-    with crash:
+        # The followers of a killed leader would agree on a successor.
+        frozen = cluster.pause(stage.leader)
+    with frozen:
         with hold(RequestVote, pre_vote=False):
             with hold(RequestVoteResponse, pre_vote=True):
                 stage.wait(lambda: all(voters(one, "PreVoteResponse", True) + 1 >= stage.quorum for one in rivals))

@@ -396,6 +396,7 @@ class Member:
             self.identity.member_id,
             on_messages=lambda *messages: self.replica.inbox.receive(*messages),
             on_unreachable=lambda peer: self.replica.inbox.unreachable(peer),
+            on_down=lambda peer: self.replica.inbox.down(peer),
             admit=self._remember_peer,
             rng=self._rng,
             on_snapshot=lambda message: self.replica.parts.outgoing.send(message),

@@ -14,11 +14,15 @@ one with the new commit index. The next entry carries that index as well, so dur
 waits up to `COMMIT_DELAY_SECONDS` for it. It does not wait if the follower forwards writes, and any other message
 to the follower ends the wait.
 
+A peer counts as down when its own stream has ended and the attempt to open ours has failed. Its last messages have been
+delivered by then. Any failure counts, because a proxy accepts the connection to a dead process and then closes it.
+
 Both sides name the cluster, the sender and the recipient; other callers are refused. Responses to a caller that is not
 at its listed address travel on a second stream (`raftkv.peer.addresses`).
 """
 
 import asyncio
+import contextlib
 import logging
 import math
 import random
@@ -78,6 +82,7 @@ class PeerTransport:
         on_unreachable: Callable[[NodeId], None],
         admit: Callable[[NodeId], Awaitable[None]],
         rng: random.Random,
+        on_down: Callable[[NodeId], None] = lambda _: None,
         on_snapshot: Callable[[InstallSnapshot], None] = lambda _: None,
         is_removed: Callable[[NodeId], bool] = lambda _: False,
         on_removed: Callable[[], None] = lambda: None,
@@ -88,12 +93,14 @@ class PeerTransport:
 
         `on_messages` gets all messages that arrived together. `admit` is awaited before the first message of a stream
         is accepted, and its error ends the stream. A removed member is refused with an explanation; `on_removed` is
-        called when this member is refused for that reason.
+        called when this member is refused for that reason. `on_down` is called, perhaps repeatedly, while a peer is
+        down.
         """
         self._cluster_id = cluster_id
         self._member_id = member_id
         self._on_messages = on_messages
         self.on_unreachable = on_unreachable
+        self._on_down = on_down
         self._admit = admit
         self.rng = rng
         self._on_snapshot = on_snapshot
@@ -251,6 +258,8 @@ class PeerTransport:
         reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, sender, context.peer)))
         self._incoming[reader] = sender, announcement(context)
         self._route_responses()
+        if sender in self._streams:
+            self._streams[sender].peer_is_up()
         if self._closed:
             reader.cancel()
         try:
@@ -263,7 +272,14 @@ class PeerTransport:
             del self._incoming[reader]
             self._route_responses()
             reader.cancel()
+            self.check_down(sender)
         return b""
+
+    def check_down(self, peer: NodeId) -> None:
+        """Call `on_down` if a peer has no stream to this member and has refused ours."""
+        stream = self._streams.get(peer)
+        if stream is not None and stream.refused and all(sender != peer for sender, _ in self._incoming.values()):
+            self._on_down(peer)
 
     def _take_batch(self, batch: bytes, sender: NodeId, address: str) -> None:
         self.received_bytes[sender] += len(batch)
@@ -304,6 +320,10 @@ class _Stream:
         self._bulk_bytes = 0
         self._call: ClientStream | None = None
         self._reported = False
+        self.refused = False
+        """Whether the last attempt to open the stream has failed, and the peer has not called since."""
+        self._called = asyncio.Event()
+        """Set when the peer opens its own stream."""
         self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
         self.forwarded_at = self._committed_at = -math.inf
         """Times of the last write that the peer forwarded, and of the last silent append (monotonic, seconds)."""
@@ -318,6 +338,11 @@ class _Stream:
     @property
     def connected(self) -> bool:
         return self._call is not None
+
+    def peer_is_up(self) -> None:
+        """End the backoff: an election may need this stream before it is over."""
+        self.refused = False
+        self._called.set()
 
     def delay(self, message: Message) -> bool:
         """Keep a silent append that the next append is likely to replace. Return False if the message must be sent."""
@@ -406,6 +431,8 @@ class _Stream:
             url = self.url = self.urls[attempt % len(self.urls)]
             target = urlsplit(url).netloc
             attempt += 1
+            began = time.monotonic()
+            self._called.clear()
             try:
                 problem = await self._connect_and_send(url, target)
             except Exception as error:
@@ -421,8 +448,21 @@ class _Stream:
                 backoff = BACKOFF_SECONDS[0]
                 transport.disconnections[self.peer] += 1
                 self._forget()
-            await asyncio.sleep(backoff * transport.rng.uniform(0.5, 1.5))
+                self._called.clear()
+                # The next attempt shows whether the peer has died, so only a short-lived stream is followed by a pause.
+                pause = backoff - (time.monotonic() - began)
+            else:
+                self.refused = not self._called.is_set()
+                transport.check_down(self.peer)
+                pause = backoff * transport.rng.uniform(0.5, 1.5)
+            if pause > 0:
+                await self._pause(pause)
             backoff = min(backoff * 2, longest)
+
+    async def _pause(self, seconds: float) -> None:
+        """Wait before the next attempt, but only until the peer calls."""
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._called.wait(), seconds)
 
     def _forget(self) -> None:
         """Drop messages queued for a lost connection. They are outdated, and Raft repeats them."""
@@ -440,6 +480,7 @@ class _Stream:
             if not call.ended.done():
                 logger.info("connected to member %x at %s", self.peer, target)
                 self._call = call
+                self.refused = False
                 self.flush()
             code, details = await call.ended
         except OSError as error:

@@ -15,7 +15,8 @@ leads (`_follow`).
 
 Differences from the dissertation: PreVote (9.6) and CheckQuorum (6.2) are on by default; followers forward proposals;
 and a configuration takes effect when it is applied, not when it is appended. A node may also restart without the end of
-its log, and is `recovering` until a leader has sent it again (docs/decisions/0027).
+its log, and is `recovering` until a leader has sent it again (docs/decisions/0027). Followers do not wait for their
+election timeout if they see that the leader's process has died (`succession.py`).
 """
 
 from collections import deque
@@ -50,6 +51,7 @@ from .messages import (
     TimeoutNow,
 )
 from .progress import Progress
+from .succession import Succession
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 
@@ -129,6 +131,7 @@ class RaftNode:
         self._votes: dict[NodeId, bool] = {}
         self._recovering_voters: set[NodeId] = set()
         """Those in `_votes` that were recovering when they voted."""
+        self._succession: Succession | None = None
         self._election_elapsed = 0
         self._randomized_timeout = 0
         self._reset_election_timer()
@@ -152,7 +155,10 @@ class RaftNode:
             if not self._leading.tick():
                 self._become_follower(self.term, NOBODY)
         elif self._election_elapsed >= self._election_timeout():
+            self._succession = None
             self.campaign()
+        elif self._succession is not None:
+            self._tick_succession(self._succession)
 
     @_guarded
     def step(self, message: Message) -> None:
@@ -259,6 +265,21 @@ class RaftNode:
         """Report that messages to a peer are being lost. Replication to it returns to probing."""
         if self._leading is not None:
             self._leading.unreachable(peer)
+
+    @_guarded
+    def report_down(self, peer: NodeId) -> None:
+        """Report that a peer's process seems to have died. If it is the leader, an election begins at once.
+
+        The report is only a hint. Voters that have not made the same observation ignore the election (`_in_lease`).
+        """
+        config = self.config
+        if peer != self.leader or self.role is not Role.FOLLOWER or not (config.pre_vote and config.check_quorum):
+            return
+        self.leader = NOBODY
+        # A member with a slow disk votes, but leaves the campaign to others, as in `_election_timeout`.
+        if self._promotable() and self.disk.ticks <= 1:
+            self._succession = Succession(self.id, peer, self.log)
+            self._become_pre_candidate()
 
     @_guarded
     def report_snapshot(self, peer: NodeId, *, ok: bool) -> None:
@@ -458,6 +479,7 @@ class RaftNode:
         if term != self.term:
             self.term = term
             self.voted_for = NOBODY
+            self._succession = None
         self._votes = {}
         self._leading = None
         self._reset_election_timer()
@@ -504,10 +526,10 @@ class RaftNode:
             else:
                 self._recovering_voters.discard(voter)
         if self._elects({peer for peer, vote in votes.items() if vote}):
-            if self.role is Role.PRE_CANDIDATE:
-                self._become_candidate(transfer=False)
-            else:
+            if self.role is not Role.PRE_CANDIDATE:
                 self._become_leader()
+            elif self._succession is None or not self._succession.awaits(self.conf_state.voters, votes):
+                self._become_candidate(transfer=False)
         elif not self._elects({peer for peer in self.conf_state.voters if votes.get(peer, True)}):
             # Too many have refused.
             self._become_follower(self.term, NOBODY)
@@ -521,6 +543,32 @@ class RaftNode:
         conf_state = self.conf_state
         doubtful = self._recovering_voters.intersection(self._votes)
         return conf_state.has_quorum(granting - doubtful) or granting.issuperset(conf_state.voters)
+
+    def _tick_succession(self, succession: Succession) -> None:
+        succession.ticks += 1
+        if succession.ticks >= self.config.election_ticks:
+            # The first in order may be unable to win, and must not block the others any longer.
+            self._succession = None
+        if self.role is Role.PRE_CANDIDATE:
+            self._count_vote(self.id, granted=True, recovering=self.recovering)
+        if self.role is Role.PRE_CANDIDATE:
+            # Voters ignore the request until they notice the death themselves.
+            self._request_votes(self.term + 1, pre_vote=True, transfer=False)
+
+    def _gives_way(self, rival: RequestVote) -> bool:
+        """Return whether the order of succession allows a pre-vote, and end our own campaign if it does."""
+        succession, log = self._succession, self.log
+        if succession is None or rival.term != self.term + 1:
+            return True
+        precedes = succession.precedes(rival)
+        if self.role is Role.PRE_CANDIDATE:
+            if not precedes:
+                self._become_follower(self.term, NOBODY)
+            elif rival.sender not in self._votes:
+                # The rival may have ignored our request, because it still trusted the leader then.
+                again = RequestVote(self.id, rival.sender, rival.term, log.last_index, log.last_term, True, False)
+                self._out.messages.append(again)
+        return not precedes
 
     def _in_lease(self) -> bool:
         """Whether we heard from a leader so recently that vote requests must be ignored (section 4.2.3)."""
@@ -557,6 +605,8 @@ class RaftNode:
         free = self.voted_for == message.sender or (self.voted_for == NOBODY and self.leader == NOBODY)
         may_vote = free or (message.pre_vote and message.term > self.term)
         granted = may_vote and self.log.is_up_to_date(message.last_log_index, message.last_log_term)
+        if message.pre_vote and not self._gives_way(message):
+            granted = False
         # A granted pre-vote names the requested term; all other responses name our own.
         self._answer_vote(message, message.term if granted else self.term, granted=granted)
         if granted and not message.pre_vote:
@@ -587,6 +637,7 @@ class RaftNode:
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, leader)
         self.leader = leader
+        self._succession = None
         self._election_elapsed = 0
 
     def _handle_append(self, message: AppendEntries) -> None:

@@ -1,4 +1,4 @@
-"""What the network reports to Raft: messages, unreachable peers, and the outcome of snapshot transfers.
+"""What the network reports to Raft: messages, unreachable and dead peers, and the outcome of snapshot transfers.
 
 Each input only changes memory and wakes the pump. It is ignored once the member has stopped, and an error stops the
 member.
@@ -54,6 +54,14 @@ class Inbox:
         """Report that messages to a peer are being lost."""
         self._leadership.lost_contact(peer)
         self._lifecycle.run(self._node.report_unreachable, peer)
+
+    def down(self, peer: NodeId) -> None:
+        """Report that a peer's stream has closed and that it refuses a new connection."""
+        self._lifecycle.run(self._report_down, peer)
+
+    def _report_down(self, peer: NodeId) -> None:
+        self._node.report_down(peer)
+        self._wakeup.set()
 
     def snapshot_sent(self, peer: NodeId, ok: bool) -> None:
         """Report how the transfer of a snapshot to a peer ended."""

@@ -12,13 +12,21 @@ from dataclasses import dataclass
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import SYNC_SECONDS, Process
-from raftkv.simulation.options import ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES, Options, generator
+from raftkv.simulation.options import (
+    ADDRESS_CHANGES,
+    CLOCK_SKEW,
+    LEADER_DEATH,
+    LONG_STALL,
+    MEMBER_CHANGES,
+    Options,
+    generator,
+)
 from raftkv.simulation.scheduler import ITERATION_NS
 from raftkv.simulation.staged import FAULTS, fault
 from raftkv.simulation.store_faults import StoreFaults
 from raftkv.wal import votes
 
-STATIC = frozenset({ADDRESS_CHANGES, CLOCK_SKEW, LONG_STALL, MEMBER_CHANGES})
+STATIC = frozenset({ADDRESS_CHANGES, CLOCK_SKEW, LEADER_DEATH, LONG_STALL, MEMBER_CHANGES})
 """Fault types that are a property of the whole run instead of events."""
 
 OnFault = Callable[[str, int, float], None]
@@ -219,6 +227,18 @@ class Nemesis(StoreFaults):
             other = numbers[(numbers.index(one) + rng.randrange(1, len(numbers))) % len(numbers)]
             self._cut([(one, other), (other, one)], seconds)
         return one
+
+    @fault
+    def refused_connections(self, rng: random.Random, seconds: float) -> int:
+        """Make a running member seem dead to some or all of the others, and sometimes cut their links to it."""
+        cluster, number = self._cluster, self._any(rng)
+        victim = cluster.process(number)
+        for process in cluster.processes():
+            if victim is not None and process is not victim and rng.random() < 0.7:
+                if rng.random() < 0.7:
+                    self._cut([(number, process.number), (process.number, number)], seconds)
+                self._later(rng.random() * 2 * self._max_latency, process.report_down, victim.replica.node.id)
+        return number
 
     @fault
     def flapping_links(self, rng: random.Random, seconds: float) -> int:

@@ -240,6 +240,8 @@ class Machine:
         if process is not None:
             process.kill(self._interrupt)
             process.server.break_calls(5.0 if power else 0.0)
+            if not power:
+                process.close_streams()
         if power:
             self.disk.crash()
         else:
@@ -556,6 +558,23 @@ class Process:
         if target not in self._disconnected:
             self._disconnected.add(target)
             self.machine.scheduler.after(LOST_SECONDS, self.loop.run_in, self.replica.inbox.unreachable, message.to)
+
+    def close_streams(self) -> None:
+        """Let the peers see what they see when a process dies: its stream ends, and a new connection is refused."""
+        for peer in self._addresses.urls:
+            target = self.find(peer)
+            if target is not None and target != self.number:
+                reconnect = partial(self._network.post, (target, self.number), partial(self._refuse_connection, target))
+                self._network.post((self.number, target), reconnect)
+
+    def _refuse_connection(self, caller: int) -> None:
+        process = self._supervisor.process(caller)
+        if process is not None and self.machine.process is None:
+            self._network.post((self.number, caller), partial(process.report_down, self._identity.member_id))
+
+    def report_down(self, peer: NodeId) -> None:
+        """Report to this member, as its transport would, that a peer is down."""
+        self.loop.run_in(self.replica.inbox.down, peer)
 
     def _connect(self) -> None:
         """Open a stream to every peer periodically, as the transport does even if there is nothing to send."""

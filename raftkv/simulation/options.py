@@ -28,6 +28,8 @@ CLOCK_SKEW = "clock-skew"
 """Fault type: the clocks of the members differ in rate and offset."""
 LONG_STALL = "long-stall"
 """Fault type: after all other faults and checks, disks stall, and the cluster must keep serving."""
+LEADER_DEATH = "leader-death"
+"""Fault type: after all other faults and checks, the leader's process dies, and clients must hardly notice."""
 SECONDS = 20.0
 """Default duration of the phase with faults."""
 
@@ -65,7 +67,7 @@ class Options:
     large_keys: int = READ_BUDGET
     """Keys that a member reads in one event loop iteration."""
     limits: dict[str, float] = field(default_factory=dict)
-    """Constants of the store that are smaller than in a real member, as in `LIMITS`."""
+    """Constants that are smaller than in a real member, as in `LIMITS`."""
     compares_changes: bool = True
     """Whether the changes of each entry are compared. A member records them only while it has a subscriber."""
     on_wire: bool = False
@@ -124,6 +126,7 @@ PROBABILITIES = {
     ADDRESS_CHANGES: 0.12,
     OVERLOAD: 0.15,
     LONG_STALL: 0.15,
+    LEADER_DEATH: 0.15,
 }
 """Probability that a seed has a fault type; 1/3 for all others."""
 

@@ -20,11 +20,12 @@ from raftkv.raft import EntryKind, Message
 from raftkv.replica.replica import Replica
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.failover import FailoverTrial
 from raftkv.simulation.faults import Fault, Nemesis, OnFault, plan_faults
 from raftkv.simulation.limits import limited
 from raftkv.simulation.machine import Process
 from raftkv.simulation.members import MembershipModel
-from raftkv.simulation.options import LONG_STALL, Options, generator
+from raftkv.simulation.options import LEADER_DEATH, LONG_STALL, Options, generator
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.stalls import StallTrial
 from raftkv.status import Code
@@ -89,6 +90,8 @@ class Simulation:
             self._check()
             if LONG_STALL in self.options.faults:
                 StallTrial(cluster).run(generator(self.options.seed, LONG_STALL))
+            elif LEADER_DEATH in self.options.faults:
+                FailoverTrial(cluster).run(generator(self.options.seed, LEADER_DEATH))
         except Violation as found:
             violation = str(found)
         except (Exception, asyncio.CancelledError) as error:

@@ -45,7 +45,7 @@ def test_acknowledged_writes_survive_a_power_failure_of_all_members(cluster: Sim
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_writes_continue_within_two_election_timeouts_of_the_leaders_death(seed: int) -> None:
+def test_writes_continue_within_two_election_timeouts_of_the_leaders_power_failure(seed: int) -> None:
     options = Options(seed=seed)
     cluster = SimulatedCluster(options)
     try:
@@ -55,7 +55,7 @@ def test_writes_continue_within_two_election_timeouts_of_the_leaders_death(seed:
         leader = cluster.leader()
         assert leader is not None
         killed = leader.number
-        cluster.kill(killed, power=False)
+        cluster.kill(killed, power=True)
         died = cluster.scheduler.now
         assert cluster.run_until(lambda: cluster.leader() is not None, 10.0, step=0.01)
         put(cluster, (killed + 1) % 3, b"a", b"2")

@@ -24,6 +24,7 @@ class Host:
         self.cluster_id = cluster_id
         self.received: list[Message] = []
         self.unreachable: list[int] = []
+        self.down: list[int] = []
         self.admitted: list[int] = []
         self.arrived = asyncio.Event()
         self._listener = listen("127.0.0.1", port)
@@ -38,6 +39,7 @@ class Host:
             self.member_id,
             on_messages=self._take,
             on_unreachable=self._lost,
+            on_down=self._down,
             admit=self._admit,
             rng=random.Random(self.member_id),
         )
@@ -58,6 +60,10 @@ class Host:
 
     def _lost(self, peer: int) -> None:
         self.unreachable.append(peer)
+        self.arrived.set()
+
+    def _down(self, peer: int) -> None:
+        self.down.append(peer)
         self.arrived.set()
 
     def send(self, *messages: Message) -> None:

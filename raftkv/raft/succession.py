@@ -1,0 +1,40 @@
+"""The order in which followers succeed a leader whose process has died (docs/decisions/0029).
+
+All followers notice the death at the same moment, so random timeouts cannot keep their campaigns apart. They all ask
+for pre-votes at once instead, and the requests decide who continues: the member with the most recent log, and of those
+the one with the lowest ID. These rules only withhold pre-votes and delay campaigns, so they cannot affect safety.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from .configuration import NodeId
+from .log import RaftLog
+from .messages import RequestVote
+
+PATIENCE_TICKS: Final = 2
+"""Ticks after which a pre-candidate stops waiting for silent voters. The first one may come at any moment."""
+
+
+class Succession:
+    """One follower's attempt to replace a dead leader. It ends with the term, when a leader is known, or after an
+    election timeout."""
+
+    def __init__(self, own: NodeId, dead: NodeId, log: RaftLog) -> None:
+        self._own = own
+        self._dead = dead
+        self._log = log
+        self.ticks = 0
+        """Ticks since the death was reported."""
+
+    def precedes(self, rival: RequestVote) -> bool:
+        """Whether this member comes before the sender of a request."""
+        own = (self._log.last_term, self._log.last_index, -self._own)
+        return own > (rival.last_log_term, rival.last_log_index, -rival.sender)
+
+    def awaits(self, voters: Iterable[NodeId], votes: Mapping[NodeId, bool]) -> bool:
+        """Whether a pre-candidate must wait although a quorum has granted its pre-vote.
+
+        Of five members, the second in order gets a quorum too. Only the first gets the pre-votes of all survivors.
+        """
+        return self.ticks < PATIENCE_TICKS and not all(votes.get(voter) for voter in voters if voter != self._dead)

@@ -1,0 +1,84 @@
+"""Checks that a dead leader is replaced at once, and that a leader that only seems dead to a minority is not (I31).
+
+Like the check of stalled disks, it begins with a cluster that has recovered, and adds its own faults.
+"""
+
+import asyncio
+import random
+
+from raftkv.checkers.violation import Violation
+from raftkv.pb import rpc_pb2
+from raftkv.simulation.stalls import PATIENCE_SECONDS, PUT, StallTrial
+
+RANGE = "/etcdserverpb.KV/Range"
+REQUESTS = {
+    PUT: rpc_pb2.PutRequest(key=b"probe").SerializeToString(),
+    RANGE: rpc_pb2.RangeRequest(key=b"probe").SerializeToString(),
+}
+GAP_SECONDS = 0.035
+"""Longest wait for a request that is sent when the leader dies. It is shorter than any tick, so no step of the failover
+may wait for a timer."""
+
+
+class FailoverTrial(StallTrial):
+    """Kills the leader of a cluster that has no other faults and no other clients."""
+
+    def run(self, rng: random.Random) -> None:
+        """Let a minority take the leader for dead, and then kill it.
+
+        Raises:
+            Violation: the cluster breaks an invariant, deposes the running leader, or is slow to replace the dead one.
+        """
+        conditions = self._cluster.network.conditions
+        conditions.latency, conditions.jitter, conditions.ordered = 0.0001, rng.choice((0.0, 0.001)), True
+        self.prepare()
+        if len(self.voters()) >= 3:
+            self._mislead_minority(rng)
+            self._kill_leader(rng)
+
+    def _followers(self) -> list[int]:
+        return [number for number in self.voters() if number != self.leader().number]
+
+    def _check_term(self, expected: int, when: str) -> None:
+        newest = max(process.replica.node.term for process in self._cluster.serving())
+        if newest != expected:
+            raise Violation(f"I31 failover: the term is {newest} instead of {expected} {when}")
+
+    def _mislead_minority(self, rng: random.Random) -> None:
+        cluster, leader = self._cluster, self.leader()
+        term, minority = leader.replica.node.term, rng.sample(self._followers(), (len(self.voters()) - 1) // 2)
+        links = [link for number in minority for link in ((number, leader.number), (leader.number, number))]
+        cluster.network.cuts.update(links)
+        for process in cluster.serving():
+            if process.number in minority:
+                process.report_down(leader.replica.node.id)
+        cluster.run_for(2 * self._election)
+        cluster.network.cuts.subtract(links)
+        cluster.run_for(self._election)
+        self._check_term(term, f"after members {minority} took the leader for dead")
+
+    def _kill_leader(self, rng: random.Random) -> None:
+        cluster, leader, followers = self._cluster, self.leader(), self._followers()
+        term = leader.replica.node.term
+        # Each follower misses a random number of the last entries.
+        for _ in range(rng.randrange(3)):
+            links = [(leader.number, number) for number in followers if rng.random() < 0.5]
+            cluster.network.cuts.update(links)
+            self._send(leader.number, PUT)
+            cluster.run_for(0.005)
+            cluster.network.cuts.subtract(links)
+        cluster.kill(leader.number, power=False)
+        calls = {(number, path): self._send(number, path) for number in followers for path in REQUESTS}
+        cluster.run_for(GAP_SECONDS)
+        for (number, path), call in calls.items():
+            if not call.done() or call.result() is None:
+                raise Violation(
+                    f"I31 failover: {path} at member {number} has not succeeded {GAP_SECONDS} s after the leader died"
+                )
+        self._check_term(term + 1, "after the leader died")
+
+    def _send(self, number: int, path: str) -> "asyncio.Task[bytes | None]":
+        loop, calls = self._cluster.client_loop, []
+        call = self._cluster.caller(-1).try_call(number, path, REQUESTS[path], PATIENCE_SECONDS)
+        loop.run_in(lambda: calls.append(loop.create_task(call)))
+        return calls[0]
