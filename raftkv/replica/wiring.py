@@ -112,7 +112,7 @@ def connect(
     proposals = Proposals(
         loop, node.id, rng, timings, timeout_seconds=timeout, max_pending_bytes=options.max_pending_bytes
     )
-    reads = LinearizableReads(node, rng, slow_requests, timings, timeout)
+    reads = LinearizableReads(node, rng, slow_requests, timings, timeout, wakeup.set)
     scheduler = ReadScheduler(options.read_budget, read_job)
     conf_changes = ConfChanges(node, membership, set_addresses=ports.set_addresses, on_removed=lifecycle.set_removed)
     inbox = Inbox(node, leadership, lifecycle, wakeup)

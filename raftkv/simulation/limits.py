@@ -1,11 +1,11 @@
-"""Small limits for the store, so that a few hundred operations split pages, merge segments and flush often."""
+"""Small limits, so that a few hundred operations split pages, merge segments, flush often and overlap read rounds."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import ModuleType
 
 from raftkv.mvcc import index
-from raftkv.replica import flush
+from raftkv.replica import flush, reads
 from raftkv.storage import history, reclaim, segment_file
 
 LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
@@ -16,6 +16,8 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "FLUSH_SECONDS": (flush, (0.5,)),
     "FLUSH_BYTES": (flush, (300,)),
     "MAX_PENDING_BYTES": (flush, (1000,)),
+    "LONG_ROUNDS": (reads, (0,)),
+    "MAX_ROUNDS": (reads, (2,)),
 }
 """The module of each constant, and the values that a seed may choose instead of the real one.
 

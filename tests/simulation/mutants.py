@@ -25,6 +25,7 @@ from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.raft.read_only import Read, ReadRounds
+from raftkv.raft.succession import Succession
 from raftkv.replica.applier import Applier
 from raftkv.replica.flush import Flusher
 from raftkv.replica.leases import LeaseManager
@@ -271,6 +272,44 @@ def skips_between_pages(original: Any) -> Any:
     return take
 
 
+# Failover
+
+
+@_replaces(RaftNode, "report_down")
+def trusts_dead_leaders(original: Any) -> Any:
+    """Only a follower's own campaign makes it forget a dead leader, so it ignores the campaigns of others."""
+
+    def report_down(self: Any, peer: int) -> None:
+        if self.id == min(set(self.conf_state.voters) - {peer}, default=None):
+            original(self, peer)
+
+    return report_down
+
+
+@_replaces(RaftNode, "report_down")
+def skips_pre_vote_after_death(original: Any) -> Any:
+    """A follower that takes the leader for dead raises the term without asking the others."""
+
+    def report_down(self: Any, peer: int) -> None:
+        original(self, peer)
+        if self._succession is not None:
+            self._become_candidate(transfer=False)
+
+    return report_down
+
+
+@_replaces(RaftNode, "_gives_way")
+def successors_split_the_vote(original: Any) -> Any:
+    """The followers of a dead leader grant each other's pre-votes."""
+    return lambda self, rival: True
+
+
+@_replaces(Succession, "precedes")
+def succession_ignores_logs(original: Any) -> Any:
+    """The lowest ID comes first, even if its log is too short to win."""
+    return lambda self, rival: self._own < rival.sender
+
+
 # Membership
 
 
@@ -366,6 +405,37 @@ def reads_before_first_commit(original: Any) -> Any:
             self._send_heartbeats(self._peers(), name)
 
     return read
+
+
+@_replaces(LinearizableReads, "start_round")
+def reads_join_sent_rounds(original: Any) -> Any:
+    """A read joins a round that was sent before it arrived."""
+
+    def start_round(self: Any) -> None:
+        if self._rounds:
+            self._rounds[-1].waiters += self._waiting
+            self._waiting = []
+        original(self)
+
+    return start_round
+
+
+@_replaces(LinearizableReads, "confirmed")
+def responses_confirm_later_rounds(original: Any) -> Any:
+    """The response for one round confirms all rounds in flight."""
+
+    def confirmed(self: Any, states: Any, applied: int) -> None:
+        for one in self._rounds:
+            one.number = self._rounds[0].number
+        original(self, states, applied)
+
+    return confirmed
+
+
+@_replaces(LinearizableReads, "leader_changed")
+def reads_wait_for_dead_leaders(original: Any) -> Any:
+    """A round that was sent to the previous leader is repeated only when its time is up."""
+    return lambda self: None
 
 
 @_replaces(LinearizableReads, "confirmed")

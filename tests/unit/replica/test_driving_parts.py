@@ -82,7 +82,7 @@ class Follower:
         self.disk = DiskMonitor(election_ticks=10, tick_seconds=1.0)
         self.slow = SlowRequestLog(float, 1.0)
         self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS)
-        self.reads = LinearizableReads(self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS)
+        self.reads = LinearizableReads(self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS, self.wakeup.set)
         self.leadership = Leadership(self.node, self.wakeup.set, timeout_seconds=TIMEOUT_SECONDS, election_ticks=10)
 
     def start_round(self) -> list[bytes]:
