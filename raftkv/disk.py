@@ -53,6 +53,9 @@ class Disk(Protocol):
     def make_directory(self, path: str) -> None:
         """Durably create a directory and its parents, if they are missing."""
 
+    def remove_directory(self, path: str) -> None:
+        """Remove an empty directory."""
+
     def sync_directory(self, path: str) -> None: ...
 
     def free_bytes(self, directory: str) -> int:
@@ -168,6 +171,9 @@ class OsDisk:
             os.mkdir(path, 0o700)
         # Also for an existing directory: the process that created it may have crashed before the sync.
         self.sync_directory(parent)
+
+    def remove_directory(self, path: str) -> None:
+        os.rmdir(path)
 
     def sync_directory(self, path: str) -> None:
         fsync(path)

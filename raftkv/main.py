@@ -183,7 +183,7 @@ async def _run(config: Config) -> int:
     from raftkv.member import Member
 
     asked = _stop_event()
-    member = Member(config)
+    member = Member(config, on_repair=_collect_garbage)
     starting = asyncio.ensure_future(member.start())
     await _first(starting, asked)
     if not starting.done():
@@ -240,6 +240,12 @@ def _tune_interpreter() -> None:
     bytes(4 << 20)
 
 
+def _collect_garbage() -> None:
+    """Free a replica that has ended. `_tune_interpreter` has exempted its objects from other collections."""
+    gc.unfreeze()
+    gc.collect()
+
+
 def _set_aside(phase: str, info: dict[str, int]) -> None:
     if phase == "stop" and info["generation"] == 2:
         gc.freeze()
@@ -254,7 +260,7 @@ async def _until_stopped(member: "Member", asked: "asyncio.Future[None]") -> int
     # The disk may also fail during the stop.
     stopping = asyncio.ensure_future(member.stop())
     await _first(died, stopping)
-    if not stopping.done():
+    if died.done():
         _die(member, died.result())
     died.cancel()
     stopping.result()
@@ -293,5 +299,6 @@ def _die(member: "Member", reason: BaseException) -> NoReturn:
     from raftkv.replica.failures import explain
 
     bug = f"{str(reason).strip() or type(reason).__name__}. This is a bug: please report it with the log"
-    _refuse(f"stopped: {explain(reason, member.identity.member_id) or bug}")
+    known = str(reason) if isinstance(reason, StartError) else explain(reason, member.identity.member_id)
+    _refuse(f"stopped: {known or bug}")
     os._exit(1)

@@ -7,9 +7,10 @@ from raftkv.api.messages import decode
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.peer import PeerAuthenticator
 from raftkv.replica.api import ReplicaApi
-from raftkv.replica.corruption import PEER_HASH_KV
+from raftkv.replica.corruption import PEER_HASH_STATE
 from raftkv.replica.leases import PEER_RENEW, PEER_TIME_TO_LIVE
 from raftkv.replica.member_changes import PEER_CHANGE
+from raftkv.replica.repairs import PEER_SEND_STORE, Repairs
 from raftkv.rpc import Context, Method
 
 
@@ -33,11 +34,6 @@ def peer_methods(cluster_id: int, member_id: int, replica: Callable[[], ReplicaA
         leases = authenticated(context).leases
         return await leases.time_to_live_here(decode(rpc_pb2.LeaseTimeToLiveRequest, request))
 
-    async def hash_kv(request: bytes, context: Context) -> bytes:
-        revision = decode(rpc_pb2.HashKVRequest, request).revision
-        found = await authenticated(context).maintenance.hash_once_applied(revision)
-        return rpc_pb2.HashKVResponse(hash=found.hash, compact_revision=found.compacted_revision).SerializeToString()
-
     async def change_members(request: bytes, context: Context) -> bytes:
         changes = authenticated(context).member_changes
         return (await changes.answer(decode(peer_pb2.MemberChange, request))).SerializeToString()
@@ -45,6 +41,27 @@ def peer_methods(cluster_id: int, member_id: int, replica: Callable[[], ReplicaA
     return {
         PEER_RENEW: Method.unary(renew),
         PEER_TIME_TO_LIVE: Method.unary(time_to_live),
-        PEER_HASH_KV: Method.unary(hash_kv),
         PEER_CHANGE: Method.unary(change_members),
     }
+
+
+def repair_methods(cluster_id: int, member_id: int, repairs: Callable[[], Repairs | None]) -> dict[str, Method]:
+    """Return the methods by which members compare and repair each other. `repairs` returns None without a replica."""
+    authenticator = PeerAuthenticator(cluster_id, member_id)
+
+    def authenticated(context: Context) -> tuple[int, Repairs]:
+        sender, started = authenticator.sender(context), repairs()
+        if started is None:
+            raise errors.Stopped
+        return sender, started
+
+    async def hash_state(request: bytes, context: Context) -> bytes:
+        _, started = authenticated(context)
+        return (await started.hash_at(decode(peer_pb2.StateHashRequest, request).index)).SerializeToString()
+
+    async def send_store(request: bytes, context: Context) -> bytes:
+        sender, started = authenticated(context)
+        as_leader = decode(peer_pb2.StoreRequest, request).only_as_leader
+        return (await started.send_store(sender, only_as_leader=as_leader)).SerializeToString()
+
+    return {PEER_HASH_STATE: Method.unary(hash_state), PEER_SEND_STORE: Method.unary(send_store)}

@@ -114,9 +114,13 @@ class Config:
     max_request_bytes: int = _setting(1_572_864, "Maximum size of a client's request.", kinds.BYTES)
     max_txn_ops: int = _setting(128, "Maximum number of operations in one branch of a transaction.")
     corrupt_check_time_seconds: float = _setting(
-        3600.0, "Interval at which the leader compares the members' histories; 0s: never.", shown="1h"
+        3600.0, "Interval at which the leader compares the members' states; 0s: never.", shown="1h"
     )
-    initial_corrupt_check: bool = _setting(True, "Compare this member's history with the others' after its start.")
+    initial_corrupt_check: bool = _setting(True, "Compare this member's state with the others' after its start.")
+    scan_interval_seconds: float = _setting(
+        3600.0, "Pause between two background scans of the store for damage; 0s: never scan.", shown="1h"
+    )
+    scan_bytes_per_second: int = _setting(4 << 20, "Maximum rate at which a background scan reads.", kinds.BYTES)
     auto_compaction_mode: str = _setting(
         "periodic",
         "Whether --auto-compaction-retention is a time or a number of revisions.",

@@ -27,12 +27,17 @@ _ONE_KEY = rpc_pb2.RangeRequest(key=b"\0", keys_only=True, serializable=True)
 class HealthChecks:
     """Runs the checks of one member and counts the results."""
 
-    def __init__(self, replica: Callable[[], ReplicaApi | None]) -> None:
-        """`replica` returns None while the member starts.
+    def __init__(
+        self,
+        replica: Callable[[], ReplicaApi | None],
+        absence: Callable[[], str] = lambda: "this member has not started yet",
+    ) -> None:
+        """`replica` returns None while the member starts or is repaired, and `absence` then says why.
 
         The member is then alive, because a restart would not help, but not ready.
         """
         self._started = replica
+        self._absence = absence
         ready = (self.data_corruption, self.serializable_read, self.linearizable_read, self.non_learner)
         self.by_kind: dict[str, dict[str, Check]] = {
             "livez": {"serializable_read": self.serializable_read},
@@ -49,7 +54,7 @@ class HealthChecks:
     def _replica(self) -> ReplicaApi:
         replica = self._started()
         if replica is None:
-            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not started yet")
+            raise StatusError(Code.UNAVAILABLE, f"raftkv: {self._absence()}")
         return replica
 
     async def health(self, excluded_alarms: Collection[str], *, serializable: bool) -> str:

@@ -163,6 +163,9 @@ class Metrics:
         yield histogram("etcd_mvcc_hash_duration_seconds", "Hashes of the whole history.", timings.hash)
         yield histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes up to a revision.", timings.hash_kv)
         yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", parts.reclaimer.defragmenting)
+        yield gauge("raftkv_store_damaged", "1 if a file of the store is damaged.", backend.damage is not None)
+        yield counter("raftkv_store_scans_total", "Completed background scans.", parts.scanner.scans)
+        yield counter("raftkv_store_scanned_bytes_total", "Bytes read by them.", parts.scanner.scanned_bytes)
         installing = parts.node.installing
         yield gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a snapshot is installed.", installing)
         for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):

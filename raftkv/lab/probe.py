@@ -60,7 +60,7 @@ async def _run() -> None:
     with socket.socket(system.unix_family(), socket.SOCK_DGRAM) as lab:
         lab.setblocking(False)
         while not failed.done():
-            if (state := _state(member.replica.node)) != reported:
+            if not member.repairing and (state := _state(member.replica.node)) != reported:
                 try:
                     lab.sendto(json.dumps(state).encode(), target)
                     reported = state

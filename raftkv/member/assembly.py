@@ -5,6 +5,7 @@ What differs between the two is passed in: the ports (`raftkv.replica.ports`), a
 
 import asyncio
 import logging
+from collections.abc import Coroutine
 
 from raftkv import errors
 from raftkv.api.messages import decode
@@ -118,6 +119,24 @@ async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) ->
     return peer_pb2.RejoinResponse(
         outcome=peer_pb2.RejoinResponse.REPLACED, member_id=member, known=known_members(identity, replica)
     ).SerializeToString()
+
+
+def watch_for_damage(
+    config: Config, replica: Replica, *, stay_seconds: float = 0.0
+) -> list[Coroutine[None, None, None]]:
+    """Return the tasks that find damage and differences, and then stop the replica for a repair.
+
+    For `stay_seconds`, it does not stop for damage with which it can keep serving.
+    """
+    parts = replica.parts
+    return [
+        parts.comparisons.follow(),
+        parts.comparisons.run(
+            at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds
+        ),
+        parts.scanner.run(interval_seconds=config.scan_interval_seconds, bytes_per_second=config.scan_bytes_per_second),
+        parts.repairs.leave_when_damaged(stay_seconds),
+    ]
 
 
 async def publish(config: Config, replica: Replica) -> None:

@@ -4,6 +4,7 @@ The store is created before the log, so a log proves that both are complete. A l
 missing, and that the store is not ahead of the log.
 """
 
+import errno
 import logging
 import os
 import shlex
@@ -26,6 +27,14 @@ from raftkv.wal import RefusedLog, Wal, WalContents, WalError
 from raftkv.wal.log import SEGMENT_BYTES
 
 logger = logging.getLogger(__name__)
+
+
+class DamagedStore(StartError):
+    """The store cannot be used, but the log can. Other members may be able to repair it."""
+
+    def __init__(self, damage: StoreDamaged) -> None:
+        super().__init__(damage.message.removeprefix("raftkv: "))
+        self.damage = damage
 
 
 def bootstrap(
@@ -65,17 +74,20 @@ def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, s
     """Open the store without changing it. `contents` are those of the log; None if there is none yet. Blocks.
 
     Raises:
-        StartError: the store is damaged or has another format, cannot be read, or is missing although there is a log.
+        DamagedStore: the store is damaged, or is missing although there is a log.
+        StartError: it has another format, or cannot be read.
     """
     try:
         if contents is not None:
             check_store_exists(disk, data_dir)
         backend = open_backend(disk, data_dir.store, 0 if contents is None else contents.snapshot[0])
     except StoreDamaged as error:
-        raise StartError(error.message.removeprefix("raftkv: ")) from error
+        raise DamagedStore(error) from error
     except UnsupportedFormat as error:
         raise StartError(str(error)) from error
     except OSError as error:
+        if error.errno == errno.EIO and contents is not None:
+            raise DamagedStore(StoreDamaged(error.filename or data_dir.store, "cannot be read")) from error
         raise disk_error(error, data_dir.store) from error
     return Store(backend, slice_keys=slice_keys)
 
@@ -104,27 +116,24 @@ def etcd_import_command(config: Config) -> str:
 
 
 def check_store_exists(disk: Disk, data_dir: DataDir) -> None:
-    """Raise StartError if a log has no store. Opening it would begin an empty one."""
+    """Raise DamagedStore if a log has no store. Opening it would begin an empty one."""
     if MANIFEST not in disk.list(data_dir.store):
-        raise StartError(
-            f"{data_dir.path} contains a log, but its store is missing ({os.path.join(data_dir.store, MANIFEST)}): "
-            f"restore {data_dir.store}, or remove the member and add it as a new one"
-        )
+        raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), "is missing"))
 
 
 def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) -> None:
     """Raise StartError if a store and a log do not belong together. Its cause is a `RefusedLog` if the log is at fault.
 
-    If the store ends before the start of the log, the store is an older copy. If the store is ahead of the log, the log
-    has lost acknowledged entries or is an older copy. A recovering member expects that: see `continue_from_store`.
+    If the store ends before the start of the log, the store is an older copy: a `DamagedStore`. If the store is ahead
+    of the log, the log has lost acknowledged entries or is an older copy. A recovering member expects that: see
+    `continue_from_store`.
     """
     index, term = applied_position(store.backend)
     remedy = f"restore both parts of {data_dir.path} from the same copy, or remove the member and add it as a new one"
     first = contents.entries[0][1] if contents.entries else contents.snapshot[0] + 1
     if index < first - 1:
-        raise StartError(
-            f"{data_dir.store} contains entries up to {index}, but the log begins after {first - 1}: {remedy}"
-        )
+        problem = f"contains entries up to {index}, but the log begins after {first - 1}"
+        raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), problem))
     if _log_leads_to(contents, index, term) or (contents.recovering and term <= contents.hard_state[0]):
         return
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]

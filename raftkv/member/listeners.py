@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import os
 import socket
 from ipaddress import ip_address
 from urllib.parse import urlsplit
@@ -24,21 +25,30 @@ def _host(name: str | None) -> str:
     return name if name and (name == "localhost" or not ip_address(name).is_unspecified) else ""
 
 
+def _duplicate(listener: socket.socket) -> socket.socket:
+    """Return a socket that a server may close, while the address stays bound for the next server."""
+    duplicate = socket.socket(fileno=os.dup(listener.fileno()))
+    duplicate.setblocking(False)
+    return duplicate
+
+
 class Listeners:
     """The sockets of one kind of port, one for each URL of a --listen-... flag."""
 
     def __init__(self, config: Config, flag: str, port: Port, closing: contextlib.AsyncExitStack) -> None:
-        """Bind every URL of `flag`, such as `listen-client-urls`. `closing` closes the sockets and stops the servers.
+        """Bind every URL of `flag`, such as `listen-client-urls`. `closing` closes the sockets.
 
         Raises:
             StartError: a URL cannot be served.
         """
         self._config = config
         self._port = port
-        self._closing = closing
         self._urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
-        self._sockets = [self._bind(flag, url) for url in self._urls]
+        self._sockets: list[socket.socket] = []
         self._servers: list[HttpServer] = []
+        closing.callback(self.unbind)
+        for url in self._urls:
+            self._sockets.append(self._bind(flag, url))
         self.addresses: tuple[str, ...] = ()
         """`host:port` or `unix://PATH` of each URL, once served."""
 
@@ -50,16 +60,17 @@ class Listeners:
             reason = (error.strerror or str(error)).lower()
             remedy = _REMEDIES.get(error.errno or 0, "choose another")
             raise StartError(f"cannot listen on {url}: {reason}: {remedy} --{flag}") from error
-        self._closing.callback(listener.close)
         return listener
 
     async def serve(self, app: ASGIApp, load: ServerLoad | None = None, *, ping_seconds: float = 0.0) -> None:
-        """Serve an application on every socket. `ping_seconds` is the minimum time between a client's pings."""
-        self._closing.push_async_callback(self.stop)
+        """Serve an application on every socket. `ping_seconds` is the minimum time between a client's pings.
+
+        The caller calls `stop`, also after an error.
+        """
         for listener, url in zip(self._sockets, self._urls, strict=True):
             server = HttpServer(
                 app,
-                listener,
+                _duplicate(listener),
                 max_concurrent_streams=self._config.max_concurrent_streams,
                 tls=listener_tls(self._config, self._port, url),
                 load=load,
@@ -70,6 +81,11 @@ class Listeners:
         self.addresses = tuple(server.address for server in self._servers)
 
     async def stop(self) -> None:
-        """Stop serving. Safe to call twice."""
+        """Stop serving. Until `unbind`, new connections wait for the next `serve`. Safe to call twice."""
         while self._servers:
             await self._servers.pop().stop()
+
+    def unbind(self) -> None:
+        """Give up the addresses, each as soon as it is no longer served. Safe to call twice."""
+        while self._sockets:
+            self._sockets.pop().close()

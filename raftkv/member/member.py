@@ -4,6 +4,9 @@ Order of a start: bind every port, lock the data directory, open the log and the
 data directory of another cluster is found before anything is written. A member without data first asks the others
 whether it may take part (`raftkv.member.rejoin_check`), and only then creates its data. That can take long, so
 --listen-metrics-urls are served before it.
+
+Ports and the lock last as long as the member. Everything else belongs to one *run*: a replica, or a repair of the store
+between two replicas (`raftkv.member.repair`).
 """
 
 import asyncio
@@ -13,17 +16,17 @@ import logging
 import os
 import random
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from raftkv import errors
 from raftkv.api.audit_log import AuditLog, RotatingFile
-from raftkv.api.peer_calls import peer_methods
+from raftkv.api.peer_calls import peer_methods, repair_methods
 from raftkv.api.rate_limits import URGENT, check_rate_limits
 from raftkv.api.services import client_methods
-from raftkv.auth.tokens import parse_auth_token
+from raftkv.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
 from raftkv.config import Config, StartError
 from raftkv.config.tls import check_files, dial_tls, make_files
 from raftkv.disk import OsDisk, free_bytes
@@ -39,6 +42,7 @@ from raftkv.gateway import (
 )
 from raftkv.gateway.metrics import Metrics, starting_metrics
 from raftkv.http import ServerLoad
+from raftkv.http.asgi import Receive, Scope, Send
 from raftkv.http.limits import connections_allowed
 from raftkv.member import join, rejoin_check
 from raftkv.member.assembly import (
@@ -49,10 +53,12 @@ from raftkv.member.assembly import (
     known_members,
     publish,
     replica_options,
+    watch_for_damage,
 )
 from raftkv.member.data_dir import DataDir, disk_error, member_directory
 from raftkv.member.first_election import hold_first_election
 from raftkv.member.first_start import (
+    DamagedStore,
     bootstrap,
     check_store_follows,
     continue_from_store,
@@ -62,8 +68,11 @@ from raftkv.member.first_start import (
 )
 from raftkv.member.host_names import with_listed_urls
 from raftkv.member.identity import Identity, check_settings, first_members
+from raftkv.member.kept import Kept
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.listeners import Listeners
+from raftkv.member.repair import StoreRepair, keep_differing_store, known_peers
+from raftkv.member.repair_status import RepairStatus
 from raftkv.mvcc import Store
 from raftkv.observe.histogram import Histogram
 from raftkv.pb import peer_pb2, rpc_pb2
@@ -71,20 +80,25 @@ from raftkv.peer import MESSAGES, SNAPSHOT, PeerAuthenticator, PeerClient, PeerT
 from raftkv.peer import snapshot as peer_snapshot
 from raftkv.peer.authentication import call_metadata
 from raftkv.peer.connection import Dialer
+from raftkv.peer.unary import ConnectionPool
 from raftkv.raft import InstallSnapshot
 from raftkv.replica.api import ReplicaApi
-from raftkv.replica.background import Blocking, WorkerThread
+from raftkv.replica.background import Blocking, WorkerThread, in_thread
 from raftkv.replica.compaction import AutoCompactor
-from raftkv.replica.corruption import CorruptionCheck
+from raftkv.replica.failures import StateDiffers
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
 from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.rpc import App, ClientVersionCounter, Context, Method, Multiplexer, Requests
+from raftkv.rpc.responses import send_status
 from raftkv.status import Code, StatusError
+from raftkv.storage import StoreDamaged
 from raftkv.wal import RefusedLog, Wal, WalContents
 
 logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 PEER_MESSAGE_BYTES = 512 << 20
 """Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
@@ -95,25 +109,45 @@ PEER_STREAMS = 4096
 """Maximum number of incomplete requests on the peer port; the streams of members do not count."""
 PASSWORD_THREADS = 4
 READ_THREADS = 4
+HEALTHY_SECONDS = 60.0
+"""Time after which a replica counts as healthy. Repairs that follow each other more closely are slowed down."""
+PROMPT_REPAIRS = 3
+MAX_REPAIR_PAUSE_SECONDS = 600.0
 
 
 class Member:
     """One running member: `start`, then `stop`; `wait_failed` returns when it failed by itself."""
 
-    def __init__(self, config: Config, *, clock: Callable[[], float] = time.monotonic) -> None:
-        """Describe a member. `clock` returns monotonic seconds, for leases and rate limits."""
+    def __init__(
+        self,
+        config: Config,
+        *,
+        clock: Callable[[], float] = time.monotonic,
+        on_repair: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Describe a member. `clock` returns monotonic seconds, for leases and rate limits. `on_repair` is called
+        before a repair, when the previous replica has become garbage."""
         self.config = config
+        self._on_repair = on_repair
         self._clock = clock
         self._disk = OsDisk()
         self._flush_seconds = Histogram()
         self._rng = random.Random()
         self._exit = contextlib.AsyncExitStack()
+        self._run_exit = contextlib.AsyncExitStack()
+        """Ends the current run."""
+        self._supervisor: asyncio.Task[BaseException] | None = None
+        self._stopping = False
+        self._stay_seconds = 0.0
+        """Time for which the next replica does not leave for a repair, unless it must."""
+        self._removed = asyncio.Event()
+        self._repairs = RepairStatus()
         self._dialer = Dialer(dial_tls(config))
         self._ready = asyncio.Event()
-        self._checks = HealthChecks(lambda: self._serving)
+        self._checks = HealthChecks(lambda: self._serving, self._repairs.absence)
         self._serving: ReplicaApi | None = None
         """The replica's interface, once the client port is about to be served."""
-        self._render_metrics: Callable[[], bytes] = starting_metrics
+        self._replica_metrics: Callable[[], bytes] = starting_metrics
         self._identity: Identity | None = None
         self._replica: Replica | None = None
         self._transport: PeerTransport | None = None
@@ -128,9 +162,14 @@ class Member:
 
     @property
     def replica(self) -> Replica:
-        """The replica, once started."""
+        """The replica, once started and unless the member is `repairing`."""
         assert self._replica is not None, "call start() first"
         return self._replica
+
+    @property
+    def repairing(self) -> bool:
+        """Whether this member has left for a repair, and has no replica."""
+        return bool(self._repairs.problem)
 
     @property
     def client_addresses(self) -> tuple[str, ...]:
@@ -143,11 +182,11 @@ class Member:
         return self._peers.addresses if self._peers is not None else ()
 
     async def start(self) -> None:
-        """Open or create the data, serve all ports and begin to take part.
+        """Open or create the data, serve all ports and begin to take part. A damaged store is repaired first.
 
         Raises:
-            StartError: a port is in use; the data directory belongs to another member, is locked, damaged or not
-                writable; or it is empty although this member took part before.
+            StartError: a port is in use; the data directory belongs to another member, is locked, not writable or
+                beyond repair; or it is empty although this member took part before.
         """
         try:
             await self._start()
@@ -161,27 +200,132 @@ class Member:
     async def _start(self) -> None:
         config = self.config
         check_rate_limits(config.rate_limit)
-        clock = asyncio.get_running_loop().time
         try:
             check_files(config)
-            tokens = parse_auth_token(
-                config.auth_token, ttl_seconds=config.auth_token_ttl_seconds, clock=clock, now=time.time
-            )
+            self._make_tokens()
         except ValueError as error:
             raise StartError(str(error)) from error
         self._clients = Listeners(config, "listen-client-urls", "client", self._exit)
         self._peers = Listeners(config, "listen-peer-urls", "peer", self._exit)
         monitors = Listeners(config, "listen-metrics-urls", "client", self._exit)
-        data_dir = DataDir(config.data_dir, etcd_import_command(config))
+        data_dir = self._data_dir = DataDir(config.data_dir, etcd_import_command(config))
         data_dir.lock()
         self._exit.callback(data_dir.close)
         for warning in data_dir.warnings():
             logger.warning(warning)
         make_files(config)
-        audit = self._open_audit_log()
-        self._known_peers = KnownPeers(self._disk, data_dir.path)
-        await monitors.serve(Router(metrics_pages(self._checks, lambda: self._render_metrics())))
-        wal, contents, store = await self._open(data_dir)
+        self._audit = self._open_audit_log()
+        self._exit.push_async_callback(self._end_run)
+        self._exit.push_async_callback(monitors.stop)
+        for listeners in (self._clients, self._peers, monitors):
+            # First, so that connections are refused while the member stops.
+            self._exit.callback(listeners.unbind)
+        self._count_kept()
+        await monitors.serve(Router(metrics_pages(self._checks, self._render_metrics)))
+        await self._begin_replica()
+        self._supervisor = asyncio.get_running_loop().create_task(self._supervise())
+
+    def _make_tokens(self) -> SimpleTokens | JwtTokens:
+        config, clock = self.config, asyncio.get_running_loop().time
+        return parse_auth_token(
+            config.auth_token, ttl_seconds=config.auth_token_ttl_seconds, clock=clock, now=time.time
+        )
+
+    def _render_metrics(self) -> bytes:
+        return self._replica_metrics() + self._repairs.render()
+
+    # Runs
+
+    async def _supervise(self) -> BaseException:
+        """Repair the store whenever a replica has stopped because of it. Return the error that ends this member."""
+        clock, relapses = asyncio.get_running_loop().time, 0
+        while True:
+            started = clock()
+            error = await asyncio.shield(self.replica.lifecycle.failed)
+            alone = len(self.replica.state.membership.peers) < 2
+            if self._stopping or alone or not isinstance(error, StoreDamaged | StateDiffers):
+                return error
+            relapses = relapses + 1 if clock() - started < HEALTHY_SECONDS + self._stay_seconds else 0
+            self._stay_seconds = min(2.0 ** min(max(0, relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
+            try:
+                await self._recover(error)
+            except OSError as failure:
+                return disk_error(failure, self.config.data_dir)
+            except Exception as failure:
+                return failure
+
+    async def _recover(self, error: StoreDamaged | StateDiffers) -> None:
+        # Its traceback holds the previous replica.
+        error.__traceback__ = None
+        self._repairs.left("its store differed from the others" if isinstance(error, StateDiffers) else error.problem)
+        self._serving = None
+        await _completed(self._end_run())
+        self._replica = self._transport = None
+        self._on_repair()
+        if isinstance(error, StateDiffers):
+            keep = partial(keep_differing_store, self._disk, self._data_dir, str(error))
+            logger.warning("the store that differed is kept in %s", await _completed(asyncio.to_thread(keep)))
+            await self._begin_replica()
+        else:
+            await self._begin_replica(error)
+
+    async def _begin_replica(self, damage: StoreDamaged | None = None) -> None:
+        """Start a replica, after as many repairs as it takes. After a failed one, it tries the old store."""
+        while True:
+            if damage is not None:
+                await self._repair(damage)
+                await _completed(self._end_run())
+            try:
+                await self._run_replica()
+            except DamagedStore as refusal:
+                damage = refusal.damage.with_traceback(None)
+                await _completed(self._end_run())
+            else:
+                self._repairs.returned()
+                return
+
+    async def _end_run(self) -> None:
+        try:
+            await self._run_exit.aclose()
+        finally:
+            self._serving, self._replica_metrics = None, starting_metrics
+
+    def _count_kept(self) -> None:
+        self._repairs.count(Kept(self._disk, self._data_dir.path))
+
+    async def _repair(self, damage: StoreDamaged) -> None:
+        """Try to replace the store.
+
+        Raises:
+            StartError: there is no other member, or `StoreRepair.run` has raised it.
+        """
+        config, data_dir, disk = self.config, self._data_dir, OsDisk("store")
+        if not data_dir.has_log():
+            raise DamagedStore(damage)
+        wal, contents = self._open_log()
+        urls = known_peers(disk, config, data_dir, contents)
+        if urls is None or config.force_new_cluster:
+            raise DamagedStore(damage)
+        logger.warning("%s; fetching a store from another member", damage.problem)
+        self._repairs.left(damage.problem)
+        self._count_kept()
+        wal.repair()
+        connections = ConnectionPool(self._dialer)
+        self._run_exit.callback(connections.close)
+        thread = self._thread("repair")
+        # It may still be writing the log, or removing files.
+        self._run_exit.push_async_callback(in_thread, thread, lambda: None)
+        repair = StoreRepair(damage, disk, data_dir, wal, contents, urls=urls, call=connections.call, thread=thread)
+        await self._serve_peers(repair.methods)
+        await self._serve_without_replica()
+        if await repair.run():
+            self._repairs.repaired()
+        self._count_kept()
+
+    async def _run_replica(self) -> None:
+        config, closing = self.config, self._run_exit
+        self._known_peers = KnownPeers(self._disk, self._data_dir.path)
+        wal, contents, store = await self._open(self._data_dir)
         # Not earlier, because a refused start must not change anything.
         wal.repair()
         store.backend.tidy()
@@ -189,44 +333,39 @@ class Member:
         self._known_peers.mend(membership, contents)
         if contents is not None:
             continue_from_store(wal, contents, store)
-        if config.force_new_cluster and contents is not None:
+        if config.force_new_cluster and contents is not None and self._supervisor is None:
             force_new_cluster(config, wal, contents, membership, self.identity.member_id)
         identity = self.identity
         transport = self._transport = self._make_transport(membership)
         peer_client = PeerClient(identity.cluster_id, identity.member_id, transport.url, self._dialer)
         ports = self._make_ports(transport, peer_client)
-        options = replace(replica_options(config), tokens=tokens)
+        options = replace(replica_options(config), tokens=self._make_tokens())
         replica = self._replica = assemble(identity, wal, contents, store, membership, ports, options)
-        self._exit.push_async_callback(replica.close)
-        self._exit.push_async_callback(replica.parts.outgoing.close)
-        if not self.peer_addresses:
+        replica.lifecycle.removed.add_done_callback(lambda _: self._removed.set())
+        closing.push_async_callback(replica.parts.incoming.close)
+        closing.push_async_callback(replica.close)
+        closing.push_async_callback(replica.parts.outgoing.close)
+        if contents is not None:
             await self._serve_peers()
-        self._exit.push_async_callback(peer_client.close)
+        assert self._peers is not None
+        closing.push_async_callback(self._peers.stop)
+        closing.push_async_callback(peer_client.close)
         # Closed first: the server of the peer port waits for the streams of other members to end.
-        self._exit.push_async_callback(transport.close)
+        closing.push_async_callback(transport.close)
         transport.start()
         replica.start()
-        # From now on these pages read the store, so they must end before it closes.
-        self._exit.push_async_callback(monitors.stop)
-        await self._serve_clients(replica, transport, audit)
+        await self._serve_clients(replica, transport, self._audit)
         self._run(hold_first_election(replica.node, transport.is_connected, replica.parts.wakeup.set))
-        self._run_tasks(replica, peer_client)
+        self._run_tasks(replica)
 
-    def _run_tasks(self, replica: Replica, peer_client: PeerClient) -> None:
+    def _run_tasks(self, replica: Replica) -> None:
         config = self.config
         self._run(self._publish(replica))
         api = replica.api
         compactor = AutoCompactor(replica.node, replica.state.store, api.consensus.propose)
         self._run(compactor.run(config.auto_compaction_mode, config.auto_compaction_retention))
-        check = CorruptionCheck(
-            replica.node,
-            replica.state.alarms,
-            hash_history=api.maintenance.hash,
-            wait_for_leader=api.leadership.wait,
-            call_peer=peer_client.call,
-            propose=api.consensus.propose,
-        )
-        self._run(check.run(at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds))
+        for work in watch_for_damage(config, replica, stay_seconds=self._stay_seconds):
+            self._run(work)
         self._run(api.member_changes.promote_learners(every=config.auto_promote_learners))
 
     async def _publish(self, replica: Replica) -> None:
@@ -234,14 +373,22 @@ class Member:
         self._ready.set()
 
     def _run(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a task until the member stops."""
-        self._exit.callback(asyncio.get_running_loop().create_task(work).cancel)
+        """Run a task until the end of the run."""
+        self._run_exit.callback(asyncio.get_running_loop().create_task(work).cancel)
 
     async def stop(self) -> None:
         """Transfer leadership, finish the calls in progress, flush and close. Safe to call twice."""
+        if self.repairing and self._supervisor is not None:
+            self._supervisor.cancel()
+            await asyncio.wait([self._supervisor])
+        self._stopping = True
         if self._replica is not None and not self._replica.lifecycle.failed.done():
             await self._replica.api.leadership.hand_over()
         await self._exit.aclose()
+        if self._supervisor is not None:
+            if self._replica is None or not self._replica.lifecycle.failed.done():
+                self._supervisor.cancel()
+            await asyncio.wait([self._supervisor])
 
     async def wait_ready(self) -> None:
         """Wait until this member has published its name, and has thus applied all that was committed before its
@@ -250,11 +397,16 @@ class Member:
 
     async def wait_removed(self) -> None:
         """Wait until this member has been removed from its cluster; it should be stopped then."""
-        await asyncio.shield(self.replica.lifecycle.removed)
+        await self._removed.wait()
 
     async def wait_failed(self) -> BaseException:
-        """Wait until the member fails by itself, and return the reason."""
-        return await asyncio.shield(self.replica.lifecycle.failed)
+        """Wait until the member fails by itself beyond repair, and return the reason."""
+        assert self._supervisor is not None, "call start() first"
+        await asyncio.wait([self._supervisor])
+        if self._supervisor.cancelled():
+            # The member has been stopped, and can no longer fail.
+            await asyncio.Event().wait()
+        return self._supervisor.result()
 
     def _open_audit_log(self) -> AuditLog | None:
         """Open the audit log.
@@ -270,7 +422,9 @@ class Member:
         except OSError as error:
             raise StartError(f"--audit-log: cannot write {path}: {error.strerror or error}") from error
         self._exit.callback(file.close)
-        log = AuditLog(file, self._thread("audit"), clock=time.time)
+        worker = WorkerThread("audit")
+        self._exit.callback(worker.stop)
+        log = AuditLog(file, worker.run, clock=time.time)
         self._exit.push_async_callback(log.close)
         return log
 
@@ -281,19 +435,24 @@ class Member:
         if not data_dir.has_log():
             wal, store = await self._first_start(data_dir)
             return wal, None, store
+        wal, contents = self._open_log()
+        return wal, contents, self._later_start(data_dir, contents)
+
+    def _open_log(self) -> tuple[Wal, WalContents]:
         try:
-            wal, contents = Wal.open(self._disk, data_dir.wal)
+            wal, contents = Wal.open(self._disk, self._data_dir.wal)
         except RefusedLog as error:
             raise StartError(str(error)) from error
-        self._exit.callback(wal.close)
+        self._run_exit.callback(wal.close)
         if contents.repaired:
             logger.warning("%s", contents.repaired)
-        return wal, contents, self._later_start(data_dir, contents)
+        self._identity = Identity.decode(contents.identity)
+        return wal, contents
 
     def _open_store(self, data_dir: DataDir, contents: WalContents | None) -> Store:
         store = open_store(OsDisk("store"), data_dir, contents)
         # An installed snapshot replaces the backend.
-        self._exit.callback(lambda: store.backend.close())
+        self._run_exit.callback(lambda: store.backend.close())
         return store
 
     async def _first_start(self, data_dir: DataDir) -> tuple[Wal, Store]:
@@ -313,23 +472,22 @@ class Member:
         await rejoin_check.check_rejoin(config, self._identity, voters, self._dialer)
         store = self._open_store(data_dir, None)
         wal = bootstrap(self._disk, data_dir, store, self._identity, founders, introduced=members)
-        self._exit.callback(wal.close)
+        self._run_exit.callback(wal.close)
         return wal, store
 
     def _later_start(self, data_dir: DataDir, contents: WalContents) -> Store:
-        self._identity = Identity.decode(contents.identity)
         store = self._open_store(data_dir, contents)
         check_store_follows(data_dir, store, contents)
         membership = Membership(store)
-        join.check_not_removed(self.config, membership, self._identity.member_id)
-        for warning in check_settings(self.config, self._identity, membership.members):
+        join.check_not_removed(self.config, membership, self.identity.member_id)
+        for warning in check_settings(self.config, self.identity, membership.members):
             logger.warning(warning)
         return store
 
     # The peer port
 
-    async def _serve_peers(self) -> None:
-        """Serve the peer port. Until the replica is assembled, only requests for the member list are answered."""
+    async def _serve_peers(self, instead: Mapping[str, Method] | None = None) -> None:
+        """Serve the peer port. Without a replica, only introductions and the methods in `instead` are answered."""
         identity = self.identity
         authenticator = PeerAuthenticator(identity.cluster_id, identity.member_id)
         methods = {
@@ -341,6 +499,10 @@ class Member:
             **peer_methods(
                 identity.cluster_id, identity.member_id, lambda: self._replica.api if self._replica else None
             ),
+            **repair_methods(
+                identity.cluster_id, identity.member_id, lambda: self._replica.parts.repairs if self._replica else None
+            ),
+            **(instead or {}),
         }
         load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
         app = App(methods, load=load, urgent=methods)
@@ -348,6 +510,7 @@ class Member:
             peer_pages(identity.cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
         )
         assert self._peers is not None
+        self._run_exit.push_async_callback(self._peers.stop)
         await self._peers.serve(Multiplexer(app, http), load)
 
     async def _receive(self, batches: Requests, context: Context) -> bytes:
@@ -378,6 +541,8 @@ class Member:
     async def _answer_introduction(self, authenticator: PeerAuthenticator, request: bytes, context: Context) -> bytes:
         """Tell a member without data whether it has taken part before."""
         sender = authenticator.sender(context)
+        if self.repairing:
+            raise errors.Stopped
         blank = self._replica is None or self._replica.blank
         took_part = not blank and sender in self._known_peers
         return peer_pb2.Acquaintance(blank=blank, took_part=took_part).SerializeToString()
@@ -457,12 +622,12 @@ class Member:
         metrics = Metrics(
             config, replica.parts, transport, checks, methods, versions, self._disk.times, self._flush_seconds, load
         )
-        self._render_metrics = metrics.render
+        self._replica_metrics = metrics.render
         max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
         urgent = {*URGENT, *gateway_paths(URGENT)}
         app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)
         gateway = Gateway(app, max_receive_bytes=max_receive_bytes, load=load) if config.enable_grpc_gateway else None
-        pages = client_pages(checks, metrics.render, debug=config.enable_pprof)
+        pages = client_pages(checks, self._render_metrics, debug=config.enable_pprof)
         http = Router(
             pages | {"/debug/vars": partial(variables_page, replica.api)},
             gateway=gateway,
@@ -470,14 +635,31 @@ class Member:
             auth_enabled=lambda: replica.state.auth.enabled,
         )
         assert self._clients is not None
+        self._run_exit.push_async_callback(self._clients.stop)
         await self._clients.serve(Multiplexer(app, http), load, ping_seconds=config.grpc_keepalive_min_time_seconds)
+
+    async def _serve_without_replica(self) -> None:
+        """Serve health checks and metrics on the client port, and refuse all calls."""
+        pages = Router(client_pages(self._checks, self._render_metrics, debug=self.config.enable_pprof))
+
+        async def app(scope: Scope, receive: Receive, send: Send) -> None:
+            if dict(scope["headers"]).get(b"content-type", b"").startswith(b"application/grpc"):
+                await send_status(
+                    send, StatusError(Code.UNAVAILABLE, f"raftkv: {self._repairs.absence()}"), started=False
+                )
+            else:
+                await pages(scope, receive, send)
+
+        assert self._clients is not None
+        self._run_exit.push_async_callback(self._clients.stop)
+        await self._clients.serve(app)
 
     # Threads
 
     def _thread(self, name: str, seconds: Histogram | None = None) -> Blocking:
         """Start a thread for one kind of blocking work; `seconds` observes how long each job takes."""
         worker = WorkerThread(name)
-        self._exit.callback(worker.stop)
+        self._run_exit.callback(worker.stop)
         if seconds is None:
             return worker.run
         return lambda work, done: worker.run(partial(_timed, work, seconds), done)
@@ -486,6 +668,15 @@ class Member:
         """Start several threads that take jobs in rotation."""
         threads = itertools.cycle([self._thread(f"{name}-{number}") for number in range(count)])
         return lambda work, done: next(threads)(work, done)
+
+
+async def _completed(work: Awaitable[T]) -> T:
+    """Wait for work that must not be left half done, even if the caller is cancelled."""
+    task = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(task)
+    finally:
+        await asyncio.wait([task])
 
 
 def _timed(work: Callable[[], None], seconds: Histogram) -> None:

@@ -19,7 +19,7 @@ from raftkv.mvcc.loading import load_index
 from raftkv.mvcc.records import COMPACTED, CURRENT, NUMBER, stored_compaction, stored_revision
 from raftkv.pb import rpc_pb2
 from raftkv.steps import OPERATION_COST, SLICE_ITEMS
-from raftkv.storage import META, Backend, Flush, View
+from raftkv.storage import META, Backend, Flush, Tables, View
 
 HOP_COST: Final = 2
 """Cost of following a link from one record to an earlier one."""
@@ -159,6 +159,11 @@ class Keyspace:
         """Return the current contents, for a thread. No write may be in progress."""
         self.save_revision()
         return self.backend.view()
+
+    def tables(self) -> Tables:
+        """Return a copy of the current tables. No write may be in progress."""
+        self.save_revision()
+        return self.backend.copy_tables()
 
     # Checks
 

@@ -8,6 +8,36 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class StateHashRequest(_message.Message):
+    __slots__ = ("index",)
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    def __init__(self, index: _Optional[int] = ...) -> None: ...
+
+class StateHash(_message.Message):
+    __slots__ = ("version", "digest", "damaged")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    digest: bytes
+    damaged: bool
+    def __init__(self, version: _Optional[int] = ..., digest: _Optional[bytes] = ..., damaged: bool = ...) -> None: ...
+
+class StoreRequest(_message.Message):
+    __slots__ = ("only_as_leader",)
+    ONLY_AS_LEADER_FIELD_NUMBER: _ClassVar[int]
+    only_as_leader: bool
+    def __init__(self, only_as_leader: bool = ...) -> None: ...
+
+class ConfirmedStore(_message.Message):
+    __slots__ = ("index", "hash")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    hash: StateHash
+    def __init__(self, index: _Optional[int] = ..., hash: _Optional[_Union[StateHash, _Mapping]] = ...) -> None: ...
+
 class SnapshotPart(_message.Message):
     __slots__ = ("message", "size", "data", "hash")
     MESSAGE_FIELD_NUMBER: _ClassVar[int]

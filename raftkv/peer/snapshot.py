@@ -7,7 +7,7 @@ interrupted, the current leader starts it again from the beginning.
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
 from typing import Protocol
 from urllib.parse import urlsplit
 
@@ -17,7 +17,6 @@ from raftkv.pb import peer_pb2
 from raftkv.peer import codec
 from raftkv.peer.connection import ClientStream, Dialer
 from raftkv.raft import InstallSnapshot, NodeId
-from raftkv.rpc import Requests
 from raftkv.status import Code, StatusError
 
 SNAPSHOT = "/raftkvpb.Peer/Snapshot"
@@ -105,7 +104,7 @@ class Sink(Protocol):
 
 
 async def receive_snapshot(
-    parts: Requests, sender: NodeId, member_id: NodeId, begin: Callable[[InstallSnapshot], Sink]
+    parts: AsyncIterable[bytes], sender: NodeId, member_id: NodeId, begin: Callable[[InstallSnapshot], Sink]
 ) -> bytes:
     """Receive a store from another member, and return the encoded response.
 

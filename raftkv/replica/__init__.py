@@ -47,7 +47,11 @@ The disk:
     snapshot_transfer   sends and receives the store; `snapshot_files` has the steps on disk
     installer           switches to a received store
     disk_monitor        detects a stalled disk; `stalled_leader` then transfers leadership
-    corruption          compares the history with other members
+
+Damage:
+    scan                reads the whole store in the background
+    corruption          compares the state with other members; `state_hashes` computes the hash
+    repairs             leaves for a repair, and sends the store to members that have left
 
 Shared by the parts:
     ticker              Raft's ticks, and periodic work

@@ -5,8 +5,9 @@ import struct
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from raftkv.mvcc.records import stored_revision
 from raftkv.replica.membership import replicated_meta
-from raftkv.storage import AUTH, LEASES, META, TableChange, View
+from raftkv.storage import AUTH, LEASES, META, TableChange, Tables, View
 
 HASH_VERSION = 1
 """Only hashes of the same version can be compared."""
@@ -33,17 +34,21 @@ class StateHash(NamedTuple):
     digest: bytes
 
 
-def hash_state(view: View, applied_index: int) -> StateHash:
-    """Hash a view that was taken between two entries. Blocks, but reads no value: their checksums stand for them."""
-    running = hashlib.sha256(view.digest())
-    for table, key, value in _replicated_items(view):
+def hash_state(view: View, applied_index: int, tables: Tables | None = None) -> StateHash:
+    """Hash a view that was taken between two entries. Blocks, but reads no value: their checksums stand for them.
+
+    With `tables`, hash the earlier state that they belong to. It must have the same compacted revision.
+    """
+    tables = tables or view
+    running = hashlib.sha256(view.digest(stored_revision(tables) + 1))
+    for table, key, value in _replicated_items(tables):
         running.update(b"".join((_LENGTHS.pack(len(table), len(key), len(value)), table, key, value)))
     return StateHash(applied_index, HASH_VERSION, running.digest())
 
 
-def _replicated_items(view: View) -> Iterator[tuple[bytes, bytes, bytes]]:
-    for key, value in view.scan(META):
+def _replicated_items(tables: Tables) -> Iterator[tuple[bytes, bytes, bytes]]:
+    for key, value in tables.scan(META):
         yield META, key, replicated_meta(key, value)
     for table in (LEASES, AUTH):
-        for key, value in view.scan(table):
+        for key, value in tables.scan(table):
             yield table, key, value

@@ -1,138 +1,166 @@
-"""Corruption checks: members compare the hashes of their history, and raise CORRUPT for those that differ.
+"""Comparing members: all replicated state, at one applied index (docs/decisions/0007 and 0026).
 
-Every member does this after its start, with the data it found on disk, and the leader does it periodically. Only hashes
-at the same revision and the same compacted revision are compared. Learners are asked, but do not vote. A member that
-differs from a majority of the voters is corrupt. Without a majority nobody can tell who is right, and every member that
-answered gets the alarm. A starting member first gives the others time to start as well.
+Every member puts a check into the log after its start, and the leader does so periodically. Each member that applies
+the check asks the others for their hashes. If a majority of the voters agrees on another one than its own, it stops
+serving, and is repaired. Without a majority nobody can tell who is right, and the member that began the check raises
+CORRUPT for all that answered. It first gives missing voters time to start.
 """
 
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection
 from itertools import count
+from typing import NamedTuple
 
-from raftkv.mvcc import HistoryHash
-from raftkv.pb import rpc_pb2
+from raftkv.pb import peer_pb2
 from raftkv.raft import NodeId, Role
 from raftkv.replica.alarms import CORRUPT, Alarms, raise_alarm
+from raftkv.replica.failures import StateDiffers
 from raftkv.replica.protocols import CallPeer, Proposer, RaftView
+from raftkv.replica.state_hashes import StateHashes
 from raftkv.status import StatusError
 
 logger = logging.getLogger(__name__)
 
-PEER_HASH_KV = "/raftkvpb.Peer/HashKV"
+PEER_HASH_STATE = "/raftkvpb.Peer/HashState"
 CALL_SECONDS = 30.0
-START_PAUSE_SECONDS = (0.25, 30.0)
-"""Shortest and longest pause between attempts to compare after a start."""
+PAUSE_SECONDS = (0.25, 30.0)
+"""Shortest and longest pause between attempts to compare."""
 PATIENT_ATTEMPTS = 7
 """Number of attempts that wait for missing voters when the others disagree. They take about half a minute."""
 
 
-def majority(hashes: Mapping[NodeId, int], voters: Collection[NodeId]) -> int | None:
-    """Return the hash of more than half of the voters, or None."""
-    crcs = [crc for member, crc in hashes.items() if member in voters]
-    crc, votes = Counter(crcs).most_common(1)[0] if crcs else (0, 0)
-    return crc if votes * 2 > len(voters) else None
+class Comparison(NamedTuple):
+    """The hashes of the members that have answered, at one index."""
+
+    applied_index: int
+    voters: Collection[NodeId]
+    digests: dict[NodeId, bytes]
+    damaged: Collection[NodeId] = ()
+    """The members that know of damage in their files. Their hashes count, because no hash depends on a file."""
+
+    def majority(self, without: Collection[NodeId] = ()) -> bytes | None:
+        """Return the hash of more than half of all voters, or None. The hashes of `without` do not count."""
+        votes = Counter(
+            digest for member, digest in self.digests.items() if member in self.voters and member not in without
+        )
+        return next((digest for digest, number in votes.items() if number * 2 > len(self.voters)), None)
+
+    @property
+    def undecided(self) -> bool:
+        """Whether members differ, and no majority agrees."""
+        return len(set(self.digests.values())) > 1 and self.majority() is None
 
 
-def divergent(hashes: Mapping[NodeId, int], voters: Collection[NodeId]) -> set[NodeId]:
-    """Return the members whose hash differs from the majority's, or all of them if they differ without a majority."""
-    if len(set(hashes.values())) < 2:
-        return set()
-    right = majority(hashes, voters)
-    return {member for member, crc in hashes.items() if crc != right}
-
-
-class CorruptionCheck:
-    """Compares the history of this member with that of the others."""
+class Comparisons:
+    """Compares the state of this member with that of the others."""
 
     def __init__(
         self,
         node: RaftView,
         alarms: Alarms,
+        hashes: StateHashes,
         *,
-        hash_history: Callable[[int], Awaitable[HistoryHash]],
+        is_damaged: Callable[[], bool],
         wait_for_leader: Callable[[], Awaitable[None]],
         call_peer: CallPeer,
         propose: Proposer,
+        fail: Callable[[StateDiffers], None],
     ) -> None:
-        """`hash_history` is `Maintenance.hash`. `alarms` is only read."""
+        """`alarms` is only read. `fail` stops this member."""
         self._node = node
         self._alarms = alarms
-        self._hash_history = hash_history
+        self._hashes = hashes
+        self._is_damaged = is_damaged
         self._wait_for_leader = wait_for_leader
         self._call_peer = call_peer
         self._propose = propose
+        self._fail = fail
+
+    async def answer(self, index: int) -> peer_pb2.StateHash:
+        """Return this member's hash at a check, with the errors of `StateHashes.at`."""
+        found = await self._hashes.at(index)
+        return peer_pb2.StateHash(version=found.version, digest=found.digest, damaged=self._is_damaged())
+
+    async def compare(self, index: int) -> Comparison:
+        """Collect the hashes at a check, and stop this member if it differs from a majority.
+
+        Raises:
+            StatusError: this member has no hash there.
+        """
+        own_id, conf_state = self._node.id, self._node.conf_state
+        request = peer_pb2.StateHashRequest(index=index).SerializeToString()
+        others = [member for member in conf_state.members() if member != own_id]
+        asking = {member: asyncio.ensure_future(self._ask(member, request)) for member in others}
+        try:
+            own = await self.answer(index)
+            answers = {own_id: own, **{member: await answer for member, answer in asking.items()}}
+        finally:
+            for answer in asking.values():
+                answer.cancel()
+        valid = {member: one for member, one in answers.items() if one is not None and one.version == own.version}
+        digests = {member: one.digest for member, one in valid.items()}
+        comparison = Comparison(index, conf_state.voters, digests, [one for one in valid if valid[one].damaged])
+        if comparison.majority() not in (None, own.digest):
+            self._fail(StateDiffers(f"its state at index {index} differs from that of a majority"))
+        return comparison
+
+    async def _ask(self, member: NodeId, request: bytes) -> peer_pb2.StateHash | None:
+        try:
+            return peer_pb2.StateHash.FromString(await self._call_peer(member, PEER_HASH_STATE, request, CALL_SECONDS))
+        except (ConnectionError, StatusError) as error:
+            logger.debug("no hash from member %x: %s", member, error)
+            return None
+
+    async def follow(self) -> None:
+        """Compare this member with the others at every check, until cancelled."""
+        while True:
+            index = await self._hashes.next_check()
+            try:
+                await self.compare(index)
+            except StatusError as error:
+                logger.debug("not compared with the others: %s", error)
 
     async def run(self, *, at_start: bool, interval_seconds: float) -> None:
-        """Compare the members: once after the start, and periodically while this member leads (0: never).
+        """Begin checks: once after the start, and periodically while this member leads (0: never).
 
         Runs until cancelled, or until nothing remains to be done.
         """
         if at_start:
-            await self._check_at_start()
+            await self._check(logging.INFO)
         while interval_seconds:
             await asyncio.sleep(interval_seconds)
             if self._node.role is Role.LEADER:
-                try:
-                    await self._raise_alarms(*await self._hashes())
-                except StatusError as error:
-                    logger.warning("could not compare the members: %s", error)
+                await self._check(logging.DEBUG)
 
-    async def _check_at_start(self) -> None:
-        """Compare until a majority agrees or all voters have answered, and raise CORRUPT for those that differ."""
-        first, longest = START_PAUSE_SECONDS
+    async def _check(self, log_level: int) -> None:
+        """Compare until a majority agrees, or CORRUPT has been raised."""
+        first, longest = PAUSE_SECONDS
         for attempt in count():
             await self._wait_for_leader()
-            voters = set(self._node.conf_state.voters)
-            if not voters - {self._node.id}:
+            if self._node.conf_state.members() == (self._node.id,):
                 return
             try:
-                revision, hashes = await self._hashes()
-                conclusive = majority(hashes, voters) is not None or voters <= hashes.keys()
-                if conclusive or attempt >= PATIENT_ATTEMPTS:
-                    await self._raise_alarms(revision, hashes)
-                if conclusive:
-                    heard = len(hashes.keys() & voters)
-                    logger.info("compared with %d of %d voters at revision %d", heard, len(voters), revision)
+                found = await self.compare(await self._hashes.check())
+                heard = len(found.digests.keys() & found.voters)
+                if found.majority() is not None:
+                    text = "compared with %d of %d voters at index %d"
+                    logger.log(log_level, text, heard, len(found.voters), found.applied_index)
+                    return
+                if found.undecided and (heard == len(found.voters) or attempt >= PATIENT_ATTEMPTS):
+                    await self._raise_alarms(found)
                     return
             except StatusError as error:
                 logger.debug("not compared with the others yet: %s", error)
             await asyncio.sleep(min(first * 2.0 ** min(attempt, 20), longest))
 
-    async def _hashes(self) -> tuple[int, dict[NodeId, int]]:
-        """Return the newest revision here, and the hash at it of this member and of each one that answers.
-
-        Raises:
-            StatusError: this member could not compute its hash.
-        """
-        own = await self._hash_history(0)
-        request = rpc_pb2.HashKVRequest(revision=own.revision).SerializeToString()
-        others = [member for member in self._node.conf_state.members() if member != self._node.id]
-        answers = await asyncio.gather(*(self._ask(member, request) for member in others))
-        hashes = {self._node.id: own.hash}
-        for member, answer in zip(others, answers, strict=True):
-            if answer is not None and answer.compact_revision == own.compacted_revision:
-                hashes[member] = answer.hash
-        return own.revision, hashes
-
-    async def _ask(self, member: NodeId, request: bytes) -> rpc_pb2.HashKVResponse | None:
-        try:
-            answer = await self._call_peer(member, PEER_HASH_KV, request, CALL_SECONDS)
-            return rpc_pb2.HashKVResponse.FromString(answer)
-        except (ConnectionError, StatusError) as error:
-            # The member is unreachable, lags behind, or has compacted this revision: try again later.
-            logger.debug("no hash from member %x: %s", member, error)
-            return None
-
-    async def _raise_alarms(self, revision: int, hashes: Mapping[NodeId, int]) -> None:
-        """Raise CORRUPT for each member that differs.
-
-        Raises:
-            StatusError: an alarm was not committed.
-        """
-        for member in sorted(divergent(hashes, self._node.conf_state.voters)):
+    async def _raise_alarms(self, found: Comparison) -> None:
+        for member in sorted(found.digests):
             if not self._alarms.is_on(CORRUPT, member):
-                logger.error("member %x differs from the others at revision %d", member, revision)
+                logger.error(
+                    "the members differ at index %d, and no majority agrees with member %x. Save a snapshot of each "
+                    "(`raftctl snapshot save`), and restore all from the one that you want to keep",
+                    *(found.applied_index, member),
+                )
                 await raise_alarm(self._propose, CORRUPT, member)

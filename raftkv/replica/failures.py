@@ -15,6 +15,10 @@ class UnknownEntry(Exception):
     """A committed entry holds something that this version does not know. The message names it."""
 
 
+class StateDiffers(Exception):
+    """The replicated state of this member differs from that of a majority, although its checksums are valid."""
+
+
 def replacement(member: NodeId) -> str:
     """Return the remedy for a member whose data cannot be used."""
     return (
@@ -51,7 +55,12 @@ def explain(error: BaseException, member: NodeId) -> str | None:
             "upgrade this member, and start it with the same data directory"
         )
     if isinstance(error, StoreDamaged):
-        return f"{error.problem}. Check the disk, then {replacement(member)}"
+        return f"{error.problem}. Check the disk. Unless other members can repair this one, {replacement(member)}"
+    if isinstance(error, StateDiffers):
+        return (
+            f"{error}. It was restored from another backup than the others, its memory is faulty, or raftkv has a bug. "
+            "Its store may have writes that the others lack, so it is kept"
+        )
     if isinstance(error, WalError | OSError):
         return (
             f"{error}. Check the disk, its free space and the permissions of the data directory, and start the member "

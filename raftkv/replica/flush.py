@@ -5,9 +5,10 @@ them durably.
 """
 
 import asyncio
+import contextlib
 import errno
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from raftkv import errors
 from raftkv.replica.background import BackgroundJobs, Blocking
@@ -56,14 +57,24 @@ class Flusher:
         """Whether a flush is in progress, or waits for the end of an entry."""
         self._writing = False
         """Whether it is in its thread, and has not found the disk full."""
+        self._postponed = False
         self._waiters: list[asyncio.Future[None]] = []
         self._began_at = self._loop.time()
 
     def tick(self) -> None:
         """Start the next flush when it is due."""
         pending = self._state.store.backend.pending_bytes
-        if pending > FLUSH_BYTES or self._loop.time() - self._began_at > FLUSH_SECONDS:
+        if not self._postponed and (pending > FLUSH_BYTES or self._loop.time() - self._began_at > FLUSH_SECONDS):
             self.begin()
+
+    @contextlib.contextmanager
+    def postponed(self) -> Iterator[None]:
+        """Start no flush merely because it is due, so that the caller can begin one after a particular entry."""
+        self._postponed = True
+        try:
+            yield
+        finally:
+            self._postponed = False
 
     def falls_behind(self) -> bool:
         """Return whether entries must wait, because memory would grow without a limit.
@@ -143,10 +154,15 @@ class Flusher:
         """
         # A flush in progress started before the latest changes, so wait for the next one as well.
         for _ in range(2 if self.busy else 1):
-            if self._lifecycle.stopped:
-                raise errors.Stopped
-            self.begin()
-            if self.busy:
-                ended: asyncio.Future[None] = self._loop.create_future()
-                self._waiters.append(ended)
-                await ended
+            if not self._lifecycle.stopped:
+                self.begin()
+            await self.ended()
+
+    async def ended(self) -> None:
+        """Wait for the end of the flush in progress, if there is one, with the errors of `flushed`."""
+        if self._lifecycle.stopped:
+            raise errors.Stopped
+        if self.busy:
+            ended: asyncio.Future[None] = self._loop.create_future()
+            self._waiters.append(ended)
+            await ended

@@ -9,18 +9,16 @@ from typing import TypeVar
 from raftkv import errors
 from raftkv.mvcc import EtcdHash, HistoryHash, hash_as_etcd, hash_history
 from raftkv.replica.background import BackgroundJobs, Blocking
-from raftkv.replica.changes import StateHash, hash_state
 from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.reclaimer import Reclaimer
-from raftkv.replica.state import ReplicatedState, applied_position
+from raftkv.replica.state import ReplicatedState
 from raftkv.replica.timings import Timings
 from raftkv.storage import View
 
 T = TypeVar("T")
 
-BEHIND_SECONDS = 5.0
-"""How long a member waits for a revision that it has not applied yet, when it is asked for its hash."""
-BEHIND_POLL_SECONDS = 0.02
+STOPPED_POLL_SECONDS = 5.0
+"""Interval at which a wait for the end of an entry looks whether the member has stopped."""
 
 
 class Maintenance:
@@ -81,7 +79,7 @@ class Maintenance:
             taken: asyncio.Future[View | None] = asyncio.get_running_loop().create_future()
             self._state.between_entries(partial(take, taken))
             while not taken.done() and not self._lifecycle.stopped:
-                await asyncio.wait([taken], timeout=BEHIND_SECONDS)
+                await asyncio.wait([taken], timeout=STOPPED_POLL_SECONDS)
             if self._lifecycle.stopped:
                 raise errors.Stopped
             if (view := taken.result()) is not None:
@@ -114,21 +112,6 @@ class Maintenance:
         found = await self._read_view(lambda view: hash_history(view, revision))
         (self._timings.hash_kv if revision else self._timings.hash).observe(self._clock() - started)
         return found
-
-    async def hash_state(self) -> StateHash:
-        """Hash all replicated state as of the last applied entry, after any compaction in progress.
-
-        Raises:
-            Stopped: this member has failed or is closed.
-        """
-        return await self._read_view(lambda view: hash_state(view, applied_position(view)[0]))
-
-    async def hash_once_applied(self, revision: int) -> HistoryHash:
-        """Like `hash`, for a revision that another member has applied and this one may be about to apply."""
-        deadline = asyncio.get_running_loop().time() + BEHIND_SECONDS
-        while self._store.revision < revision and asyncio.get_running_loop().time() < deadline:
-            await asyncio.sleep(BEHIND_POLL_SECONDS)
-        return await self.hash(revision)
 
     async def etcd_hash(self, revision: int) -> EtcdHash:
         """Hash the history up to a revision as etcd does, with the errors of `hash`.

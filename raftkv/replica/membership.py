@@ -29,9 +29,14 @@ def _decode_conf_state(stored: log_pb2.ConfState) -> ConfState:
     return ConfState(voters=tuple(stored.voters), learners=tuple(stored.learners))
 
 
+def decode_conf_state(encoded: bytes) -> ConfState:
+    """Decode the result of `encode_conf_state`."""
+    return _decode_conf_state(log_pb2.ConfState.FromString(encoded))
+
+
 def stored_conf_state(tables: Tables) -> ConfState:
     """Return the configuration that a store holds."""
-    return _decode_conf_state(log_pb2.ConfState.FromString(tables.get(META, _CONF_STATE) or b""))
+    return decode_conf_state(tables.get(META, _CONF_STATE) or b"")
 
 
 def stored_members(tables: Tables) -> tuple[Sequence[rpc_pb2.Member], Sequence[NodeId]]:
@@ -42,13 +47,28 @@ def stored_members(tables: Tables) -> tuple[Sequence[rpc_pb2.Member], Sequence[N
 
 def replicated_meta(key: bytes, value: bytes) -> bytes:
     """Return an item of a store's metadata without the parts that differ between members."""
+    if key == _MEMBERS:
+        return rpc_pb2.MemberListResponse(
+            members=_in_order(rpc_pb2.MemberListResponse.FromString(value).members)
+        ).SerializeToString()
     if key != _HISTORY:
         return value
+    # The other fields depend on when this member joined, and on the start of its log.
     history = log_pb2.MemberHistory.FromString(value)
-    # These depend on when this member joined, and on the start of its log.
     history.ClearField("introduced")
     history.ClearField("points")
+    founders = _in_order(history.founders)
+    history.ClearField("founders")
+    history.founders.extend(founders)
     return history.SerializeToString()
+
+
+def _in_order(members: Iterable[rpc_pb2.Member]) -> list[rpc_pb2.Member]:
+    """Sort members and their peer URLs. Each founder takes their order from its own --initial-cluster."""
+    copies = sorted(map(_copy, members), key=lambda member: member.ID)
+    for member in copies:
+        member.peerURLs.sort()
+    return copies
 
 
 class Membership:

@@ -66,10 +66,10 @@ class LoadedStore:
 class SnapshotReceiver:
     """Writes a snapshot to disk as it arrives. Every method blocks, and they are called one at a time."""
 
-    def __init__(self, current: Backend, message: InstallSnapshot) -> None:
+    def __init__(self, disk: Disk, directory: str, generation: int, message: InstallSnapshot) -> None:
+        """No other store in the directory may have this `generation`."""
         self.message = message
-        files = current.files
-        self._unpacker = Unpacker(files.disk, files.directory, files.generation + 1)
+        self._unpacker = Unpacker(disk, directory, generation)
         self._kept = False
 
     def write(self, data: bytes) -> None:

@@ -94,6 +94,10 @@ class OutgoingSnapshots:
         if message.to not in self._sending:
             self._sending[message.to] = self._loop.create_task(self._transfer(message))
 
+    def is_sending(self, peer: NodeId) -> bool:
+        """Return whether a transfer to a peer is in progress, or pauses after a failure."""
+        return peer in self._sending
+
     def stop(self) -> None:
         """Cancel all transfers to peers, because this member no longer leads.
 
@@ -149,8 +153,9 @@ class IncomingSnapshots:
         self._store = store
         self._install = install
         self._thread = thread
-        self._receiving = False
-        """Whether a snapshot is being received or installed."""
+        self._idle = asyncio.Event()
+        """Set unless a snapshot is being received or installed."""
+        self._idle.set()
         self.received: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
 
     def begin(self, message: InstallSnapshot) -> "IncomingSnapshot":
@@ -159,16 +164,18 @@ class IncomingSnapshots:
         Raises:
             StatusError: another one is being received.
         """
-        if self._receiving:
+        if not self._idle.is_set():
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is already receiving a snapshot")
         logger.info("receiving a snapshot from member %x: %s", message.sender, message.metadata)
-        self._receiving = True
-        receiver = SnapshotReceiver(self._store.backend, message)
+        self._idle.clear()
+        files = self._store.backend.files
+        receiver = SnapshotReceiver(files.disk, files.directory, files.generation + 1, message)
         times = self.received[message.sender]
-        return IncomingSnapshot(receiver, times, install=self._install, thread=self._thread, on_end=self._ended)
+        return IncomingSnapshot(receiver, times, install=self._install, thread=self._thread, on_end=self._idle.set)
 
-    def _ended(self) -> None:
-        self._receiving = False
+    async def close(self) -> None:
+        """Wait until no transfer changes the store's directory any more. The peer port must have been stopped."""
+        await self._idle.wait()
 
 
 class IncomingSnapshot:

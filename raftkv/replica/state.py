@@ -120,6 +120,7 @@ class ReplicatedState:
         self._applying: Entry | None = None
         self._after_entry: list[Callable[[], None]] = []
         self._listeners: list[Callable[[EntryChanges], None]] = []
+        self._check_listeners: list[Callable[[], None]] = []
         self._load()
         self._writes: dict[str, Callable[[Any], Steps[Any]]] = {
             "put": store.write_put,
@@ -134,6 +135,7 @@ class ReplicatedState:
             "lease_grant": self._grant_lease,
             "lease_checkpoints": self._checkpoint_leases,
             "member_attributes": membership.publish,
+            "state_check": self._check_state,
             "log_in": lambda request: apply_login(auth, tokens, request, self.index + 1).encode(),
             "auth_enable": lambda _: auth.enable(),
             "auth_disable": lambda _: auth.disable(),
@@ -165,6 +167,10 @@ class ReplicatedState:
         `restore` skips entries, which shows as a gap in their indexes.
         """
         self.between_entries(partial(self._listeners.append, listener))
+
+    def subscribe_to_checks(self, listener: Callable[[], None]) -> None:
+        """Call `listener` after each entry with a `state_check`, before the next one begins."""
+        self._check_listeners.append(listener)
 
     @property
     def applying(self) -> bool:
@@ -198,6 +204,8 @@ class ReplicatedState:
         self.leases.replace(leases)
         self.membership.load()
         self._load()
+        # A check in the abandoned entry is not at this index.
+        self._after_entry = [then for then in self._after_entry if then not in self._check_listeners]
         self._end_entry()
 
     def apply(self, entry: Entry) -> Steps[None]:
@@ -304,6 +312,11 @@ class ReplicatedState:
         except StatusError as refused:
             error = refused
         self._on_conf_change(change, entry.index, error)
+
+    def _check_state(self, request: log_pb2.StateCheck) -> bytes:
+        """Return the index of the entry in progress."""
+        self._after_entry += self._check_listeners
+        return (self.index + 1).to_bytes(8, "big")
 
     def _grant_lease(self, request: rpc_pb2.LeaseGrantRequest) -> bytes:
         lease = self.leases.grant(request.ID, request.TTL)

@@ -20,6 +20,7 @@ from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.consensus import Consensus
+from raftkv.replica.corruption import Comparisons
 from raftkv.replica.disk_monitor import DiskMonitor
 from raftkv.replica.flush import Flusher
 from raftkv.replica.headers import HeaderEncoder
@@ -42,9 +43,12 @@ from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.recovery import RecoveryLog
+from raftkv.replica.repairs import Repairs
+from raftkv.replica.scan import Scanner
 from raftkv.replica.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import ReplicatedState
+from raftkv.replica.state_hashes import StateHashes
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.ticker import Ticker
 from raftkv.replica.timings import SlowRequestLog, Timings
@@ -83,6 +87,9 @@ class Parts:
     installer: SnapshotInstaller
     outgoing: OutgoingSnapshots
     incoming: IncomingSnapshots
+    scanner: Scanner
+    comparisons: Comparisons
+    repairs: Repairs
     ticker: Ticker
 
 
@@ -286,6 +293,30 @@ def connect(
     )
     incoming = IncomingSnapshots(store, install=installer.install, thread=ports.background_thread)
 
+    # Damage
+    scanner = Scanner(store, jobs=jobs, thread=ports.background_thread)
+    hashes = StateHashes(state, maintenance, propose)
+    comparisons = Comparisons(
+        node,
+        state.alarms,
+        hashes,
+        is_damaged=lambda: store.backend.damage is not None,
+        wait_for_leader=leadership.wait,
+        call_peer=ports.call_peer,
+        propose=propose,
+        fail=lifecycle.fail,
+    )
+    repairs = Repairs(
+        node,
+        state,
+        hashes,
+        comparisons,
+        flusher=flusher,
+        outgoing=outgoing,
+        hand_over=leadership.hand_over,
+        fail=lifecycle.fail,
+    )
+
     # What drives them
     ticker = Ticker(
         node,
@@ -350,5 +381,8 @@ def connect(
         installer=installer,
         outgoing=outgoing,
         incoming=incoming,
+        scanner=scanner,
+        comparisons=comparisons,
+        repairs=repairs,
         ticker=ticker,
     )

@@ -164,10 +164,14 @@ class FaultyDisk:
         self._change({path: None})
 
     def list(self, directory: str) -> list[str]:
-        return sorted(os.path.basename(path) for path in self._cached if os.path.dirname(path) == directory)
+        prefix = f"{directory}/"
+        return sorted({path[len(prefix) :].partition("/")[0] for path in self._cached if path.startswith(prefix)})
 
     def make_directory(self, path: str) -> None:
         """Do nothing: directories exist as soon as they contain files."""
+
+    def remove_directory(self, path: str) -> None:
+        """Do nothing: a directory ends with its last file."""
 
     def sync_directory(self, path: str) -> None:
         self.perform("sync_directory", path)

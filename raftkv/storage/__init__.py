@@ -7,13 +7,13 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
     files         the directory and its open files
     segment_file  writes and loads a segment
     manifest      the root of a store, which names its segments and holds the tables
-    backend       flushes and rewrites
+    backend       flushes, rewrites and scans
     reclaim       chooses the segments to rewrite
     view          the store at one moment, for threads
     archive       a store as one stream of bytes, for other members
 """
 
-from raftkv.storage.archive import Archive, Unpacker
+from raftkv.storage.archive import Archive, Unpacker, unused_generation
 from raftkv.storage.backend import Backend, Flush, Rewrite, TableChange
 from raftkv.storage.files import MANIFEST, RECEIVED, StoreDamaged
 from raftkv.storage.history import History
@@ -39,4 +39,5 @@ __all__ = [
     "UnsupportedFormat",
     "View",
     "read_tables",
+    "unused_generation",
 ]

@@ -5,6 +5,7 @@
 Segments never change, so nothing is copied first. Every value is verified before it is sent. Dead ones become zeros.
 """
 
+import os
 import struct
 from collections import deque
 from collections.abc import Iterator, Sequence
@@ -12,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from raftkv.disk import Disk, File
 from raftkv.pb import storage_pb2
 from raftkv.storage.backend import Backend
-from raftkv.storage.files import MANIFEST, RECEIVED, Files
+from raftkv.storage.files import MANIFEST, RECEIVED, Files, StoreDamaged, generations
 from raftkv.storage.manifest import decode_manifest, encode_manifest, tables_of
 from raftkv.storage.segment import Segment, inverted, unpack_flags
 from raftkv.storage.segment_file import in_pieces, read_index, read_values, rows_of
@@ -63,6 +64,18 @@ def _pieces(data: bytes, segments: Sequence[Segment]) -> Iterator[bytes]:
             next(values) if flag else bytes(size) for flag, size in zip(alive, segment.size, strict=True)
         )
         yield read_index(segment.file)
+
+
+def unused_generation(disk: Disk, directory: str) -> int:
+    """Return the generation for a store that is received beside a damaged one. Blocks.
+
+    It stays the same over several attempts, so that each replaces the files of the one before.
+    """
+    path = os.path.join(directory, MANIFEST)
+    try:
+        return decode_manifest(path, disk.read(path)).generation + 1
+    except (OSError, StoreDamaged):
+        return min(generations(disk.list(directory)), default=0) + 1
 
 
 class Unpacker:

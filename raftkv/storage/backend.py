@@ -9,7 +9,7 @@ A rewrite also writes a segment in a thread. The next flush commits it, and remo
 """
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import count
 
 from raftkv.disk import Disk, OsDisk
@@ -20,8 +20,17 @@ from raftkv.storage.files import MANIFEST, RECEIVED, Files, StoreDamaged
 from raftkv.storage.history import History
 from raftkv.storage.manifest import decode_manifest, encode_manifest, encode_table, tables_of
 from raftkv.storage.segment import Segment
-from raftkv.storage.segment_file import Source, entry_of, load_segment, write_segment
-from raftkv.storage.view import Tables, View
+from raftkv.storage.segment_file import (
+    Source,
+    entry_of,
+    in_pieces,
+    load_segment,
+    read_index,
+    read_values,
+    rows_of,
+    write_segment,
+)
+from raftkv.storage.view import META, Tables, View
 
 TableChange = tuple[bytes, bytes, bytes | None]
 """Table, key and new value; None for a deletion."""
@@ -51,6 +60,30 @@ class Rewrite:
             self.written = write_segment(self._files, self._serial, self.sources)
             self.done = True
             failpoint("segment-written")
+
+
+class Scan:
+    """Verifies the file of one segment."""
+
+    def __init__(self, disk: Disk, segment: Segment) -> None:
+        self._disk = disk
+        self.segment = segment
+        self._alive = segment.alive()
+        self.end: int = segment.number[-1] + 1
+        """Number after that of the last record."""
+
+    def pieces(self) -> Iterator[int]:
+        """Read the index and the live values, and yield the size of each piece (bytes). Blocks: use it in a thread.
+
+        Raises:
+            StoreDamaged: something cannot be read, or fails its checksum.
+            FileNotFoundError: the file has lost its name, perhaps because it was rewritten meanwhile.
+        """
+        file = self.segment.file
+        assert file is not None
+        yield len(read_index(file))
+        yield from map(len, in_pieces(read_values(self.segment, rows_of(self._alive))))
+        self._disk.open(file.path, writable=False).close()
 
 
 class Flush:
@@ -239,8 +272,14 @@ class Backend(Tables):
 
     def view(self) -> View:
         """Return the current contents, including pending changes."""
-        sources = [(segment, segment.alive()) for segment in self.history.segments]
-        return View({name: dict(items) for name, items in self._tables.items()}, sources)
+        return View(self._copied_tables(), [(segment, segment.alive()) for segment in self.history.segments])
+
+    def copy_tables(self) -> Tables:
+        """Return the current tables, including pending changes."""
+        return Tables(self._copied_tables())
+
+    def _copied_tables(self) -> dict[bytes, dict[bytes, bytes]]:
+        return {name: dict(items) for name, items in self._tables.items()}
 
     def appended_since(self, first: int) -> View:
         """Return the records from number `first` on, dead or not. No flush may have begun since then."""
@@ -310,6 +349,28 @@ class Backend(Tables):
         for segment in self._stored():
             if not segment.live_bytes and segment not in busy:
                 self._replace([(segment, b"")], None)
+
+    # Damage
+
+    @property
+    def damage(self) -> StoreDamaged | None:
+        """The first damage that a read has found in a file that is still in use."""
+        files = (segment.file for segment in self.history.segments)
+        return next((StoreDamaged(file.path, file.problem) for file in files if file and file.problem), None)
+
+    def begin_scan(self, first: int) -> Scan | None:
+        """Prepare to verify the first segment with a file, from record `first` on, if there is one."""
+        segment = next((one for one in self._stored() if one.number[-1] >= first), None)
+        return None if segment is None else Scan(self.files.disk, segment)
+
+    def report_missing(self, scan: Scan) -> None:
+        """Record that a scan has not found its file. That is damage, unless the segment has been replaced."""
+        if scan.segment.file is not None and scan.segment in self.history.segments:
+            scan.segment.file.damaged("is missing")
+
+    def renew_manifest(self) -> None:
+        """Let the next flush write the manifest, even if nothing has changed."""
+        self._touched.add(META)
 
     # Rewrites
 

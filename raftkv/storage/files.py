@@ -9,7 +9,7 @@ import os
 import re
 import threading
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 
 from raftkv.disk import Disk, File
 from raftkv.status import Code, StatusError
@@ -22,6 +22,11 @@ RECEIVED = "manifest.received"
 _OF_GENERATION = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{12}\.seg|\.tmp)")
 
 
+def generations(names: Iterable[str]) -> set[int]:
+    """Return the generations that some files of a store's directory belong to."""
+    return {int(found[1], 16) for found in map(_OF_GENERATION.fullmatch, names) if found}
+
+
 class StoreDamaged(StatusError):
     """A file of the store is missing, cannot be read, or fails its checksum. Clients get DATA_LOSS."""
 
@@ -30,8 +35,9 @@ class StoreDamaged(StatusError):
         self.problem = f"the store is damaged: {path} {problem}"
         super().__init__(
             Code.DATA_LOSS,
-            f"raftkv: {self.problem}. Check the disk, then remove this member (`raftctl member remove`), delete its "
-            "data directory, and add it again. Restore a cluster of one from a backup (`raftctl snapshot restore`)",
+            f"raftkv: {self.problem}. Check the disk. Unless other members can repair this one, remove it (`raftctl "
+            "member remove`), delete its data directory, and add it again. Restore a cluster of one from a backup "
+            "(`raftctl snapshot restore`)",
         )
 
 
@@ -43,8 +49,8 @@ class SegmentFile:
         self.file = file
         self.serial = serial
         self.values_bytes = self.index_bytes = self.index_checksum = 0
-        self.is_damaged = False
-        """Whether a read has failed."""
+        self.problem = ""
+        """How the first read has failed; empty if none has."""
         self.is_loading = False
         """Whether its store is being opened. Damage then makes that fail, and the caller reports it."""
         self._on_unused = on_unused
@@ -69,8 +75,8 @@ class SegmentFile:
     def damaged(self, problem: str) -> StoreDamaged:
         """Return the error for damage in this file, and log the first one."""
         error = StoreDamaged(self.path, problem)
-        if not self.is_damaged and not self.is_loading:
-            self.is_damaged = True
+        if not self.problem and not self.is_loading:
+            self.problem = problem
             logger.error("%s", error.message)
         return error
 

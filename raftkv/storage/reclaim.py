@@ -39,4 +39,4 @@ def choose(segments: Sequence[Segment], live_bytes: int) -> Sequence[Segment]:
 
 def _rewritable(segment: Segment) -> bool:
     """Return False for a damaged segment, because the rewrite would fail again and again."""
-    return segment.file is not None and not segment.file.is_damaged
+    return segment.file is not None and not segment.file.problem

@@ -49,7 +49,10 @@ def copy_of(directory: Path) -> Iterator[StoreCopy]:
 def receive(current: Backend, leader: Path) -> SnapshotReceiver:
     """Write the store of a leader beside the current one."""
     with copy_of(leader) as copy:
-        receiver = SnapshotReceiver(current, InstallSnapshot(1, 2, 5, copy.metadata()))
+        files = current.files
+        receiver = SnapshotReceiver(
+            files.disk, files.directory, files.generation + 1, InstallSnapshot(1, 2, 5, copy.metadata())
+        )
         for offset in range(0, copy.size_bytes, 500):
             receiver.write(copy.read(offset, 500))
     return receiver

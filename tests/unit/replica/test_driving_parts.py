@@ -13,7 +13,7 @@ import pytest
 from raftkv import errors
 from raftkv.disk import OsDisk
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import HistoryHash, Store, hash_history
+from raftkv.mvcc import Store, hash_history
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import (
     AppendEntries,
@@ -29,12 +29,10 @@ from raftkv.raft import (
     Role,
     SnapshotMetadata,
 )
-from raftkv.replica.alarms import CORRUPT, Alarms
 from raftkv.replica.applier import Applier
 from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.consensus import Consensus
-from raftkv.replica.corruption import CorruptionCheck
 from raftkv.replica.disk_monitor import DiskMonitor, WriteTimer
 from raftkv.replica.flush import Flusher
 from raftkv.replica.headers import HeaderEncoder
@@ -352,7 +350,7 @@ async def test_only_a_serializable_read_is_served_before_the_leader_confirms(ran
 
 
 @in_virtual_time
-async def test_a_hash_waits_briefly_for_a_revision_that_is_not_applied_yet(tmp_path: Path) -> None:
+async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
     one = Follower()
     flusher = Flusher(
         one.state, on_flushed=pytest.fail, jobs=one.jobs, thread=pytest.fail, lifecycle=one.lifecycle, disk=one.disk
@@ -377,11 +375,10 @@ async def test_a_hash_waits_briefly_for_a_revision_that_is_not_applied_yet(tmp_p
         timings=Timings(),
         clock=float,
     )
-    asyncio.get_running_loop().call_later(1, lambda: apply(one.state, put=PUT))
-    hashed = await maintenance.hash_once_applied(2)
-    assert (hashed.revision, hashed) == (2, hash_history(one.state.store.view(), 0))
+    apply(one.state, put=PUT)
+    assert await maintenance.hash(2) == hash_history(one.state.store.view(), 0)
     with pytest.raises(errors.FutureRev):
-        await maintenance.hash_once_applied(3)
+        await maintenance.hash(3)
 
 
 # MemberStatus
@@ -439,31 +436,3 @@ async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None
     one.start_round()
     one.reads.confirmed([ReadState(context, 3)], 3)
     assert not late.done(), "the response belongs to a round that started before this read"
-
-
-# CorruptionCheck
-
-
-@pytest.mark.parametrize(
-    ("crcs", "corrupt"), [((5, 5, 5), []), ((5, 5, 6), [3]), ((6, 5, 5), [1]), ((5, 6, 7), [1, 2, 3])]
-)
-@in_virtual_time
-async def test_members_that_differ_from_the_majority_get_the_alarm(crcs: tuple[int, ...], corrupt: list[int]) -> None:
-    alarms = Alarms(Store(Backend()))
-
-    async def own_hash(revision: int) -> HistoryHash:
-        return HistoryHash(crcs[0], 9, 4)
-
-    async def call_peer(member: int, path: str, request: bytes, seconds: float) -> bytes:
-        assert rpc_pb2.HashKVRequest.FromString(request).revision == 9
-        return rpc_pb2.HashKVResponse(hash=crcs[member - 1], compact_revision=4).SerializeToString()
-
-    def propose(operation: str, request: bytes, caller: object = None) -> asyncio.Future[list[bytes]]:
-        alarms.apply(rpc_pb2.AlarmRequest.FromString(request))
-        return asyncio.ensure_future(asyncio.sleep(0, []))
-
-    check = CorruptionCheck(
-        new_node(1, 2, 3), alarms, hash_history=own_hash, wait_for_leader=settle, call_peer=call_peer, propose=propose
-    )
-    await check.run(at_start=True, interval_seconds=0)
-    assert [alarm.memberID for alarm in alarms.get(CORRUPT)] == corrupt

@@ -14,6 +14,7 @@ from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica import flush
+from raftkv.replica.changes import StateHash, hash_state
 from raftkv.replica.state import applied_position
 from raftkv.status import Code, StatusError
 from raftkv.steps import SLICE_ITEMS, finish
@@ -49,6 +50,11 @@ async def pause_within(member: Follower, deletion: log_pb2.Proposal) -> None:
     member.parts.applier.suspend()
     await iterations()
     assert 0 < member.store.counts.deletes < KEYS
+
+
+async def state_hash(member: Follower) -> StateHash:
+    view = await member.api.maintenance.settled_view()
+    return hash_state(view, applied_position(view)[0])
 
 
 def on_disk(member: Follower) -> tuple[int, int, int]:
@@ -99,14 +105,14 @@ async def test_flushes_and_hashes_wait_for_the_end_of_an_entry(tmp_path: Path) -
     async with follower(tmp_path, apply_budget=10) as member:
         await pause_within(member, REVOKE)
         maintenance = member.api.maintenance
-        waiting = asyncio.gather(member.flush(), maintenance.hash(0), maintenance.hash_state())
+        waiting = asyncio.gather(member.flush(), maintenance.hash(0), state_hash(member))
         await asyncio.sleep(1)
         assert on_disk(member) == (0, 1, 0)
         member.parts.applier.resume()
         _, history, state = await waiting
         assert on_disk(member) == (2, 3, 0)
         assert (history.revision, state.applied_index) == (3, 2)
-        assert (history, state) == (await maintenance.hash(0), await maintenance.hash_state())
+        assert (history, state) == (await maintenance.hash(0), await state_hash(member))
 
 
 @in_virtual_time
@@ -126,7 +132,7 @@ async def test_a_snapshot_leaves_no_part_of_an_entry(tmp_path: Path, deletion: l
     make_store(tmp_path / "leader", NEW, 5)
     async with follower(tmp_path, apply_budget=10) as member:
         await pause_within(member, deletion)
-        waiting = asyncio.gather(member.flush(), member.api.maintenance.hash_state())
+        waiting = asyncio.gather(member.flush(), state_hash(member))
         await member.install(tmp_path / "leader")
         member.parts.applier.resume()
         assert (await waiting)[1].applied_index == NEW

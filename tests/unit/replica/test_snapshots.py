@@ -103,7 +103,10 @@ def test_a_store_that_does_not_match_its_message_is_refused(directories: tuple[P
 def test_an_incomplete_store_is_refused(directories: tuple[Path, Path], current: Backend) -> None:
     leader, follower = directories
     with copy_of(leader) as copy:
-        receiver = SnapshotReceiver(current, InstallSnapshot(1, 2, 5, copy.metadata()))
+        files = current.files
+        receiver = SnapshotReceiver(
+            files.disk, files.directory, files.generation + 1, InstallSnapshot(1, 2, 5, copy.metadata())
+        )
         receiver.write(copy.read(0, copy.size_bytes // 2))
     with pytest.raises(ValueError, match="is incomplete"):
         receiver.keep()

@@ -1,0 +1,277 @@
+"""Replacing a damaged or differing store with that of another member (docs/decisions/0026).
+
+This member has no replica meanwhile, so the same steps serve a store that cannot be opened at all:
+
+1. Another voter sends its store as of a new check in the log, and names the hash that a majority has there.
+2. The store is written beside the old one, and its hash is computed here.
+3. The log records it like any snapshot. Term and vote stay, unless the store is from a later term.
+4. The damaged files are kept (`raftkv.member.kept`), and the new manifest is renamed into place.
+
+Nothing is removed before step 3. After a crash, the store is still damaged or already replaced.
+"""
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import AsyncIterator
+from functools import partial
+
+from google.protobuf.message import DecodeError
+
+from raftkv import errors
+from raftkv.config import Config, StartError
+from raftkv.disk import Disk
+from raftkv.member.contacts import CallUrl, Contacts
+from raftkv.member.data_dir import DataDir
+from raftkv.member.identity import Identity
+from raftkv.member.kept import DAMAGED, DIFFERED, Kept
+from raftkv.observe.failpoints import failpoint
+from raftkv.pb import peer_pb2
+from raftkv.peer import MESSAGES, SNAPSHOT
+from raftkv.peer.authentication import REMOVED, call_metadata
+from raftkv.peer.snapshot import receive_snapshot
+from raftkv.raft import EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
+from raftkv.replica.background import Blocking, in_thread
+from raftkv.replica.changes import hash_state
+from raftkv.replica.corruption import CALL_SECONDS
+from raftkv.replica.failures import replacement
+from raftkv.replica.membership import decode_conf_state, encode_conf_state, stored_members
+from raftkv.replica.repairs import PEER_SEND_STORE
+from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver
+from raftkv.replica.snapshot_transfer import IncomingSnapshot
+from raftkv.replica.timings import TransferTimings
+from raftkv.rpc import Context, Method, Requests
+from raftkv.status import Code, StatusError
+from raftkv.storage import MANIFEST, StoreDamaged, read_tables, unused_generation
+from raftkv.wal import Log, WalContents
+
+logger = logging.getLogger(__name__)
+
+PATIENCE_SECONDS = 15.0
+"""Time after which no further member is asked. The caller may then serve what is left of the old store."""
+PAUSE_SECONDS = (0.1, 2.0)
+"""Shortest and longest pause after all members have been asked."""
+SILENCE_SECONDS = 30.0
+"""Time after which a transfer that does not begin or continue is abandoned."""
+
+
+def keep_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
+    """Move the whole store to the kept files, so that it is never served again. Return its new path. Blocks."""
+    # Without its manifest, what a crash leaves of the store cannot be opened.
+    names = sorted(disk.list(data_dir.store), key=lambda name: name != MANIFEST)
+    return Kept(disk, data_dir.path).keep(DIFFERED, (os.path.join(data_dir.store, name) for name in names), reason)
+
+
+def known_peers(disk: Disk, config: Config, data_dir: DataDir, contents: WalContents) -> list[str] | None:
+    """Return the peer URLs of other members as far as flags and files tell; None for a cluster of one. Blocks."""
+    member_id = Identity.decode(contents.identity).member_id
+    urls = [url for name, listed in config.initial_cluster if name != config.name for url in listed]
+    changed = any(kind == EntryKind.CONF_CHANGE for _, _, kind, _ in contents.entries)
+    try:
+        members, _ = stored_members(read_tables(disk, os.path.join(data_dir.store, MANIFEST)))
+    except (OSError, StoreDamaged):
+        logged = {*decode_conf_state(contents.snapshot[2]).members()} - {member_id}
+        return urls if urls or logged or changed else None
+    stored = [url for member in members if member_id != member.ID for url in member.peerURLs]
+    return [*stored, *urls] if stored or changed else None
+
+
+class StoreRepair:
+    """One attempt to repair the store. The peer port must serve `methods` during `run`."""
+
+    def __init__(
+        self,
+        damage: StoreDamaged,
+        disk: Disk,
+        data_dir: DataDir,
+        wal: Log,
+        contents: WalContents,
+        *,
+        urls: list[str],
+        call: CallUrl,
+        thread: Blocking,
+    ) -> None:
+        """`wal` is open for writing, and held `contents` then. `urls` are from `known_peers`."""
+        self._damage = damage
+        self._disk = disk
+        self._data_dir = data_dir
+        self._wal = wal
+        self._contents = contents
+        self._call = call
+        self._thread = thread
+        self._identity = identity = Identity.decode(contents.identity)
+        self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
+        self._kept = Kept(disk, data_dir.path)
+        self._request: _Request | None = None
+        self._replaced = False
+        self._failure: Exception | None = None
+        """An error after the log may have recorded the new store. Only a new start can tell how far that got."""
+        self.methods = {
+            MESSAGES: Method.client_stream(self._refuse_messages, limited=False),
+            SNAPSHOT: Method.client_stream(self._receive, limited=False),
+        }
+
+    async def run(self) -> bool:
+        """Replace the store. Return False if no member has provided one for `PATIENCE_SECONDS`.
+
+        Raises:
+            StartError: this member has differed before, or was removed from its cluster.
+            OSError, WalError: the disk fails.
+        """
+        await in_thread(self._thread, self._check_history)
+        clock = asyncio.get_running_loop().time
+        deadline, (pause, longest) = clock() + PATIENCE_SECONDS, PAUSE_SECONDS
+        problem = "no other member responds"
+        while clock() < deadline:
+            voters = [(url, member.ID) for url, member in await self._contacts.find() if not member.isLearner]
+            # Only the leader can keep the entries that follow its store until this member has returned.
+            for as_leader, (url, source) in [(first, voter) for first in (True, False) for voter in voters]:
+                problem = await self._fetch(url, source, as_leader=as_leader) or problem
+                if self._failure is not None:
+                    raise self._failure
+                if self._replaced:
+                    return True
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, longest)
+        logger.error(
+            "cannot repair the store yet, and nothing was deleted: %s. A majority of the voters must be running "
+            "without this member. Start those that are down, or %s",
+            *(problem, replacement(self._identity.member_id)),
+        )
+        return False
+
+    def _check_history(self) -> None:
+        if self._kept.unfinished(DIFFERED):
+            keep_differing_store(self._disk, self._data_dir, "it differed from a majority")
+        if len(differed := self._kept.directories(DIFFERED)) > 1:
+            raise StartError(
+                "this member has differed from a majority again, so its hardware or raftkv is at fault. Its stores "
+                f"are in {' and '.join(differed)}. Check its memory, and report the problem. To allow another "
+                "repair, move these directories away"
+            )
+
+    async def _fetch(self, url: str, source: NodeId, *, as_leader: bool) -> str | None:
+        """Ask one member for its store, and wait for the end of the transfer. Return what went wrong, if anything."""
+        metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, source)
+        encoded = peer_pb2.StoreRequest(only_as_leader=as_leader).SerializeToString()
+        request = self._request = _Request(source)
+        try:
+            answer = await self._call(url, PEER_SEND_STORE, encoded, metadata, timeout=2 * CALL_SECONDS)
+            request.confirmed = peer_pb2.ConfirmedStore.FromString(answer)
+            request.answered.set()
+            logger.info("repairing the store from member %x, at index %d", source, request.confirmed.index)
+            async with asyncio.timeout(SILENCE_SECONDS):
+                await request.began.wait()
+            await request.ended.wait()
+        except StatusError as error:
+            if error.message == REMOVED:
+                raise StartError(f"{self._damage.problem}, and {REMOVED.removeprefix('raftkv: ')}") from error
+            return None if error.message == errors.NotLeader.TEXT else f"member {source:x}: {error.message}"
+        except (OSError, DecodeError) as error:
+            return f"member {source:x}: {str(error) or 'its store has not arrived'}"
+        finally:
+            self._request = None
+            request.answered.set()
+        return f"the transfer from member {source:x} has failed"
+
+    # The peer port
+
+    async def _refuse_messages(self, batches: Requests, context: Context) -> bytes:
+        self._contacts.called(context)
+        raise StatusError(Code.UNAVAILABLE, "raftkv: this member is repairing its store")
+
+    async def _receive(self, parts: Requests, context: Context) -> bytes:
+        sender, request = self._contacts.called(context), self._request
+        if request is not None and request.source == sender:
+            await request.answered.wait()
+            return await receive_snapshot(
+                _without_silence(parts), sender, self._identity.member_id, partial(self._begin, request)
+            )
+        raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not asked for this store")
+
+    def _begin(self, request: "_Request", message: InstallSnapshot) -> IncomingSnapshot:
+        confirmed = request.confirmed
+        wanted = request is self._request and not request.began.is_set()
+        if not wanted or confirmed is None or confirmed.index != message.metadata.index:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: no majority has confirmed this store")
+        directory = self._data_dir.store
+        receiver = SnapshotReceiver(self._disk, directory, unused_generation(self._disk, directory), message)
+        # The thread does this before its first write. A crash may have left files of that generation.
+        self._thread(partial(self._prepare, receiver), lambda error: None)
+        request.began.set()
+        install = partial(self._install, confirmed.hash)
+        return IncomingSnapshot(
+            receiver, TransferTimings(), install=install, thread=self._thread, on_end=request.ended.set
+        )
+
+    def _prepare(self, receiver: SnapshotReceiver) -> None:
+        self._disk.make_directory(self._data_dir.store)
+        receiver.discard()
+
+    # The new store
+
+    async def _install(self, confirmed: peer_pb2.StateHash, message: InstallSnapshot, loaded: LoadedStore) -> bool:
+        if not await in_thread(self._thread, partial(self._is_usable, confirmed, message.metadata, loaded)):
+            return False
+        try:
+            with contextlib.closing(loaded.store.backend):
+                await in_thread(self._thread, partial(self._replace, message.metadata, loaded))
+        except Exception as error:
+            self._failure = error
+            raise errors.Stopped from error
+        self._replaced = True
+        logger.warning("repaired the store from member %x, at index %d", message.sender, message.metadata.index)
+        return True
+
+    def _is_usable(self, confirmed: peer_pb2.StateHash, metadata: SnapshotMetadata, loaded: LoadedStore) -> bool:
+        store = loaded.store
+        while store.compacting:
+            store.compaction_step()
+        found = hash_state(store.view(), metadata.index)
+        if (found.version, found.digest) != (confirmed.version, confirmed.digest):
+            logger.error("the received store does not have the hash that a majority has confirmed")
+            return False
+        committed = max(self._contents.hard_state[2], self._contents.snapshot[0])
+        if metadata.index <= committed:
+            logger.error("the others are at index %d, although %d is committed here", metadata.index, committed)
+            return False
+        return True
+
+    def _replace(self, metadata: SnapshotMetadata, loaded: LoadedStore) -> None:
+        failpoint("repair-confirmed")
+        term, voted_for, _ = self._contents.hard_state
+        hard_state = (term, voted_for, metadata.index) if term >= metadata.term else (metadata.term, 0, metadata.index)
+        # The check is newer than this log, so each entry is either in the new store or can never be committed.
+        snapshot = metadata.index, metadata.term, encode_conf_state(metadata.conf_state)
+        self._wal.write([self._wal.encode(hard_state, (), snapshot=snapshot, restored=True)])
+        failpoint("repair-recorded")
+        directory = self._data_dir.store
+        damaged = {MANIFEST, os.path.basename(self._damage.path)} & {*self._disk.list(directory)}
+        if damaged:
+            paths = [os.path.join(directory, name) for name in sorted(damaged)]
+            logger.info("the damaged files are kept in %s", self._kept.keep(DAMAGED, paths, self._damage.problem))
+        failpoint("repair-kept")
+        loaded.store.backend.install()
+
+
+class _Request:
+    """A store that has been asked for."""
+
+    def __init__(self, source: NodeId) -> None:
+        self.source = source
+        self.confirmed: peer_pb2.ConfirmedStore | None = None
+        self.answered = asyncio.Event()
+        """Set when `confirmed` is known, or will never be. The store may arrive earlier."""
+        self.began = asyncio.Event()
+        self.ended = asyncio.Event()
+
+
+async def _without_silence(parts: Requests) -> AsyncIterator[bytes]:
+    """Pass on the parts of a stream, and end it early if its sender has been suspended or cut off."""
+    iterator = aiter(parts)
+    with contextlib.suppress(StopAsyncIteration, TimeoutError):
+        while True:
+            async with asyncio.timeout(SILENCE_SECONDS):
+                part = await anext(iterator)
+            yield part

@@ -1,0 +1,44 @@
+"""What a member reports about its repairs. Unlike its other metrics, this outlives a replica."""
+
+from raftkv.gateway.metrics import counter, gauge
+from raftkv.member.kept import DAMAGED, DIFFERED, Kept
+
+
+class RepairStatus:
+    """Whether a member has left for a repair, and the repairs so far."""
+
+    def __init__(self) -> None:
+        self.problem = ""
+        """Why the member has left; empty if it has not."""
+        self._repairs = 0
+        self._kept: dict[str, int] = {}
+
+    def left(self, problem: str) -> None:
+        """Record that the member has left, unless it has not returned since an earlier problem."""
+        self.problem = self.problem or problem
+
+    def repaired(self) -> None:
+        """Record that the store was replaced."""
+        self._repairs += 1
+
+    def returned(self) -> None:
+        """Record that the member has a replica again."""
+        self.problem = ""
+
+    def count(self, kept: Kept) -> None:
+        """Count the directories with files that are kept for inspection. Blocks."""
+        self._kept = {kind: len(kept.directories(kind)) for kind in (DAMAGED, DIFFERED)}
+
+    def absence(self) -> str:
+        """Return why the member has no replica."""
+        return f"this member is being repaired: {self.problem}" if self.problem else "this member has not started yet"
+
+    def render(self) -> bytes:
+        """Return the metrics in Prometheus' text format 0.0.4."""
+        kept = (({"kind": kind}, number) for kind, number in self._kept.items())
+        own = (
+            gauge("raftkv_repair_in_progress", "1 while this member has left for a repair.", bool(self.problem)),
+            counter("raftkv_store_repairs_total", "Stores replaced with that of another member.", self._repairs),
+            gauge("raftkv_kept_directories", "Directories with files that are kept for inspection.", kept),
+        )
+        return "".join(own).encode()

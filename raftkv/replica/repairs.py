@@ -1,0 +1,149 @@
+"""A running member's part in a repair: it leaves when its own store is damaged, and sends its store to others.
+
+The member that has left fetches a store without a replica (`raftkv.member.repair`). docs/decisions/0026 has the rules.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from raftkv import errors
+from raftkv.pb import peer_pb2
+from raftkv.peer.authentication import REMOVED
+from raftkv.raft import InstallSnapshot, NodeId, Role, SnapshotMetadata
+from raftkv.replica.corruption import Comparison, Comparisons
+from raftkv.replica.flush import Flusher
+from raftkv.replica.protocols import RaftView
+from raftkv.replica.snapshot_transfer import OutgoingSnapshots
+from raftkv.replica.state import ReplicatedState
+from raftkv.replica.state_hashes import StateHashes
+from raftkv.status import Code, StatusError
+from raftkv.storage import StoreDamaged
+
+logger = logging.getLogger(__name__)
+
+PEER_SEND_STORE = "/raftkvpb.Peer/SendStore"
+POLL_SECONDS = 0.25
+"""Interval at which a member looks whether a read has found damage."""
+RETRY_SECONDS = (1.0, 30.0)
+"""Shortest and longest pause before a damaged member asks again whether the others can do without it."""
+FLUSH_ATTEMPTS = 3
+
+
+def may_leave(member: NodeId, found: Comparison) -> bool:
+    """Return whether the others can do without a damaged member, and can repair it.
+
+    If several are damaged, the one with the lowest ID goes first, so the others do not count on it.
+    """
+    agreed = found.majority(without={member, *(other for other in found.damaged if other < member)})
+    return any(digest == agreed and other not in found.damaged for other, digest in found.digests.items())
+
+
+class Repairs:
+    """Decides when this member leaves for a repair, and answers members that have left."""
+
+    def __init__(
+        self,
+        node: RaftView,
+        state: ReplicatedState,
+        hashes: StateHashes,
+        comparisons: Comparisons,
+        *,
+        flusher: Flusher,
+        outgoing: OutgoingSnapshots,
+        hand_over: Callable[[], Awaitable[None]],
+        fail: Callable[[StoreDamaged], None],
+    ) -> None:
+        """`state` is only read. `fail` stops this member."""
+        self._node = node
+        self._state = state
+        self._hashes = hashes
+        self._comparisons = comparisons
+        self._flusher = flusher
+        self._outgoing = outgoing
+        self._hand_over = hand_over
+        self._fail = fail
+        self._preparing = asyncio.Lock()
+        self._flushed_at: SnapshotMetadata | None = None
+        state.subscribe_to_checks(self._checked)
+
+    async def leave_when_damaged(self, after_seconds: float = 0.0) -> None:
+        """Stop this member once its store is damaged, as soon as the others can do without it.
+
+        Until then it keeps serving everything else: two flipped bits must not stop a cluster of three.
+        """
+        await asyncio.sleep(after_seconds)
+        pause, longest = RETRY_SECONDS
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            if (damage := self._state.store.backend.damage) is None:
+                continue
+            if await self._may_leave():
+                await self._hand_over()
+                self._fail(damage)
+                return
+            if pause == RETRY_SECONDS[0]:
+                logger.warning(
+                    "this member keeps serving its undamaged data, because a repair needs a healthy majority of "
+                    "other voters. Start or add those that are missing, or restore a backup"
+                )
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, longest)
+
+    async def _may_leave(self) -> bool:
+        voters = self._node.conf_state
+        if not voters.has_quorum({*voters.voters} - {self._node.id}):
+            return False
+        try:
+            return may_leave(self._node.id, await self._comparisons.compare(await self._hashes.check()))
+        except StatusError as error:
+            logger.debug("not compared with the others: %s", error)
+            return False
+
+    async def hash_at(self, index: int) -> peer_pb2.StateHash:
+        """Return this member's hash at a check, with the errors of `StateHashes.at`."""
+        return await self._comparisons.answer(index)
+
+    async def send_store(self, to: NodeId, *, only_as_leader: bool) -> peer_pb2.ConfirmedStore:
+        """Begin to send the store as of a new check, and return the hash that a majority without `to` has there.
+
+        The check follows everything that has been committed, so this store is further applied than that of `to`.
+
+        Raises:
+            NotLeader: `only_as_leader` is set, and this member does not lead.
+            StatusError: `to` was removed, this member cannot send a store now, or no majority confirms it.
+        """
+        if self._state.membership.is_removed(to):
+            raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
+        if only_as_leader and self._node.role is not Role.LEADER:
+            raise errors.NotLeader
+        async with self._preparing:
+            if self._state.store.backend.damage is not None or self._outgoing.is_sending(to):
+                raise StatusError(Code.UNAVAILABLE, "raftkv: this member cannot send its store now")
+            with self._flusher.postponed():
+                metadata = await self._flush_at_check()
+                self._outgoing.send(InstallSnapshot(self._node.id, to, self._node.term, metadata))
+                # The transfer takes the last flush in its first step.
+                await asyncio.sleep(0)
+        found = await self._comparisons.compare(metadata.index)
+        own = await self._comparisons.answer(metadata.index)
+        if found.majority(without={to}) != own.digest:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: no majority of the voters confirms this member's store")
+        return peer_pb2.ConfirmedStore(index=metadata.index, hash=own)
+
+    async def _flush_at_check(self) -> SnapshotMetadata:
+        for _ in range(FLUSH_ATTEMPTS):
+            await self._flusher.ended()
+            index = await self._hashes.check()
+            if (flushed := self._flushed_at) is not None and flushed.index == index:
+                await self._flusher.ended()
+                return flushed
+        raise StatusError(Code.UNAVAILABLE, "raftkv: this member is busy with other flushes")
+
+    def _checked(self) -> None:
+        if self._preparing.locked() and not self._flusher.busy:
+            state = self._state
+            self._flushed_at = SnapshotMetadata(
+                index=state.index, term=state.term, conf_state=state.membership.conf_state
+            )
+            self._flusher.begin()

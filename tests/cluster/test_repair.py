@@ -1,0 +1,284 @@
+"""A member whose store is damaged, or differs from a majority, fetches another one and returns."""
+
+import os
+import shutil
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Alarm, ClientError, Key, Put, rpcs
+from raftkv.mvcc import Importer
+from raftkv.mvcc.encoding import decode_kv
+from raftkv.pb import rpc_pb2
+from raftkv.status import Code
+from raftkv.storage import AUTH, LEASES, MANIFEST, META, Backend
+from raftkv.testing import until
+from tests.cluster.store_files import contents, flip_bit, segments, store_of
+from tests.support.membership import FAST, add
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, wait_log
+
+VALUE = b"the value that is damaged on disk"
+REPAIRED = "repaired the store from member"
+SCAN = ("--scan-interval=200ms",)
+PERIODIC_CHECK = ("--corrupt-check-time=500ms", "--initial-corrupt-check=false")
+
+
+def page(member: Process, path: str) -> tuple[int, str]:
+    try:
+        with urllib.request.urlopen(f"http://{member.endpoint}{path}", timeout=30) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+
+
+def kept(member: Process) -> dict[str, list[str]]:
+    return {path.name: sorted(os.listdir(path)) for path in sorted(member.data.glob("member/kept/*"))}
+
+
+def fill(members: Cluster) -> None:
+    """Write `VALUE` and another value, and wait until every member has them in its files."""
+    with members.client() as client:
+        client.txn(then=[Put("bad", VALUE), Put("good", "value")])
+    for member in members.members:
+        until(lambda member=member: file_with_value(member), "a flush")  # type: ignore[misc]
+
+
+def file_with_value(member: Process) -> Path | None:
+    try:
+        return next((path for path in segments(member) if VALUE in path.read_bytes()), None)
+    except FileNotFoundError:
+        return None
+
+
+def damage_value(member: Process) -> Path:
+    path = until(lambda: file_with_value(member), "a flush")
+    flip_bit(path, path.read_bytes().index(VALUE))
+    return path
+
+
+def check_returned(members: Cluster, member: Process, repairs: int = 1) -> None:
+    wait_log(member, REPAIRED, repairs)
+    until(lambda: member.responds("/readyz"), "the member is ready")
+    with member.client() as client:
+        client.put("after", "the repair")
+        assert [item.value for item in client.range(prefix="bad").items] == [VALUE]
+        assert not client.admin.alarms()
+    assert "Traceback" not in member.log()
+    assert all(one.running() for one in members.members)
+
+
+def follower_of(members: Cluster) -> Process:
+    return members.serving_members(members.leader())[0]
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """A cluster that does not scan, and that each test leaves healthy."""
+    with cluster(tmp_path_factory.mktemp("three"), 3, "--scan-interval=0") as members:
+        fill(members)
+        yield members
+
+
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_a_member_that_reads_a_damaged_value_is_repaired(three: Cluster, role: str) -> None:
+    victim = three.leader() if role == "leader" else follower_of(three)
+    before, pid, repairs = victim.status(), victim.pid, victim.log().count(REPAIRED)
+    path = damage_value(victim)
+    with victim.client() as client, pytest.raises(ClientError) as error:
+        client.get("bad")
+    assert error.value.code == Code.DATA_LOSS
+    check_returned(three, victim, repairs + 1)
+    assert (victim.pid, victim.status().member_id) == (pid, before.member_id)
+    assert three.leader() is not victim
+    assert list(kept(victim).values())[-1] == [path.name, MANIFEST, "reason.txt"]
+    assert "raftkv_store_repairs_total 0" not in page(victim, "/metrics")[1]
+
+
+def test_damage_in_an_entry_does_not_become_its_result(three: Cluster) -> None:
+    victim = follower_of(three)
+    repairs = victim.log().count(REPAIRED)
+    damage_value(victim)
+    with three.leader().client() as client:
+        assert client.txn(when=[Key("bad").value == VALUE], then=[Put("result", "equal")]).succeeded
+    check_returned(three, victim, repairs + 1)
+    with victim.client() as client:
+        assert [item.value for item in client.range(prefix="result").items] == [b"equal"]
+
+
+AT_START: dict[str, Callable[[Process], object]] = {
+    "flipped manifest": lambda member: flip_bit(store_of(member) / MANIFEST, -1),
+    "missing segment": lambda member: segments(member)[0].unlink(),
+    "flipped index": lambda member: flip_bit(segments(member)[0], -1),
+    "missing store": lambda member: shutil.rmtree(store_of(member)),
+}
+
+
+def test_a_store_that_cannot_be_opened_is_repaired_and_few_files_are_kept(three: Cluster) -> None:
+    victim = follower_of(three)
+    for damage in (*AT_START.values(), AT_START["flipped index"]):
+        repairs = victim.log().count(REPAIRED)
+        victim.stop()
+        damage(victim)
+        victim.start()
+        check_returned(three, victim, repairs + 1)
+    assert len(kept(victim)) == 3
+
+
+@pytest.mark.parametrize("step", ["snapshot-received", "repair-confirmed", "repair-recorded", "repair-kept"])
+def test_a_crash_during_a_repair_loses_nothing(three: Cluster, step: str) -> None:
+    victim = follower_of(three)
+    victim.stop()
+    AT_START["flipped index"](victim)
+    repairs = victim.log().count(REPAIRED)
+    victim.set_variable("RAFTKV_FAILPOINTS", f"{step}=exit")
+    victim.start()
+    assert victim.wait() != 0
+    victim.set_variable("RAFTKV_FAILPOINTS", "")
+    victim.start()
+    # After the log has recorded the new store, a start installs it, if the old manifest is still there.
+    check_returned(three, victim, repairs + (step != "repair-recorded"))
+
+
+@pytest.mark.parametrize("damage", [damage_value, lambda member: segments(member)[0].unlink()], ids=["bit", "file"])
+def test_the_scan_finds_damage_that_nobody_reads(tmp_path: Path, damage: Callable[[Process], object]) -> None:
+    with cluster(tmp_path, 3, *SCAN) as members:
+        fill(members)
+        victim = follower_of(members)
+        damage(victim)
+        check_returned(members, victim)
+
+
+def test_two_damaged_members_are_repaired_one_after_the_other(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *SCAN, *STABLE_LEADER) as members:
+        fill(members)
+        leader = members.leader()
+        victims, term = members.serving_members(leader), leader.status().raft_term
+        for victim in victims:
+            damage_value(victim)
+        for victim in victims:
+            check_returned(members, victim)
+        assert leader.status().raft_term == term
+
+
+def test_without_a_healthy_majority_nothing_is_deleted(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *SCAN, *STABLE_LEADER) as members:
+        fill(members)
+        victim, down = members.serving_members(members.leader())
+        down.kill()
+        damage_value(victim)
+        wait_log(victim, "keeps serving its undamaged data")
+        with victim.client() as client:
+            client.put("still", "a quorum")
+        assert "raftkv_store_damaged 1" in page(victim, "/metrics")[1]
+
+        victim.stop()
+        AT_START["flipped manifest"](victim)
+        before = contents(store_of(victim))
+        victim.start()
+        wait_log(victim, "fetching a store")
+        assert page(victim, "/livez")[0] == 200
+        status, text = page(victim, "/readyz")
+        assert (status, "this member is being repaired" in text) == (503, True)
+        assert "raftkv_repair_in_progress 1" in page(victim, "/metrics")[1]
+        victim.stop()
+        assert (contents(store_of(victim)), kept(victim)) == (before, {})
+
+        victim.start()
+        down.start()
+        check_returned(members, victim)
+        with victim.client() as client:
+            assert client.get("still") is not None
+
+
+# Members that differ
+
+
+def change(member: Process, value: bytes = b"vaLue") -> None:
+    """Change a value in the store of a stopped member, like a memory error before its checksum was computed."""
+    store, changed = store_of(member), member.directory / "changed"
+    with closing(Backend(str(store))) as old, closing(Backend(str(changed))) as new:
+        new.tidy()
+        for table in (META, LEASES, AUTH):
+            for key, item in old.scan(table):
+                new.put(table, key, item)
+        importer = Importer(new)
+        for main, sub, key, record in old.view().records():
+            importer.version(main, sub, decode_kv(record.replace(b"value", value) if key == b"good" else record))
+        assert new.view().digest() != old.view().digest()
+        new.flush()
+    shutil.rmtree(store)
+    changed.rename(store)
+
+
+@pytest.mark.parametrize("flags", [PERIODIC_CHECK, ("--corrupt-check-time=0",)], ids=["periodic", "at-start"])
+def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, flags: tuple[str, ...]) -> None:
+    with cluster(tmp_path, 3, *flags) as members:
+        fill(members)
+        victim = follower_of(members)
+        victim.stop()
+        change(victim)
+        victim.start()
+        check_returned(members, victim)
+        with victim.client() as client:
+            assert [item.value for item in client.range(prefix="good").items] == [b"value"]
+        assert list(kept(victim)) == ["0001-differed"]
+        with closing(Backend(str(victim.data / "member/kept/0001-differed"))) as old:
+            assert any(b"vaLue" in record for *_, record in old.view().records())
+
+        victim.stop()
+        change(victim)
+        # The second start must not serve that store either.
+        for _ in range(2):
+            victim.start()
+            assert victim.wait() == 1
+            assert "has differed from a majority again" in victim.log().splitlines()[-1]
+        assert list(kept(victim)) == ["0001-differed", "0002-differed"]
+        with members.leader().client() as client:
+            client.put("the others", "continue")
+
+
+def test_a_member_that_lacks_a_lease_is_repaired(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3) as members, members.client() as client:
+        lease = client.call(rpcs.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=3600))
+        fill(members)
+        victim = follower_of(members)
+        victim.stop()
+        with closing(Backend(str(store_of(victim)))) as backend:
+            [(key, _)] = backend.scan(LEASES)
+            backend.delete(LEASES, key)
+            backend.flush()
+        victim.start()
+        check_returned(members, victim)
+        with victim.client() as repaired:
+            assert [one.ID for one in repaired.call(rpcs.LEASE_LEASES, rpc_pb2.LeaseLeasesRequest()).leases] == [
+                lease.ID
+            ]
+
+
+def test_a_learner_that_differs_is_repaired(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, *FAST, *PERIODIC_CHECK) as one, one.client() as client:
+        learner, _ = add(one, client, "m1", learner=True)
+        client.txn(then=[Put("bad", VALUE), Put("good", "value")])
+        until(lambda: file_with_value(learner), "a flush")
+        learner.stop()
+        change(learner)
+        learner.start()
+        wait_log(learner, REPAIRED)
+        assert not client.admin.alarms()
+
+
+def test_without_a_majority_that_agrees_all_members_get_the_alarm(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3) as members:
+        fill(members)
+        ids = sorted(member.status().member_id for member in members.members)
+        members.kill()
+        change(members.members[0], b"Value")
+        change(members.members[1], b"valuE")
+        members.start()
+        with members.client() as client:
+            until(lambda: client.admin.alarms() == [Alarm(one, "CORRUPT") for one in ids], "the alarms are raised")
+        assert [kept(member) for member in members.members] == [{}] * 3
