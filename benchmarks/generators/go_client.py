@@ -1,18 +1,14 @@
 """Builds and runs `storage_client`, the load generator of the storage workload, which uses etcd's Go client."""
 
-import hashlib
 import json
-import os
 import subprocess
-import tempfile
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 
 from benchmarks.clients.tls import certificates, uses_tls
 from benchmarks.generators.load import CheckFailed
-from benchmarks.servers.etcd_build import CACHE
-from scripts.go import GoError, go
+from benchmarks.servers.etcd_build import build_program
+from scripts.go import GoError
 
 SOURCES = Path(__file__).with_name("storage_client")
 
@@ -20,29 +16,10 @@ Figures = dict[str, float]
 """The results of a step. Each name includes its unit."""
 
 
-@cache
-def program() -> Path:
-    """Return the path of the program. It is built once for each version of its sources.
-
-    Raises:
-        GoError: Go is not installed, or the build failed.
-    """
-    digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(SOURCES.glob("*go*"))))
-    built = CACHE / f"storage_client-{digest.hexdigest()[:12]}"
-    if not built.exists():
-        CACHE.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
-            # The settings with which etcd is built: the code is optimised, and most of it is in Go's build cache.
-            settings = {name: os.environ.get(name, "") for name in ("GOTOOLCHAIN", "CGO_ENABLED")}
-            go("build", "-o", f"{scratch}/program", ".", cwd=SOURCES, **settings)
-            Path(scratch, "program").rename(built)
-    return built
-
-
 def missing() -> str:
     """Return why the program cannot be built, or an empty string."""
     try:
-        program()
+        build_program(SOURCES)
     except GoError as error:
         return f"cannot build {SOURCES}: {error}"
     return ""
@@ -68,7 +45,7 @@ class GoClient:
         flags |= {"state": self.directory / "versions", "backup-dir": self.directory}
         if uses_tls(endpoint):
             flags["cacert"] = certificates() / "ca.pem"
-        command = [str(program()), *(f"-{name}={value}" for name, value in flags.items()), step]
+        command = [str(build_program(SOURCES)), *(f"-{name}={value}" for name, value in flags.items()), step]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode != 0:
             reason = done.stderr.strip() or f"{step} failed with exit status {done.returncode}"

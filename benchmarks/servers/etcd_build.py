@@ -4,6 +4,7 @@ They are in the directory $TEST_ETCD_BIN. If it is not set, they are built from 
 """
 
 import fcntl
+import hashlib
 import os
 import shutil
 import subprocess
@@ -11,6 +12,8 @@ import sys
 import tempfile
 from functools import cache
 from pathlib import Path
+
+from scripts.go import go
 
 VERSION = "v3.7.4"
 MODULES = {"etcd": "server", "etcdctl": "etcdctl", "etcdutl": "etcdutl"}
@@ -56,3 +59,22 @@ def _build() -> None:
             subprocess.run(["go", *command], cwd=directory, capture_output=True, text=True, check=True)
         # All programs appear at once.
         Path(directory, "bin").rename(DIRECTORY)
+
+
+@cache
+def build_program(sources: Path) -> Path:
+    """Return the program in a directory whose go.mod uses etcd's modules. It is built once for each version of it.
+
+    Raises:
+        GoError: Go is not installed, or the build failed.
+    """
+    digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(sources.glob("*go*"))))
+    built = CACHE / f"{sources.name}-{digest.hexdigest()[:12]}"
+    if not built.exists():
+        CACHE.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
+            # The settings with which etcd is built: the code is optimised, and most of it is in Go's build cache.
+            settings = {name: os.environ.get(name, "") for name in ("GOTOOLCHAIN", "CGO_ENABLED")}
+            go("build", "-o", f"{scratch}/program", ".", cwd=sources, **settings)
+            Path(scratch, "program").rename(built)
+    return built
