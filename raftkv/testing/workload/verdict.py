@@ -192,7 +192,7 @@ def check(cluster: CheckedCluster, recorder: Recorder, settled: Settled, summary
     """
     if recorder.problems:
         raise Violation(recorder.problems[0])
-    entries = _common_log(cluster, settled.index)
+    entries = common_log(cluster, settled.index)
     # Every leader begins its term with an entry.
     summary.elections = len({term for term, *_ in entries if term}) - 1
     model = Model()
@@ -225,7 +225,7 @@ def check(cluster: CheckedCluster, recorder: Recorder, settled: Settled, summary
             raise Violation(f"I11: the accesses to {key!r} are not linearizable")
 
 
-def _common_log(cluster: CheckedCluster, index: int) -> list[Entry]:
+def common_log(cluster: CheckedCluster, index: int) -> list[Entry]:
     """Return all committed entries. Up to `index`, members must have the same ones (I3). Later ones need a majority.
 
     Members that have replaced their first entries with a snapshot lack these, but at least one member has them.

@@ -1,0 +1,1 @@
+"""etcd's robustness checks, run against real members of raftkv."""
