@@ -368,7 +368,7 @@ def test_a_member_needs_one_copy_of_its_vote(created: Path) -> None:
 
 def test_a_log_without_a_store_is_rejected(created: Path) -> None:
     shutil.rmtree(created / "d/member" / "store")
-    assert "store is missing" in error_of(created, *ANY_PORTS, "--data-dir", "d")
+    assert "store/manifest is missing" in error_of(created, *ANY_PORTS, "--data-dir", "d")
 
 
 def test_a_log_with_an_empty_store_is_rejected(created: Path) -> None:
@@ -376,7 +376,8 @@ def test_a_log_with_an_empty_store_is_rejected(created: Path) -> None:
     for file in (created / "d/member/store").iterdir():
         file.unlink()
     message = error_of(created, *ANY_PORTS, "--data-dir", "d")
-    assert f"restore {created}/d/member/store, or remove the member" in message
+    assert f"{created}/d/member/store/manifest is missing" in message
+    assert "raftctl snapshot restore" in message
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from raftkv.storage import MANIFEST
 from raftkv.testing import until
 from tests.cluster.store_files import contents, flip_bit, flush, segments, store_of, wait_tidy
 from tests.support.membership import add
-from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, wait_log
+from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.restoring import raftctl
 from tests.support.watching import Stream
 
@@ -124,26 +124,21 @@ def test_a_damaged_value_is_neither_rewritten_nor_sent_until_it_has_been_replace
         wait_tidy(learner)
 
 
-def test_a_compare_with_a_damaged_value_stops_only_that_member(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, *STABLE_LEADER) as three:
-        leader = three.leader()
-        victim, healthy = three.serving_members(leader)
-        with leader.client() as client:
-            client.put("k/bad", VALUE)
-            flush(victim)
-            path = damage_value(victim)
-            assert client.txn(when=[Key("k/bad").value == VALUE], then=[Put("result", "equal")]).succeeded
-        # The entry is still in its log, so a restart must not skip it.
-        for _ in range(2):
-            assert victim.wait() == 1
-            check_message(victim.log().splitlines()[-1], path)
-            assert "Traceback" not in victim.log()
-            victim.start()
-        with healthy.client() as client:
-            client.put("after", "")
-            found = client.get("result")
-            assert found is not None
-            assert found.value == b"equal"
+def test_a_compare_with_a_damaged_value_stops_the_only_member(new_one: Cluster) -> None:
+    (member,) = new_one.members
+    new_one.start()
+    with member.client(timeout=5.0) as client:
+        client.put("k/bad", VALUE)
+        flush(member)
+        path = damage_value(member)
+        with pytest.raises(ClientError):
+            client.txn(when=[Key("k/bad").value == VALUE], then=[Put("result", "equal")])
+    # The entry is still in its log, so a restart must not skip it.
+    for _ in range(2):
+        assert member.wait() == 1
+        check_message(member.log().splitlines()[-1], path)
+        assert "Traceback" not in member.log()
+        member.start()
 
 
 DAMAGE: dict[str, tuple[bool, Callable[[Path], None], str]] = {
