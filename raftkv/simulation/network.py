@@ -45,6 +45,8 @@ class Network:
         """Number of faults that cut each link."""
         self.held: dict[Link, int] = {}
         """Time (ns) at which messages sent over a link arrive, even if it is cut."""
+        self.held_until = 0
+        """Time (ns) at which the last of those messages arrives."""
         self._last: dict[Link, int] = {}
         self.sent = self.lost = 0
 
@@ -77,6 +79,7 @@ class Network:
         if conditions.duplicate and not once and self._random() < conditions.duplicate:
             copies = 2
         if link in self.held:
+            self.held_until = max(self.held_until, self.held[link])
             self.scheduler.at(self.held[link], deliver)
             return
         for _ in range(copies):

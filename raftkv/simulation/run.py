@@ -149,6 +149,8 @@ class Simulation:
         clients.stop()
         if not cluster.run_until(lambda: all(task.done() for task in clients.tasks), DRAIN_SECONDS):
             raise Violation("I23 liveness: clients do not finish")
+        # A forwarded write that a fault holds back takes effect when it arrives, even after its call has timed out.
+        cluster.run_until(lambda: cluster.scheduler.now > cluster.network.held_until, DRAIN_SECONDS)
         # A slow member may still propose a lease grant that its client no longer waits for.
         self._await_agreement()
         if not cluster.run_until(lambda: self.lease_count() == 0, DRAIN_SECONDS / min(self.options.rates)):
