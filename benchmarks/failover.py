@@ -28,6 +28,7 @@ ATTEMPT_SECONDS = 0.25
 """Timeout of a write, which is then retried."""
 PAUSE_SECONDS = 0.01
 PATIENCE_SECONDS = 60.0
+TARGET_RATIO = 0.15
 WRITE = pb.PutRequest(key=b"failover", value=b"accepted").SerializeToString()
 
 
@@ -42,8 +43,8 @@ def fail_over(engine: Engine) -> float:
     accepted = threading.Event()
     times: list[float] = []
     threads = [threading.Thread(target=_write, args=(member, accepted, times), daemon=True) for member in rest]
-    leader.kill()
     killed = time.monotonic()
+    leader.kill()
     for thread in threads:
         thread.start()
     accepted.wait(PATIENCE_SECONDS)
@@ -100,16 +101,23 @@ def main() -> int:
             for size in options.members
             for one in CONTENDERS
         }
+    medians = {name: statistics.median(found) for name, found in figures.items()}
+    ratios = {
+        size: medians[f"{PLAIN.name}, {size} members"] / medians[f"{ETCD.name}, {size} members"]
+        for size in options.members
+    }
     if options.json:
-        print(json.dumps({"machine": machine, "seconds": figures}, indent=1))
+        print(json.dumps({"machine": machine, "seconds": figures, "median_ratios": ratios}, indent=1))
         return 0
     for name, value in machine.items():
         print(f"{name}: {value}")
     for name, found in figures.items():
         print(
-            f"{name}: p50 {statistics.median(found):.2f} s, p99 {percentile(found, 0.99):.2f} s, "
-            f"maximum {max(found):.2f} s, {len(found)} times"
+            f"{name}: p50 {medians[name]:.3f} s, p99 {percentile(found, 0.99):.3f} s, "
+            f"maximum {max(found):.3f} s, {len(found)} times"
         )
+    for size, ratio in ratios.items():
+        print(f"{size} members: the median is {ratio:.3f} of etcd's (target: at most {TARGET_RATIO})")
     return 0
 
 

@@ -26,7 +26,9 @@ T = TypeVar("T")
 class Proxies:
     """`Links` made of proxies for both ports of each member. All their state belongs to a thread of their own."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, *, taps: bool = True) -> None:
+        """Without `taps`, data passes unread: faults of messages have no effect, and the members may be etcd's."""
+        self._taps = taps
         rng = random.Random(seed)
         self._faults = LinkFaults(rng)
         self._router = MessageRouter(rng, self._faults.is_cut)
@@ -80,7 +82,7 @@ class Proxies:
         self._transports |= {to_caller.transport, to_member.transport}
         forth = Pipe((source, member.name), self._faults, to_member)
         back = Pipe((member.name, source), self._faults, to_caller)
-        tap = MessageTap(caller, member, self._router, forth, back) if caller else None
+        tap = MessageTap(caller, member, self._router, forth, back) if caller and self._taps else None
         self._pipes |= {forth, back}
         pumps = [
             asyncio.create_task(forth.pump(from_caller, tap.from_sender if tap else forth.send)),

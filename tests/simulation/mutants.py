@@ -277,7 +277,7 @@ def skips_between_pages(original: Any) -> Any:
 
 @_replaces(RaftNode, "report_down")
 def trusts_dead_leaders(original: Any) -> Any:
-    """Only a follower's own campaign makes it forget a dead leader, so it ignores the campaigns of others."""
+    """Only the follower with the lowest ID forgets a dead leader, so the others ignore its campaign."""
 
     def report_down(self: Any, peer: int) -> None:
         if self.id == min(set(self.conf_state.voters) - {peer}, default=None):

@@ -1,0 +1,25 @@
+"""A killed leader is replaced without an election timeout, which is 50 s here."""
+
+from pathlib import Path
+
+import pytest
+
+from raftkv.testing import Loopback, MemberGroup
+from raftkv.testing.proxies import Proxies
+
+
+@pytest.mark.parametrize(("size", "proxied"), [(3, False), (5, True)])
+def test_each_killed_leader_is_replaced_in_the_next_term(tmp_path: Path, size: int, proxied: bool) -> None:
+    """A proxy accepts the connection to a dead member, and then closes it."""
+    flags = ["--heartbeat-interval", "500", "--election-timeout", "50000"]
+    with MemberGroup(size, flags=flags, directory=tmp_path, network=Proxies(0) if proxied else Loopback()) as group:
+        for number in range(2):
+            leader = group.leader()
+            with group.followers()[0].client(timeout=30) as client:
+                client.put("key", "before")
+                term = client.admin.status().raft_term
+                leader.kill()
+                client.put("key", f"after {number}")
+                assert client.admin.status().raft_term == term + 1
+            leader.start()
+            group.wait_ready(leader)
