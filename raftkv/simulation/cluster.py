@@ -45,6 +45,8 @@ class SimulatedCluster:
         """Number of iterations that ended in the middle of an entry, and of the work for watchers."""
 
         self._dead: list[Process] = []
+        self.lost_tails = 0
+        """Number of times that a fault has damaged the end of a log."""
         self.stops = 0
         """Number of members that stopped by themselves, as they must when their disk fails."""
         self.client_loop = ProcessLoop(

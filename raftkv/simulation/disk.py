@@ -250,6 +250,15 @@ class FaultyDisk:
         inodes = {path: inode for path, inode in sorted(self._cached.items()) if os.path.dirname(path) == directory}
         return {path: bytes(inode.cached) for path, inode in inodes.items() if inode.durable and not inode.dirty}
 
+    def copy(self, directory: str, *, durable: bool = False) -> "FaultyDisk":
+        """Return a disk without faults that has the files of a directory: as they are read, or only what is synced."""
+        disk = FaultyDisk()
+        for path, inode in (self._durable if durable else self._cached).items():
+            if os.path.dirname(path) == directory:
+                disk._cached[path] = Inode(0)
+                disk.restore(path, bytes(inode.durable if durable else inode.cached))
+        return disk
+
     def damage(self, path: str, image: bytes) -> Callable[[], None]:
         """Replace the contents of a file that is never written again. Return a function that repairs it."""
         inode = self._cached[path]

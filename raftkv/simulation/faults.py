@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.log_faults import LogFaults
 from raftkv.simulation.machine import SYNC_SECONDS, Process
 from raftkv.simulation.options import (
     ADDRESS_CHANGES,
@@ -23,7 +24,6 @@ from raftkv.simulation.options import (
 )
 from raftkv.simulation.scheduler import ITERATION_NS
 from raftkv.simulation.staged import FAULTS, fault
-from raftkv.simulation.store_faults import StoreFaults
 from raftkv.wal import votes
 
 STATIC = frozenset({ADDRESS_CHANGES, CLOCK_SKEW, LEADER_DEATH, LONG_STALL, MEMBER_CHANGES})
@@ -69,7 +69,7 @@ def plan_faults(options: Options) -> list[Fault]:
     return faults
 
 
-class Nemesis(StoreFaults):
+class Nemesis(LogFaults):
     """Applies a plan of faults to a cluster."""
 
     def __init__(

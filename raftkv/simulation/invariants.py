@@ -43,6 +43,7 @@ class Progress(NamedTuple):
     commit: int = 0
     applied: int = -1
     role: Role | None = None
+    recovering: bool = True
 
 
 _UNKNOWN = Progress()
@@ -60,6 +61,13 @@ class Invariants:
         """All entries that any member has committed, starting at index 1."""
         self.committed_at: list[int] = []
         """Time (ns) when each entry was first known to be committed."""
+        self._committed_in: list[int] = []
+        """Term in which each entry was first known to be committed."""
+        self._acknowledged: dict[NodeId, tuple[int, int]] = {}
+        """Term and index of each member's highest acknowledgement."""
+        self.voters: tuple[NodeId, ...] = ()
+        """Voters after the highest entry that any member has applied."""
+        self._voters_index = -1
         self.elections = 0
         self.removed: set[NodeId] = set()
         """Members whose removal has been applied by any member."""
@@ -90,6 +98,8 @@ class Invariants:
             elif message.granted:
                 vote = message.to
         sender, term = message.sender, message.term
+        if isinstance(message, AppendEntriesResponse) and not message.rejected:
+            self._acknowledged[sender] = max(self._acknowledged.get(sender, (0, 0)), (term, message.index))
         if term > self._terms.get(sender, 0):
             self._terms[sender] = term
         if vote is not None and self._votes.setdefault((sender, term), vote) != vote:
@@ -97,6 +107,10 @@ class Invariants:
                 f"I6 vote durability: {sender:x} votes for {vote:x} in term {term}, "
                 f"after voting for {self._votes[sender, term]:x}"
             )
+
+    def entries(self) -> list[Entry]:
+        """Return every entry that any member has held."""
+        return [entry for entry, _ in self._entries.values()]
 
     def died(self, member: NodeId) -> None:
         """Forget a member whose process has died, until it is restarted."""
@@ -115,7 +129,7 @@ class Invariants:
         before = self._progress.get(node.id, _UNKNOWN)
         # In the middle of an entry, the state belongs to no index.
         applied = before.applied if replica.state.applying else replica.state.index
-        now = Progress(node.term, log.last_index, log.commit, applied, node.role)
+        now = Progress(node.term, log.last_index, log.commit, applied, node.role, node.recovering)
         if now == before or replica.lifecycle.failed.done():
             return
         self._progress[node.id] = now
@@ -127,6 +141,8 @@ class Invariants:
             raise Violation(f"I9: {node.id:x} has applied {now.applied}, but committed {now.commit}")
         if now.commit < before.commit:
             raise Violation(f"I9: the commit index of {node.id:x} falls from {before.commit} to {now.commit}")
+        if before.recovering and not now.recovering:
+            self._check_acknowledged(replica)
         if now.role is not before.role or now.term != before.term:
             self._check_role(process)
         if now.last_index != before.last_index or now.term != before.term:
@@ -165,6 +181,16 @@ class Invariants:
                 f"I5 changes: entry {changes.applied_index} changes {found!s:.500} on {member:x}, but {known!s:.500} "
                 "on another member"
             )
+
+    def _check_acknowledged(self, replica: Replica) -> None:
+        """Check that a member which starts or ends its recovery holds the entries that it may have helped to commit."""
+        node = replica.node
+        term, index = self._acknowledged.get(node.id, (0, 0))
+        index = min(index, len(self.committed))
+        if index <= node.log.snapshot_index or self._committed_in[index - 1] != term:
+            return
+        if node.log.term(index) != self.committed[index - 1].term:
+            raise Violation(f"I32: {node.id:x} votes normally, but lacks entry {index}, which it has acknowledged")
 
     def _check_role(self, process: Process) -> None:
         replica, node = process.replica, process.replica.node
@@ -239,6 +265,7 @@ class Invariants:
             if entry.index != len(committed) + 1:
                 raise Violation(f"entry {entry.index} is committed, but {len(committed) + 1} is unknown")
             committed.append(entry)
+            self._committed_in.append(replica.node.term)
             self.committed_at.append(self._scheduler.now)
         if new:
             for leader in self._leading.values():
@@ -262,6 +289,8 @@ class Invariants:
         # Raft uses the configuration of a snapshot before the store is installed.
         if node.conf_state != conf_state and not node.installing:
             raise Violation(f"I10: {node.id:x} uses {node.conf_state}, but has applied {conf_state}")
+        if index > self._voters_index:
+            self.voters, self._voters_index = conf_state.voters, index
         self.removed.update(replica.state.membership.removed)
         auth_revision = applied.auth.revision
         state = (store.revision, store.compacted_revision, len(leases), leases.grants, auth_revision, conf_state)

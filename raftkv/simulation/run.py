@@ -113,6 +113,7 @@ class Simulation:
             # Processes started, and those that stopped because of a disk failure or a removal.
             "lives": sum(machine.lives for machine in cluster.machines),
             "stops": cluster.stops,
+            "lost_tails": cluster.lost_tails,
             "snapshots": sum(machine.snapshots for machine in cluster.machines),
             "flushes": sum(machine.jobs["flush"] for machine in cluster.machines),
             "cold_reads": sum(machine.jobs["read"] for machine in cluster.machines),
@@ -185,6 +186,7 @@ class Simulation:
             self._all_members_run()
             and len(set(positions)) == 1
             and positions[0][1] == positions[0][2]
+            and not any(replica.node.recovering for replica in self._replicas())
             and not any(len(replica.parts.proposals) for replica in self._replicas())
         )
 

@@ -38,6 +38,7 @@ from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import _APPLIED, ReplicatedState, applied_position, set_applied_position
+from raftkv.simulation import machine
 from raftkv.simulation.command import main
 from raftkv.simulation.disk import FaultyFile
 from raftkv.storage import META, Backend, Flush, Rewrite, StoreDamaged
@@ -164,6 +165,100 @@ def refuses_torn_writes(original: Any) -> Any:
 def counts_replaced_writes(original: Any) -> Any:
     """A completed write makes the entries durable that have since replaced those it contains (raft 897e1cf)."""
     return lambda self, standing: None
+
+
+# Recovery of the log
+
+
+@_replaces(RaftNode, "_count_vote")
+def counts_recovering_votes(original: Any) -> Any:
+    """The vote of another member counts although that member may have lost entries (FAST 2018, figure 2)."""
+    return lambda self, voter, granted, recovering: original(
+        self, voter, granted=granted, recovering=recovering and voter == self.id
+    )
+
+
+@_replaces(RaftNode, "_count_vote")
+def counts_own_recovering_vote(original: Any) -> Any:
+    """A candidate that may have lost entries counts its own vote."""
+    return lambda self, voter, granted, recovering: original(
+        self, voter, granted=granted, recovering=recovering and voter != self.id
+    )
+
+
+@_replaces(RaftNode, "_count_vote")
+def recovering_members_never_vote(original: Any) -> Any:
+    """The vote of a recovering member does not count even if every voter grants its own."""
+    return lambda self, voter, granted, recovering: original(
+        self, voter, granted=granted and not recovering, recovering=recovering
+    )
+
+
+@_replaces(Progress, "lost_entries")
+def keeps_match_index(original: Any) -> Any:
+    """The leader still relies on the acknowledgements of a follower that has reported a loss."""
+
+    def lost_entries(self: Any, losses: int, last_index: int) -> None:
+        self.losses, self.recovery_index = losses, last_index
+
+    return lost_entries
+
+
+@_replaces(Leader, "_responder")
+def accepts_acknowledgements_of_lost_entries(original: Any) -> Any:
+    """An acknowledgement from before a loss counts although it arrives after the report of that loss."""
+    return lambda self, peer, losses: original(self, peer, losses) or self._progress.get(peer)
+
+
+@_replaces(RaftNode, "_handle_heartbeat")
+def heartbeats_commit_lost_entries(original: Any) -> Any:
+    """A follower accepts the commit index of a leader that does not know of its loss yet."""
+    return lambda self, message: original(
+        self, replace(message, losses=self.losses, recovered=message.recovered and message.losses == self.losses)
+    )
+
+
+@_replaces(Progress, "recovered")
+def recovers_when_the_leader_knows(original: Any) -> Any:
+    """A recovery ends as soon as the leader knows of the loss."""
+    return lambda self: self.losses > 0
+
+
+@_replaces(Progress, "recovered")
+def never_recovers(original: Any) -> Any:
+    """A follower is never told that its recovery has ended."""
+    return lambda self: False
+
+
+@_replaces(Wal, "repair")
+def erases_tail_before_marking(original: Any) -> Any:
+    """The tail is erased before the member is durably marked as recovering."""
+
+    def repair(self: Any) -> None:
+        lost, self._lost_end = self._lost_end, False
+        original(self)
+        if lost:
+            self._votes.begin_recovery()
+
+    return repair
+
+
+@_replaces(Wal, "_load")
+def restarts_end_recovery(original: Any) -> Any:
+    """A member that restarts during its recovery votes normally."""
+    return lambda self: replace(original(self), recovering=self._lost_end)
+
+
+@_replaces(Wal, "_compare")
+def ignores_the_extent(original: Any) -> Any:
+    """A log that ends after a complete group is taken to be complete."""
+    return lambda self, known, contents: None
+
+
+@_replaces(machine, "continue_from_store")
+def log_stays_behind_store(original: Any) -> Any:
+    """A shortened log is used although the store has applied entries that it lacks."""
+    return lambda wal, contents, store: None
 
 
 # Consensus

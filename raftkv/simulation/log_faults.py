@@ -1,0 +1,173 @@
+"""Damage to the end of a log that looks like a torn write, although it was acknowledged (docs/decisions/0027).
+
+No protocol survives the loss of every copy. So a tail is damaged only if another voter holds its entries, and only if
+the member does not forget a change of the configuration with it.
+"""
+
+import os
+import random
+
+from raftkv.raft import AppendEntriesResponse, EntryKind, HeartbeatResponse, Message
+from raftkv.simulation.disk import POWER_CUT, SECTOR_BYTES, FaultyDisk, Outage
+from raftkv.simulation.machine import Machine
+from raftkv.simulation.scheduler import SECOND
+from raftkv.simulation.staged import fault
+from raftkv.simulation.store_faults import StoreFaults
+from raftkv.wal import RefusedLog, Wal, WalContents, extent
+from raftkv.wal import format as fmt
+from raftkv.wal.reader import Reader
+
+
+class LogFaults(StoreFaults):
+    """The faults that aim at the end of a member's log."""
+
+    @fault
+    def lost_tail(self, rng: random.Random, seconds: float) -> int:
+        """Stop one member or all, and damage the end of their logs. Some crash or lose their tail again at once."""
+        cluster = self._cluster
+        numbers = list(cluster.in_service) if rng.random() < 0.4 else [self._any(rng)]
+        rng.shuffle(numbers)
+        power = rng.random() < 0.7
+        for number in numbers:
+            cluster.kill(number, power=power)
+        for number in numbers:
+            self._damage_tail(rng, number)
+            delay = rng.choice((0.02, seconds * rng.random()))
+            self._later(delay, self._start_unsteadily, rng, number)
+            if rng.random() < 0.3:
+                self._later(delay + self._election * rng.random(), self._lose_tail, rng, number)
+        return numbers[0] if len(numbers) == 1 else -1
+
+    @fault
+    def lost_copy(self, rng: random.Random, seconds: float) -> int:
+        """Let a bare majority commit entries, and cut its power. One of it returns early, and without those entries.
+
+        It then forms a majority with the members that never had them.
+        """
+        cluster, leader = self._cluster, self._leader()
+        if leader < 0:
+            return -1
+        others = [number for number in cluster.in_service if number != leader]
+        rng.shuffle(others)
+        behind, majority = others[: len(others) // 2], [leader, *others[len(others) // 2 :]]
+        victim, apart = rng.choice(majority), rng.choice((0.1, 0.3, 0.6))
+
+        def fail() -> None:
+            for number in majority:
+                cluster.kill(number, power=True)
+                self._later(0.02 if number == victim else 6 * self._election, cluster.start, number)
+            self._damage_tail(rng, victim)
+
+        for number in behind:
+            self._cut(self._links(number), apart + 2 * self._max_latency)
+        self._later(apart, fail)
+        return victim
+
+    @fault
+    def late_acknowledgement(self, rng: random.Random, seconds: float) -> int:
+        """Delay the acknowledgements of a follower until it has lost those entries, and has told the leader so."""
+        cluster, leader = self._cluster, self._leader()
+        if leader < 0 or len(cluster.in_service) < 2:
+            return -1
+        number = rng.choice([other for other in cluster.in_service if other != leader])
+        held, arrival = rng.choice((0.1, 0.3)), 0.4 + 2 * self._heartbeat
+
+        def responded(message: Message) -> None:
+            if (
+                isinstance(message, AppendEntriesResponse | HeartbeatResponse)
+                and cluster.members[message.sender] == number
+            ):
+                cluster.on_message.disarm()
+                self._cut([(leader, number)], arrival - held)
+
+        def crash() -> None:
+            cluster.network.held.pop((number, leader), None)
+            self._lose_tail(rng, number)
+            cluster.on_message.arm(responded)
+
+        cluster.network.held[number, leader] = cluster.scheduler.now + int(arrival * SECOND)
+        self._later(held, crash)
+        return number
+
+    def _lose_tail(self, rng: random.Random, number: int) -> None:
+        self._cluster.kill(number, power=True)
+        self._damage_tail(rng, number)
+        self._later(0.02, self._cluster.start, number)
+
+    def _start_unsteadily(self, rng: random.Random, number: int) -> None:
+        """Start a member, sometimes with a power failure while it mends its log."""
+        machine = self._cluster.machines[number]
+        outage = machine.disk.outage
+        if rng.random() < 0.4:
+            machine.disk.outage = Outage(machine.data_dir.wal, ("write", "sync"), POWER_CUT, 0.15)
+        self._cluster.start(number)
+        machine.disk.outage = outage
+
+    def _damage_tail(self, rng: random.Random, number: int) -> None:
+        """Damage the last groups of a stopped member, if the cluster must survive that."""
+        machine = self._cluster.machines[number]
+        directory = machine.data_dir.wal
+        copy = machine.disk.copy(directory)
+        before = _read(copy, directory)
+        if before is None or machine.flipped is not None or not self._held_elsewhere(machine, before):
+            return
+        path = max(path for path in copy.synced_files(directory) if path.endswith(".wal"))
+        image = _without_tail(rng, copy, path)
+        copy.restore(path, image)
+        after = _read(copy, directory)
+        if after is not None and self._last_change() <= max(after.hard_state[2], after.snapshot[0]):
+            machine.disk.restore(path, image)
+            if (hint := f"{directory}/{extent.NAME}") in copy.synced_files(directory):
+                machine.disk.restore(hint, copy.read(hint))
+            self._cluster.lost_tails += 1
+
+    def _held_elsewhere(self, machine: Machine, log: WalContents) -> bool:
+        """Whether the log of another voter durably holds all entries of this one."""
+        cluster = self._cluster
+        term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.snapshot[0])
+        for member in cluster.invariants.voters:
+            other = cluster.machines[cluster.members[member]] if member in cluster.members else machine
+            if other is not machine and other.flipped is None:
+                found = _read(other.disk.copy(other.data_dir.wal, durable=True), other.data_dir.wal)
+                if found and (index <= found.snapshot[0] or any(one[:2] == (term, index) for one in found.entries)):
+                    return True
+        return False
+
+    def _last_change(self) -> int:
+        """Return the highest index at which any member has ever held a change of the configuration."""
+        return max(
+            (entry.index for entry in self._cluster.invariants.entries() if entry.kind is EntryKind.CONF_CHANGE),
+            default=0,
+        )
+
+
+def _read(disk: FaultyDisk, directory: str) -> WalContents | None:
+    try:
+        return Wal.open(disk, directory)[1]
+    except (RefusedLog, FileNotFoundError):
+        return None
+
+
+def _without_tail(rng: random.Random, disk: FaultyDisk, path: str) -> bytes:
+    """Return a last segment with a flipped bit in its last marker, a lost sector, or without its last groups."""
+    data, reader = bytearray(disk.read(path)), Reader(disk.open(path))
+    header, start = fmt.decode_header(path, reader)
+    records = fmt.read_records(reader, start, header.chain)
+    edges = [start, *(record.end for record in records if record.type is fmt.RecordType.MARKER)]
+    if len(edges) < 2:
+        return bytes(data)
+    end, which = edges[-1], rng.random()
+    cut = edges[max(0, len(edges) - 1 - rng.choice((1, 1, 2, 4, 12)))]
+    if which < 0.15:
+        data[end - fmt.MARKER_BYTES + fmt.HEADER_BYTES + rng.randrange(20)] ^= 1 << rng.randrange(8)
+    elif which < 0.3:
+        # The first record's length stays, because a write that has vanished completely is not always noticed.
+        sector = rng.randrange(edges[-2], end) // SECTOR_BYTES * SECTOR_BYTES
+        low, high = max(sector, edges[-2] + 8), min(sector + SECTOR_BYTES, end)
+        data[low:high] = bytes(max(0, high - low))
+    else:
+        known = extent.read(disk, os.path.dirname(path))
+        noticed = known is not None and known.last == header.sequence and cut < known.synced
+        cut += 0 if noticed else 8
+        data[cut:] = b"" if which < 0.45 else bytes(len(data) - cut)
+    return bytes(data)
