@@ -139,14 +139,15 @@ def retries_failed_fsync(original: Any) -> Any:
     return write
 
 
-@_replaces(wal_log, "end_of_log")
+@_replaces(Wal, "_load")
 def truncates_damaged_records(original: Any) -> Any:
-    """An acknowledged record that is damaged is taken for a torn write (NATS 2.12.1)."""
+    """An acknowledged record that is damaged is taken for the end of the log (NATS 2.12.1)."""
 
-    def end_of_log(path: str, tail: bytes, group_start: int, damage: int, salt: int) -> str | None:
-        return "cut" if tail else None
+    def load(self: Any) -> Any:
+        with patch.object(wal_log, "end_of_log", lambda *_: None), patch.object(Wal, "_compare", lambda *_: None):
+            return original(self)
 
-    return end_of_log
+    return load
 
 
 @_replaces(wal_log, "end_of_log")

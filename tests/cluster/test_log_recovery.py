@@ -1,0 +1,141 @@
+"""Real members that have lost the end of their logs (docs/decisions/0027)."""
+
+import shutil
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.system import SIGCONT
+from raftkv.testing import Cluster, MemberProcess
+from raftkv.testing.waiting import until
+
+VALUE = b"an acknowledged value"
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with Cluster(3) as three:
+        yield three
+
+
+def segment(member: MemberProcess) -> Path:
+    return max((member.data / "member/wal").glob("*.wal"))
+
+
+def zero_from(member: MemberProcess, text: bytes) -> None:
+    """Zero the log of a stopped member from the middle of a record on, which is what a torn write leaves."""
+    with segment(member).open("r+b") as file:
+        file.seek(file.read(1 << 20).index(text))
+        file.write(bytes(1 << 20))
+
+
+def metric(member: MemberProcess, name: str) -> float:
+    with urllib.request.urlopen(f"http://{member.direct_endpoint}/metrics", timeout=60) as page:
+        return next(float(line.split()[1]) for line in page.read().decode().splitlines() if line.startswith(name))
+
+
+def put(member: MemberProcess) -> None:
+    with member.client() as client:
+        until(lambda: client.put("key", VALUE), "the write is acknowledged")
+
+
+def get(member: MemberProcess) -> bytes | None:
+    member.wait_ready()
+    with member.client() as client:
+        found = client.get("key")
+        return None if found is None else found.value
+
+
+def wait_recovered(member: MemberProcess) -> None:
+    until(lambda: "has recovered its log" in member.log(), f"{member} has recovered")
+    assert (metric(member, "raftkv_log_recovering"), metric(member, "raftkv_log_losses_total")) == (0, 1)
+
+
+def lose_write(cluster: Cluster, member: MemberProcess, also_killed: list[MemberProcess], copy: Path) -> None:
+    """Write the key, and kill members. `member` loses it from its log before its store was flushed."""
+    store = member.data / "member/store"
+    member.pause()
+    shutil.copytree(store, copy)
+    member.signal(SIGCONT)
+    put(member)
+    for one in (*also_killed, member):
+        cluster.kill(one)
+    shutil.rmtree(store)
+    shutil.copytree(copy, store)
+    zero_from(member, VALUE)
+
+
+def accept_loss(member: MemberProcess) -> "subprocess.CompletedProcess[str]":
+    command = [sys.executable, "-m", "raftkv", "wal", "accept-loss", str(member.data)]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+@pytest.mark.parametrize("holder_returns", [True, False])
+def test_a_write_on_two_members_survives_damage_to_one(cluster: Cluster, tmp_path: Path, holder_returns: bool) -> None:
+    holder = cluster.leader()
+    damaged, behind = cluster.others(holder)
+    cluster.kill(behind)
+    lose_write(cluster, damaged, [holder], tmp_path / "store")
+    cluster.restart(behind)
+    cluster.restart(damaged)
+    until(lambda: "`raftkv wal accept-loss DATA_DIR`" in damaged.log(), "the two wait, and the log says why")
+    assert [metric(member, "raftkv_log_recovering") for member in (damaged, behind)] == [1, 0]
+    assert [metric(member, "etcd_server_has_leader") for member in (damaged, behind)] == [0, 0]
+    if holder_returns:
+        cluster.restart(holder)
+        assert [get(member) for member in cluster.members] == [VALUE] * 3
+        wait_recovered(damaged)
+        assert metric(holder, "raftkv_log_losses_total") == 0, "a SIGKILL has left an ambiguous tail"
+    else:
+        assert "is in use" in accept_loss(damaged).stderr
+        cluster.kill(damaged)
+        assert "are lost, unless a remaining member holds them" in accept_loss(damaged).stdout
+        assert "is not recovering" in accept_loss(damaged).stdout
+        cluster.restart(damaged)
+        assert get(damaged) is None
+
+
+def test_a_follower_whose_store_is_ahead_of_its_log_recovers_from_the_same_leader(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    follower, _ = cluster.others(leader)
+    put(follower)
+    with follower.client() as client:
+        # It flushes the store.
+        client.admin.defragment()
+    cluster.kill(follower)
+    zero_from(follower, VALUE)
+    (follower.data / "member/heard").unlink()
+    cluster.restart(follower)
+    wait_recovered(follower)
+    assert "the log continues from the store" in follower.log()
+    assert f"{leader.id:016x}" in (follower.data / "member/heard").read_text()
+    cluster.restart(follower)
+    assert get(follower) == VALUE
+
+
+def test_a_cluster_recovers_by_itself_when_all_members_have_a_torn_write(cluster: Cluster) -> None:
+    put(cluster.leader())
+    for member in cluster.members:
+        cluster.kill(member)
+        with segment(member).open("r+b") as file:
+            file.seek(len(file.read(1 << 20).rstrip(b"\0")) + 512)
+            file.write(b"a sector of the next group")
+    for member in cluster.members:
+        member.start()
+    assert [get(member) for member in cluster.members] == [VALUE] * 3
+    for member in cluster.members:
+        wait_recovered(member)
+
+
+def test_a_sole_member_truncates_and_warns(tmp_path: Path) -> None:
+    with Cluster(1) as cluster:
+        member = cluster.leader()
+        lose_write(cluster, member, [], tmp_path / "store")
+        cluster.restart(member)
+        assert get(member) is None
+        assert "It is the only voter, so it continues without them" in member.log()
+        assert metric(member, "raftkv_log_recovering") == 0

@@ -1,0 +1,99 @@
+"""A node that has lost the end of its log (docs/decisions/0027). The simulation combines these cases with others."""
+
+from dataclasses import replace
+
+import pytest
+
+from raftkv.raft import AppendEntries, Heartbeat, LostEntries, Message, Role
+from tests.unit.raft.group import Group
+
+
+def written(size: int = 3, *, without: int = 0) -> Group:
+    """Return a group whose leader 1 has committed entry 2, which the node `without` lacks."""
+    group = Group(size)
+    group.elect(1)
+    group.nodes[1].propose([b"acknowledged"])
+    group.take(1)
+    group.settle(lambda message: message.to == without)
+    return group
+
+
+def lose(group: Group, node: int, kept: int = 1) -> None:
+    disk = group.disks[node]
+    state = disk.hard_state
+    disk.entries = disk.entries[:kept]
+    disk.hard_state = replace(state, commit=min(state.commit, kept), losses=state.losses + 1, recovering=True)
+    group.acknowledged = {key: entries for key, entries in group.acknowledged.items() if key[0] != node}
+    group.crash(node)
+
+
+def campaign(group: Group, node: int, *, absent: int = 0) -> Role:
+    group.nodes[node].campaign()
+    group.take(node)
+    group.settle(lambda message: absent in (message.to, message.sender))
+    return group.nodes[node].role
+
+
+@pytest.mark.parametrize("candidate", [2, 3])
+def test_a_recovering_vote_does_not_complete_a_majority(candidate: int) -> None:
+    group = written(without=3)
+    lose(group, 2)
+    group.crash(1)
+    group.crash(3)
+    assert campaign(group, candidate, absent=1) is Role.PRE_CANDIDATE
+    assert campaign(group, candidate) is Role.FOLLOWER
+    assert group.nodes[candidate].term == 1
+    assert campaign(group, 1, absent=3) is Role.PRE_CANDIDATE
+    assert campaign(group, 1) is Role.LEADER
+
+
+def test_all_voters_elect_a_leader_although_all_are_recovering() -> None:
+    group = written()
+    for node, kept in ((1, 1), (2, 1), (3, 2)):
+        lose(group, node, kept)
+    assert campaign(group, 1) is Role.FOLLOWER
+    assert campaign(group, 3) is Role.LEADER
+    assert [disk.hard_state.recovering for disk in group.disks.values()] == [False] * 3
+
+
+def test_a_recovery_ends_only_when_the_entries_are_durable() -> None:
+    group = written()
+    lose(group, 2)
+    for _ in range(3):
+        group.tick(1)
+        group.settle(lambda message: isinstance(message, AppendEntries))
+    assert (group.nodes[1].match_indexes()[2], group.nodes[2].recovering) == (0, True)
+    group.tick(1)
+    group.settle()
+    assert (len(group.disks[2].entries), group.disks[2].hard_state.recovering) == (2, False)
+
+
+def test_the_end_of_one_recovery_does_not_end_the_next() -> None:
+    group = written()
+    lose(group, 2)
+    sent: list[Message] = []
+    group.on_send = sent.append
+    group.tick(1)
+    group.settle()
+    told = next(message for message in sent if isinstance(message, Heartbeat) and message.recovered)
+    lose(group, 2)
+    for message in (told, *(one for one in list(sent) if one.sender == 2)):
+        group.deliver(message)
+    assert group.nodes[2].recovering
+
+
+def test_leadership_is_transferred_to_a_recovering_node_that_needs_its_own_vote() -> None:
+    group = written()
+    group.nodes[1].propose([b"only on the leader"])
+    group.take(1)
+    group.settle(lambda message: True)
+    lose(group, 2)
+    group.nodes[1].transfer_leader(2)
+    group.take(1)
+    group.settle(lambda message: message.to == 3)
+    assert group.nodes[2].role is Role.LEADER
+
+
+def test_a_node_that_has_forgotten_a_loss_stops() -> None:
+    with pytest.raises(LostEntries, match="reported 1 losses"):
+        written().nodes[2].step(Heartbeat(1, 2, 1, 0, b"", losses=1))
