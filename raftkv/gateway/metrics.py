@@ -223,7 +223,7 @@ class Metrics:
         refused = (({"Reason": reason}, count) for reason, count in changes.not_promoted.items())
         yield counter("etcd_server_learner_promote_successes", "Promotions as the leader.", changes.promoted)
         yield counter("etcd_server_learner_promote_failures", "Promotions refused as the leader.", refused)
-        earlier = self._parts.state.membership.succession(self._parts.node.id).predecessors
+        earlier = self._parts.state.membership.lineage(self._parts.node.id).predecessors
         yield counter("raftkv_rejoins_total", "Times this member has rejoined with a new ID.", len(earlier))
         yield gauge("etcd_debugging_auth_revision", "Auth revision.", self._parts.state.auth.revision)
 

@@ -96,7 +96,7 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
         cluster_token=identity.cluster_token,
         members=replica.state.membership.members,
         founders=replica.state.membership.founders,
-        successions=replica.state.membership.successions.values(),
+        lineages=replica.state.membership.lineages.values(),
         leading=replica.node.role is Role.LEADER,
     )
 

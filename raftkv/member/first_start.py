@@ -14,7 +14,7 @@ from raftkv.config import Config, StartError
 from raftkv.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN
 from raftkv.disk import Disk
 from raftkv.member.data_dir import DataDir, disk_error
-from raftkv.member.identity import Identity
+from raftkv.member.identity import DataLost, Identity
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
@@ -51,23 +51,46 @@ def bootstrap(
     current members (`introduced`).
 
     Raises:
-        StartError: the disk is full or not writable, or the store has been used but its log is missing.
+        DataLost: there is a used store or a vote, but no log.
+        StartError: the disk is full or not writable.
     """
-    index, _ = applied_position(store.backend)
-    if index:
-        raise StartError(
-            f"{data_dir.store} contains entries up to {index}, but the log is missing, and with it this "
-            f"member's votes: restore {data_dir.wal}, or remove the member and add it as a new one"
-        )
+    check_store_unused(data_dir, store)
     Membership(store).bootstrap(members, introduced)
     try:
         store.backend.tidy()
         store.flush()
         return Wal.create(disk, data_dir.wal, identity.encode(), segment_bytes)
     except RefusedLog as error:
-        raise StartError(str(error)) from error
+        raise _refusal(error) from error
     except OSError as error:
         raise disk_error(error, data_dir.path) from error
+
+
+def check_store_unused(data_dir: DataDir, store: Store) -> None:
+    """Raise DataLost if a store without a log has applied entries."""
+    index, _ = applied_position(store.backend)
+    if index:
+        problem = f"{data_dir.store} contains entries up to {index}, but the log is missing"
+        remedy = f"restore {data_dir.wal}, or remove the member and add it as a new one"
+        raise DataLost(problem, f"{problem}, and with it this member's votes: {remedy}")
+
+
+def open_log(disk: Disk, data_dir: DataDir, segment_bytes: int = SEGMENT_BYTES) -> tuple[Wal, WalContents]:
+    """Open the log without changing it, as `Wal.open` does. Blocks.
+
+    Raises:
+        DataLost: acknowledged records or the vote are lost.
+        StartError: another version has written the log.
+        OSError: a file cannot be read.
+    """
+    try:
+        return Wal.open(disk, data_dir.wal, segment_bytes)
+    except RefusedLog as error:
+        raise _refusal(error) from error
+
+
+def _refusal(error: RefusedLog) -> StartError:
+    return DataLost(error.problem, str(error)) if error.problem else StartError(str(error))
 
 
 def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, slice_keys: int = SLICE_ITEMS) -> Store:
@@ -122,11 +145,11 @@ def check_store_exists(disk: Disk, data_dir: DataDir) -> None:
 
 
 def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) -> None:
-    """Raise StartError if a store and a log do not belong together. Its cause is a `RefusedLog` if the log is at fault.
+    """Raise StartError if a store and a log do not belong together.
 
     If the store ends before the start of the log, the store is an older copy: a `DamagedStore`. If the store is ahead
-    of the log, the log has lost acknowledged entries or is an older copy. A recovering member expects that: see
-    `continue_from_store`.
+    of the log, the log has lost acknowledged entries or is an older copy: `DataLost`. A recovering member expects
+    that: see `continue_from_store`.
     """
     index, term = applied_position(store.backend)
     remedy = f"restore both parts of {data_dir.path} from the same copy, or remove the member and add it as a new one"
@@ -137,8 +160,8 @@ def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) 
     if _log_leads_to(contents, index, term) or (contents.recovering and term <= contents.hard_state[0]):
         return
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
-    problem = f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs: {remedy}"
-    raise StartError(problem) from RefusedLog(problem)
+    problem = f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs"
+    raise DataLost(problem, f"{problem}: {remedy}", Identity.decode(contents.identity))
 
 
 def _log_leads_to(contents: WalContents, index: int, term: int) -> bool:

@@ -6,7 +6,7 @@ they are compared with, and leave URLs without a counterpart unchanged.
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit
 
@@ -30,6 +30,12 @@ async def with_known_urls(config: Config, known: Iterable[str], seconds: float) 
     """Spell all peer URLs like those that the cluster knows. Wait up to `seconds` for names to resolve."""
     listed = [url for _, urls in config.initial_cluster for url in urls]
     return _respelled(config, await _counterparts(listed, known, seconds))
+
+
+async def spelled_like(urls: Sequence[str], known: Sequence[str]) -> Sequence[str]:
+    """Spell the URLs of one member like those that the cluster knows, without waiting for names to resolve."""
+    spelling = await _counterparts(urls, known, 0)
+    return [spelling.get(url, url) for url in urls]
 
 
 def _respelled(config: Config, spelling: Mapping[str, str]) -> Config:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 from raftkv.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN, Config, StartError, check_first_start
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.replica.failures import AUTO_REJOIN_HINT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +38,16 @@ class Identity:
             cluster_id=self.cluster_id, member_id=self.member_id, cluster_token=self.cluster_token
         )
         return message.SerializeToString()
+
+
+class DataLost(StartError):
+    """The member has forgotten its votes or acknowledgements, and can only continue with a new ID."""
+
+    def __init__(self, problem: str, refusal: str = "", former: Identity | None = None) -> None:
+        """`refusal` is the message for an operator, with the remedy. `former` is the identity in a readable log."""
+        super().__init__(f"{refusal or problem}. {AUTO_REJOIN_HINT}")
+        self.problem = problem
+        self.former = former
 
 
 def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:

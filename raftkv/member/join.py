@@ -11,11 +11,10 @@ from google.protobuf.message import DecodeError
 from raftkv.config.settings import Config, StartError, check_first_start
 from raftkv.member.assembly import replica_options
 from raftkv.member.host_names import RESOLVE_SECONDS, with_known_urls
-from raftkv.member.identity import Identity
+from raftkv.member.identity import DataLost, Identity
 from raftkv.pb import peer_pb2
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
-from raftkv.raft import NodeId
 from raftkv.replica.membership import Membership
 from raftkv.status import StatusError
 
@@ -25,6 +24,10 @@ ASK_SECONDS = 10.0
 """How long a new member looks for others that know it, in addition to two election timeouts."""
 MEMBERS = "/raftkvpb.Peer/Members"
 PAUSE_SECONDS = 0.2
+FORGOTTEN = (
+    "it has forgotten its votes and must not vote again. Restore its --data-dir, or remove the member and add it as a "
+    "new one"
+)
 
 
 def fits(config: Config, known: peer_pb2.KnownMembers) -> bool:
@@ -49,21 +52,22 @@ def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
     own = sorted(config.initial_advertise_peer_urls)
     member = next(member for member in known.members if sorted(member.peerURLs) == own)
     if member.name:
-        raise StartError(
-            f"member {member.ID:x} has already been bootstrapped, but there is no data in {config.data_dir}: it has "
-            "forgotten its votes and must not vote again. Restore its --data-dir, or remove the member and add it as "
-            "a new one"
-        )
+        problem = f"member {member.ID:x} has already been bootstrapped, but there is no data in {config.data_dir}"
+        raise DataLost(problem, f"{problem}: {FORGOTTEN}")
     return Identity(cluster_id=known.cluster_id, member_id=member.ID, cluster_token=known.cluster_token)
 
 
-def check_not_removed(config: Config, membership: Membership, member: NodeId) -> None:
-    """Raise StartError if the member was removed from its cluster."""
+def check_not_removed(config: Config, membership: Membership, identity: Identity) -> None:
+    """Raise StartError if the member was removed from its cluster: DataLost if another one has replaced it."""
+    member = identity.member_id
     if membership.is_removed(member) and not config.force_new_cluster:
-        raise StartError(
+        refusal = (
             f"{member:x}: the member has been permanently removed from the cluster, and {config.data_dir} can no "
             "longer be used: add a new member with an empty --data-dir"
         )
+        if any(member in lineage.predecessors for lineage in membership.lineages.values()):
+            raise DataLost(f"{config.data_dir} belongs to member {member:x}, which was replaced", refusal, identity)
+        raise StartError(refusal)
 
 
 async def ask_members(config: Config, dial: Dialer) -> tuple[Config, peer_pb2.KnownMembers]:

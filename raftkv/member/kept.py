@@ -2,6 +2,7 @@
 
     member/kept/0001-damaged/    the manifest and the damaged file of a store that was repaired
     member/kept/0002-differed/   a whole store that differed from a majority
+    member/kept/0003-lost/       all files of a member that has rejoined with a new ID
 
 A store that differed had valid checksums, so it may have been the better one. Only an operator removes it. Of all other
 directories, the newest `LIMIT` stay. All functions block, and raise OSError.
@@ -16,6 +17,7 @@ from raftkv.disk import Disk
 DIRECTORY = "kept"
 DAMAGED = "damaged"
 DIFFERED = "differed"
+LOST = "lost"
 LIMIT = 3
 REASON = "reason.txt"
 """Says why the files were given up. It is written last, and so shows that all of them have been moved."""

@@ -6,7 +6,7 @@ whether it may take part (`raftkv.member.rejoin_check`), and only then creates i
 --listen-metrics-urls are served before it.
 
 Ports and the lock last as long as the member. Everything else belongs to one *run*: a replica, or a repair of the store
-between two replicas (`raftkv.member.repair`).
+between two replicas (`raftkv.member.repair`), or a rejoin (`raftkv.member.rejoin`).
 """
 
 import asyncio
@@ -16,7 +16,7 @@ import logging
 import os
 import random
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
@@ -44,7 +44,7 @@ from raftkv.gateway.metrics import Metrics, starting_metrics
 from raftkv.http import ServerLoad
 from raftkv.http.asgi import Receive, Scope, Send
 from raftkv.http.limits import connections_allowed
-from raftkv.member import join, rejoin_check
+from raftkv.member import join, rejoin, rejoin_check
 from raftkv.member.assembly import (
     REJOIN,
     REQUEST_OVERHEAD_BYTES,
@@ -61,13 +61,15 @@ from raftkv.member.first_start import (
     DamagedStore,
     bootstrap,
     check_store_follows,
+    check_store_unused,
     continue_from_store,
     etcd_import_command,
     force_new_cluster,
+    open_log,
     open_store,
 )
-from raftkv.member.host_names import with_listed_urls
-from raftkv.member.identity import Identity, check_settings, first_members
+from raftkv.member.host_names import spelled_like, with_listed_urls
+from raftkv.member.identity import DataLost, Identity, check_settings, first_members
 from raftkv.member.kept import Kept
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.listeners import Listeners
@@ -78,14 +80,14 @@ from raftkv.observe.histogram import Histogram
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.peer import MESSAGES, SNAPSHOT, PeerAuthenticator, PeerClient, PeerTransport
 from raftkv.peer import snapshot as peer_snapshot
-from raftkv.peer.authentication import call_metadata
+from raftkv.peer.authentication import announcement, call_metadata
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
-from raftkv.raft import InstallSnapshot
+from raftkv.raft import InstallSnapshot, LostEntries
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.background import Blocking, WorkerThread, in_thread
 from raftkv.replica.compaction import AutoCompactor
-from raftkv.replica.failures import StateDiffers
+from raftkv.replica.failures import Replaced, StateDiffers
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
 from raftkv.replica.replica import Replica
@@ -94,7 +96,7 @@ from raftkv.rpc import App, ClientVersionCounter, Context, Method, Multiplexer, 
 from raftkv.rpc.responses import send_status
 from raftkv.status import Code, StatusError
 from raftkv.storage import StoreDamaged
-from raftkv.wal import RefusedLog, Wal, WalContents
+from raftkv.wal import Wal, WalContents
 
 logger = logging.getLogger(__name__)
 
@@ -107,6 +109,8 @@ PEER_INFLIGHT_BYTES = 64 << 20
 """Maximum bytes buffered for incomplete requests on the peer port."""
 PEER_STREAMS = 4096
 """Maximum number of incomplete requests on the peer port; the streams of members do not count."""
+MAX_ANNOUNCED_URLS = 64
+"""Number of URLs after which a member without data ignores those of further callers."""
 PASSWORD_THREADS = 4
 READ_THREADS = 4
 HEALTHY_SECONDS = 60.0
@@ -141,6 +145,8 @@ class Member:
         self._stay_seconds = 0.0
         """Time for which the next replica does not leave for a repair, unless it must."""
         self._removed = asyncio.Event()
+        self._hints: set[str] = set()
+        """Peer URLs, besides those in the flags, at which a member without data looks for its cluster."""
         self._repairs = RepairStatus()
         self._dialer = Dialer(dial_tls(config))
         self._ready = asyncio.Event()
@@ -168,7 +174,7 @@ class Member:
 
     @property
     def repairing(self) -> bool:
-        """Whether this member has left for a repair, and has no replica."""
+        """Whether this member has left for a repair or a rejoin, and has no replica."""
         return bool(self._repairs.problem)
 
     @property
@@ -237,13 +243,15 @@ class Member:
     # Runs
 
     async def _supervise(self) -> BaseException:
-        """Repair the store whenever a replica has stopped because of it. Return the error that ends this member."""
+        """Repair the store, or rejoin, whenever a replica has stopped for that. Return the error that ends this
+        member."""
         clock, relapses = asyncio.get_running_loop().time, 0
         while True:
             started = clock()
             error = await asyncio.shield(self.replica.lifecycle.failed)
             alone = len(self.replica.state.membership.peers) < 2
-            if self._stopping or alone or not isinstance(error, StoreDamaged | StateDiffers):
+            lost = self._may_rejoin and isinstance(error, LostEntries | Replaced)
+            if self._stopping or not (lost or (not alone and isinstance(error, StoreDamaged | StateDiffers))):
                 return error
             relapses = relapses + 1 if clock() - started < HEALTHY_SECONDS + self._stay_seconds else 0
             self._stay_seconds = min(2.0 ** min(max(0, relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
@@ -254,10 +262,11 @@ class Member:
             except Exception as failure:
                 return failure
 
-    async def _recover(self, error: StoreDamaged | StateDiffers) -> None:
+    async def _recover(self, error: BaseException) -> None:
         # Its traceback holds the previous replica.
         error.__traceback__ = None
-        self._repairs.left("its store differed from the others" if isinstance(error, StateDiffers) else error.problem)
+        problem = "its store differed from the others" if isinstance(error, StateDiffers) else str(error)
+        self._repairs.left(error.problem if isinstance(error, StoreDamaged) else problem)
         self._serving = None
         await _completed(self._end_run())
         self._replica = self._transport = None
@@ -266,11 +275,25 @@ class Member:
             keep = partial(keep_differing_store, self._disk, self._data_dir, str(error))
             logger.warning("the store that differed is kept in %s", await _completed(asyncio.to_thread(keep)))
             await self._begin_replica()
-        else:
+        elif isinstance(error, StoreDamaged):
             await self._begin_replica(error)
+        else:
+            await self._rejoin(DataLost(f"member {self.identity.member_id:x}: {error}", former=self.identity))
+            await self._begin_replica()
 
     async def _begin_replica(self, damage: StoreDamaged | None = None) -> None:
-        """Start a replica, after as many repairs as it takes. After a failed one, it tries the old store."""
+        """Start a replica, after as many repairs and rejoins as it takes."""
+        while True:
+            try:
+                return await self._repair_and_run(damage)
+            except DataLost as refusal:
+                if not self._may_rejoin:
+                    raise
+                lost, damage = refusal.with_traceback(None), None
+            await self._rejoin(lost)
+
+    async def _repair_and_run(self, damage: StoreDamaged | None) -> None:
+        """Start a replica with the ID that this member has. After a failed repair, it tries the old store."""
         while True:
             if damage is not None:
                 await self._repair(damage)
@@ -301,7 +324,7 @@ class Member:
         """
         config, data_dir, disk = self.config, self._data_dir, OsDisk("store")
         if not data_dir.has_log():
-            raise DamagedStore(damage)
+            raise DataLost(f"{damage.problem}, and the log is missing", str(DamagedStore(damage)))
         wal, contents = self._open_log()
         urls = known_peers(disk, config, data_dir, contents)
         if urls is None or config.force_new_cluster:
@@ -322,8 +345,85 @@ class Member:
             self._repairs.repaired()
         self._count_kept()
 
+    # Rejoining
+
+    @property
+    def _may_rejoin(self) -> bool:
+        return self.config.auto_rejoin and not self.config.force_new_cluster
+
+    def _rejoiner(self, hints: Callable[[], Iterable[str]] = tuple) -> rejoin.Rejoiner:
+        connections = ConnectionPool(self._dialer)
+        self._run_exit.callback(connections.close)
+        return rejoin.Rejoiner(self.config, connections.call, lambda: [*self._hints, *hints()], spelled_like)
+
+    async def _rejoin(self, lost: DataLost) -> None:
+        """Get a new ID, and create its data.
+
+        Raises:
+            StartError: the cluster has no place for this member, or the disk is full.
+        """
+        self._repairs.left(lost.problem)
+        await _completed(self._end_run())
+        self._hints.update(rejoin.stored_urls(self._disk, self._data_dir))
+        await self._serve_without_identity()
+        identity, known = await self._rejoiner().replace(lost)
+        await _completed(asyncio.to_thread(rejoin.start_anew, self._disk, self._data_dir, lost, identity, known))
+        logger.warning("member %s (%x) has rejoined as a learner", self.config.name, identity.member_id)
+        self._count_kept()
+        await _completed(self._end_run())
+
+    async def _check_first_start(self) -> None:
+        """Raise DataLost if the files or the other members show that a missing log is a loss."""
+        check_store_unused(self._data_dir, self._open_store(self._data_dir, None))
+        await self._serve_without_identity()
+        rejoiner = self._rejoiner()
+        await rejoiner.wait_for_cluster()
+        await rejoiner.check_first_start()
+        await _completed(self._end_run())
+
+    async def _serve_without_identity(self) -> None:
+        """Serve health checks, and note the URLs that other members announce when they call the peer port."""
+
+        async def refuse(batches: Requests, context: Context) -> bytes:
+            if len(self._hints) < MAX_ANNOUNCED_URLS:
+                self._hints.update(announcement(context).urls)
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no data")
+
+        load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
+        assert self._peers is not None
+        self._run_exit.push_async_callback(self._peers.stop)
+        await self._peers.serve(Multiplexer(App({MESSAGES: Method.client_stream(refuse)}, load=load), Router({})), load)
+        await self._serve_without_replica()
+
+    def _watch_for_removal(self, replica: Replica) -> None:
+        """Let a member that was removed end, and one that was replaced rejoin."""
+        lifecycle, identity, replaced = replica.lifecycle, self.identity, Replaced("another process has replaced it")
+        if not self._may_rejoin:
+            lifecycle.removed.add_done_callback(lambda _: self._removed.set())
+            return
+        rejoiner = self._rejoiner(lambda: itertools.chain(*replica.state.membership.peers.values()))
+
+        async def when_told() -> None:
+            await asyncio.shield(lifecycle.removed)
+            if await rejoiner.was_replaced(identity):
+                lifecycle.fail(replaced)
+            else:
+                self._removed.set()
+
+        async def when_not_told() -> None:
+            await rejoiner.wait_until_replaced(identity, lambda: bool(replica.node.leader))
+            lifecycle.fail(replaced)
+
+        self._run(when_told())
+        self._run(when_not_told())
+
+    # A replica
+
     async def _run_replica(self) -> None:
         config, closing = self.config, self._run_exit
+        rejoin.check_not_interrupted(self._disk, self._data_dir)
+        if self._may_rejoin and not self._data_dir.has_log():
+            await self._check_first_start()
         self._known_peers = KnownPeers(self._disk, self._data_dir.path)
         wal, contents, store = await self._open(self._data_dir)
         # Not earlier, because a refused start must not change anything.
@@ -341,7 +441,6 @@ class Member:
         ports = self._make_ports(transport, peer_client)
         options = replace(replica_options(config), tokens=self._make_tokens())
         replica = self._replica = assemble(identity, wal, contents, store, membership, ports, options)
-        replica.lifecycle.removed.add_done_callback(lambda _: self._removed.set())
         closing.push_async_callback(replica.parts.incoming.close)
         closing.push_async_callback(replica.close)
         closing.push_async_callback(replica.parts.outgoing.close)
@@ -361,6 +460,7 @@ class Member:
     def _run_tasks(self, replica: Replica) -> None:
         config = self.config
         self._run(self._publish(replica))
+        self._watch_for_removal(replica)
         api = replica.api
         compactor = AutoCompactor(replica.node, replica.state.store, api.consensus.propose)
         self._run(compactor.run(config.auto_compaction_mode, config.auto_compaction_retention))
@@ -439,10 +539,7 @@ class Member:
         return wal, contents, self._later_start(data_dir, contents)
 
     def _open_log(self) -> tuple[Wal, WalContents]:
-        try:
-            wal, contents = Wal.open(self._disk, self._data_dir.wal)
-        except RefusedLog as error:
-            raise StartError(str(error)) from error
+        wal, contents = open_log(self._disk, self._data_dir)
         self._run_exit.callback(wal.close)
         if contents.repaired:
             logger.warning("%s", contents.repaired)
@@ -469,7 +566,8 @@ class Member:
             self._identity, founders = first_members(config)
             voters = founders
         await self._serve_peers()
-        await rejoin_check.check_rejoin(config, self._identity, voters, self._dialer)
+        also_check = self._rejoiner().check_first_start if self._may_rejoin else None
+        await rejoin_check.check_rejoin(config, self._identity, voters, self._dialer, also_check)
         store = self._open_store(data_dir, None)
         wal = bootstrap(self._disk, data_dir, store, self._identity, founders, introduced=members)
         self._run_exit.callback(wal.close)
@@ -479,7 +577,7 @@ class Member:
         store = self._open_store(data_dir, contents)
         check_store_follows(data_dir, store, contents)
         membership = Membership(store)
-        join.check_not_removed(self.config, membership, self.identity.member_id)
+        join.check_not_removed(self.config, membership, self.identity)
         for warning in check_settings(self.config, self.identity, membership.members):
             logger.warning(warning)
         return store

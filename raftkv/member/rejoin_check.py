@@ -13,13 +13,14 @@ docs/decisions/0001 explains the rule.
 
 import asyncio
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 
 from google.protobuf.message import DecodeError
 
-from raftkv.config import Config, StartError
+from raftkv.config import Config
 from raftkv.member.assembly import replica_options
-from raftkv.member.identity import Identity
+from raftkv.member.identity import DataLost, Identity
+from raftkv.member.join import FORGOTTEN
 from raftkv.pb.peer_pb2 import Acquaintance, Introduction
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.peer.authentication import call_metadata
@@ -50,11 +51,19 @@ def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
     return len(answers) >= majority - 1 and all(answer.blank for answer in answers)
 
 
-async def check_rejoin(config: Config, identity: Identity, voters: Sequence[Member], dial: Dialer) -> None:
+async def check_rejoin(
+    config: Config,
+    identity: Identity,
+    voters: Sequence[Member],
+    dial: Dialer,
+    also_check: Callable[[], Awaitable[None]] | None = None,
+) -> None:
     """Ask the other voters until this member, which has no data, may take part, however long it takes.
 
+    `also_check` is called in each round, and may raise.
+
     Raises:
-        StartError: this member has taken part before.
+        DataLost: this member has taken part before.
     """
     cluster_id, member_id = identity.cluster_id, identity.member_id
     peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
@@ -84,11 +93,13 @@ async def check_rejoin(config: Config, identity: Identity, voters: Sequence[Memb
             answers = {peer: answer for peer, answer in outcomes.items() if isinstance(answer, Acquaintance)}
             for peer, answer in sorted(answers.items()):
                 if answer.took_part:
-                    raise StartError(
+                    problem = (
                         f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
-                        "knows that it took part in this cluster: it has forgotten its votes and must not vote again. "
-                        "Restore its --data-dir, or remove the member and add it as a new one"
+                        "knows that it took part in this cluster"
                     )
+                    raise DataLost(problem, f"{problem}: {FORGOTTEN}")
+            if also_check is not None:
+                await also_check()
             if may_start(len(peers) + 1, answers.values()):
                 return
             if clock() >= log_at:

@@ -1,7 +1,7 @@
 """What a member reports about its repairs. Unlike its other metrics, this outlives a replica."""
 
 from raftkv.gateway.metrics import counter, gauge
-from raftkv.member.kept import DAMAGED, DIFFERED, Kept
+from raftkv.member.kept import DAMAGED, DIFFERED, LOST, Kept
 
 
 class RepairStatus:
@@ -27,7 +27,7 @@ class RepairStatus:
 
     def count(self, kept: Kept) -> None:
         """Count the directories with files that are kept for inspection. Blocks."""
-        self._kept = {kind: len(kept.directories(kind)) for kind in (DAMAGED, DIFFERED)}
+        self._kept = {kind: len(kept.directories(kind)) for kind in (DAMAGED, DIFFERED, LOST)}
 
     def absence(self) -> str:
         """Return why the member has no replica."""

@@ -138,7 +138,7 @@ class Replacement(_message.Message):
     name: str
     def __init__(self, old: _Optional[int] = ..., new: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
-class Succession(_message.Message):
+class Lineage(_message.Message):
     __slots__ = ("member", "predecessors", "promote", "attempts")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     PREDECESSORS_FIELD_NUMBER: _ClassVar[int]
@@ -151,20 +151,20 @@ class Succession(_message.Message):
     def __init__(self, member: _Optional[int] = ..., predecessors: _Optional[_Iterable[int]] = ..., promote: bool = ..., attempts: _Optional[int] = ...) -> None: ...
 
 class MemberHistory(_message.Message):
-    __slots__ = ("founders", "removed", "points", "introduced", "changed_at", "successions")
+    __slots__ = ("founders", "removed", "points", "introduced", "changed_at", "lineages")
     FOUNDERS_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
     POINTS_FIELD_NUMBER: _ClassVar[int]
     INTRODUCED_FIELD_NUMBER: _ClassVar[int]
     CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
-    SUCCESSIONS_FIELD_NUMBER: _ClassVar[int]
+    LINEAGES_FIELD_NUMBER: _ClassVar[int]
     founders: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     removed: _containers.RepeatedScalarFieldContainer[int]
     points: _containers.RepeatedCompositeFieldContainer[ConfPoint]
     introduced: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     changed_at: int
-    successions: _containers.RepeatedCompositeFieldContainer[Succession]
-    def __init__(self, founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., successions: _Optional[_Iterable[_Union[Succession, _Mapping]]] = ...) -> None: ...
+    lineages: _containers.RepeatedCompositeFieldContainer[Lineage]
+    def __init__(self, founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., lineages: _Optional[_Iterable[_Union[Lineage, _Mapping]]] = ...) -> None: ...
 
 class ConfPoint(_message.Message):
     __slots__ = ("index", "conf_state")

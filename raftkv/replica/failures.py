@@ -10,6 +10,8 @@ from raftkv.raft import ConflictingHistories, LostEntries, NodeId
 from raftkv.storage import StoreDamaged
 from raftkv.wal import WalError
 
+AUTO_REJOIN_HINT = "With --auto-rejoin, a member replaces itself"
+
 
 class UnknownEntry(Exception):
     """A committed entry holds something that this version does not know. The message names it."""
@@ -17,6 +19,10 @@ class UnknownEntry(Exception):
 
 class StateDiffers(Exception):
     """The replicated state of this member differs from that of a majority, although its checksums are valid."""
+
+
+class Replaced(Exception):
+    """Another process has rejoined the cluster in the place of this member."""
 
 
 def replacement(member: NodeId) -> str:
@@ -33,8 +39,10 @@ def explain(error: BaseException, member: NodeId) -> str | None:
         return (
             f"this member has lost data: {error}. Its data directory was replaced by an older copy or by a restored "
             "one, or its disk lost synced writes. A restart is not safe, because it may have forgotten votes too: "
-            + replacement(member)
+            f"{replacement(member)}. {AUTO_REJOIN_HINT}"
         )
+    if isinstance(error, Replaced):
+        return "a process with its name has rejoined the cluster, and has replaced it"
     if isinstance(error, ConflictingHistories):
         return (
             f"the members have conflicting histories: {error}. Members were started from older copies of their data, "

@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from raftkv import errors
 from raftkv.config.flag_types import url_problem
+from raftkv.observe.failpoints import failpoint
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import NodeId, ProposalDropped, RaftNode, Role
 from raftkv.replica import replacement
@@ -183,6 +184,7 @@ class MemberChanges:
             old = replacement.choose(self._node, self._membership, request)
             change = log_pb2.Replacement(old=old, new=self._unused_id(), name=request.name)
             await self._through_the_log(log_pb2.ConfChange(replace=change))
+        failpoint("rejoin-applied")
         logger.warning("member %s (%x) has lost its data, and was replaced by learner %x", change.name, old, change.new)
         return change.new
 
@@ -315,7 +317,7 @@ class MemberChanges:
             if self._node.role is not Role.LEADER:
                 continue
             for learner in self._node.conf_state.learners:
-                if not every and not self._membership.succession(learner).promote:
+                if not every and not self._membership.lineage(learner).promote:
                     continue
                 if self._reached(learner) and self._matched(learner) + PROMOTE_LAG >= self._node.log.last_index:
                     wanted = peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=learner))

@@ -76,7 +76,7 @@ class Membership:
 
     Invariants:
     1. The IDs of `members` are those of the configuration, and none of them was ever removed.
-    2. `successions` has only current members, and all their predecessors are in `removed`.
+    2. `lineages` has only current members, and all their predecessors are in `removed`.
     """
 
     def __init__(self, store: Store) -> None:
@@ -90,7 +90,7 @@ class Membership:
         log."""
         self.removed: set[NodeId] = set()
         """IDs of all members that have been removed; they are never used again."""
-        self.successions: dict[NodeId, log_pb2.Succession] = {}
+        self.lineages: dict[NodeId, log_pb2.Lineage] = {}
         """The members that have replaced others, by ID. This tells a replacement from a removal by an operator."""
         self.points: list[tuple[int, ConfState]] = []
         """The configurations since the start of the log, each with the index from which it is in force."""
@@ -108,7 +108,7 @@ class Membership:
         self.founders = tuple(history.founders)
         self._introduced = tuple(history.introduced)
         self.removed = set(history.removed)
-        self.successions = {succession.member: succession for succession in history.successions}
+        self.lineages = {lineage.member: lineage for lineage in history.lineages}
         self.changed_at = history.changed_at
         self.points = [(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
 
@@ -121,7 +121,7 @@ class Membership:
         self._introduced = _unnamed(introduced)
         self._members = {member.ID: _copy(member) for member in self.founders}
         self.removed = set()
-        self.successions = {}
+        self.lineages = {}
         self.changed_at = 0
         self.points = [(0, ConfState(voters=tuple(sorted(self._members))))]
         self._save()
@@ -133,7 +133,7 @@ class Membership:
             founders=self.founders,
             introduced=self._introduced,
             removed=sorted(self.removed),
-            successions=[self.successions[member] for member in sorted(self.successions)],
+            lineages=[self.lineages[member] for member in sorted(self.lineages)],
             changed_at=self.changed_at,
             points=[log_pb2.ConfPoint(index=index, conf_state=asdict(conf)) for index, conf in self.points],
         )
@@ -193,9 +193,9 @@ class Membership:
         """Whether the member with this ID has been removed."""
         return member in self.removed
 
-    def succession(self, member: NodeId) -> log_pb2.Succession:
+    def lineage(self, member: NodeId) -> log_pb2.Lineage:
         """Return how a member has come from replacements; empty if it has replaced nobody."""
-        return self.successions.get(member) or log_pb2.Succession()
+        return self.lineages.get(member) or log_pb2.Lineage()
 
     def check_urls(self, urls: Iterable[str], owner: NodeId = 0) -> None:
         """Check that no member except `owner` uses one of these peer URLs.
@@ -269,19 +269,19 @@ class Membership:
         conf_state = self.conf_state.remove(member)
         del self._members[member]
         self.removed.add(member)
-        self.successions.pop(member, None)
+        self.lineages.pop(member, None)
         return conf_state
 
     def _replace(self, change: log_pb2.Replacement) -> ConfState:
         """Remove a member and add a learner. The voters change by at most one, as in any other change."""
-        old, before = self.get(change.old), self.succession(change.old)
+        old, before = self.get(change.old), self.lineage(change.old)
         if change.new in self._members or change.new in self.removed:
             raise errors.MemberExist
         conf_state = self._remove(change.old).add_learner(change.new)
         self._members[change.new] = rpc_pb2.Member(
             ID=change.new, name=change.name, peerURLs=old.peerURLs, clientURLs=old.clientURLs, isLearner=True
         )
-        self.successions[change.new] = log_pb2.Succession(
+        self.lineages[change.new] = log_pb2.Lineage(
             member=change.new,
             predecessors=[*before.predecessors, change.old],
             promote=before.promote or not old.isLearner,
@@ -299,8 +299,8 @@ class Membership:
 
     def _make_voter(self, member: rpc_pb2.Member) -> None:
         member.isLearner = False
-        if (succession := self.successions.get(member.ID)) is not None:
-            succession.promote, succession.attempts = False, 0
+        if (lineage := self.lineages.get(member.ID)) is not None:
+            lineage.promote, lineage.attempts = False, 0
 
     def _update(self, member: rpc_pb2.Member) -> ConfState:
         found = self.get(member.ID)
@@ -311,7 +311,7 @@ class Membership:
     def _stay_alone(self, member: rpc_pb2.Member) -> ConfState:
         own = self._members.get(member.ID) or _copy(member)
         self._make_voter(own)
-        self.successions = {own.ID: self.successions[own.ID]} if own.ID in self.successions else {}
+        self.lineages = {own.ID: self.lineages[own.ID]} if own.ID in self.lineages else {}
         self.removed.update(other for other in self._members if other != own.ID)
         self.removed.discard(own.ID)
         self._members = {own.ID: own}

@@ -39,7 +39,7 @@ def choose(node: RaftNode, membership: Membership, request: RejoinRequest) -> No
         Refused: there is none.
     """
     old = _place(membership, request)
-    _check_silent(node, old, membership.succession(old).attempts)
+    _check_silent(node, old, membership.lineage(old).attempts)
     _check_majority(node, old)
     _check_no_other(node, membership, old)
     return old
@@ -48,7 +48,7 @@ def choose(node: RaftNode, membership: Membership, request: RejoinRequest) -> No
 def _place(membership: Membership, request: RejoinRequest) -> NodeId:
     """Return the current member that the caller stands for."""
     if former := request.former_id:
-        heirs = (one for one in membership.members if former in (one.ID, *membership.succession(one.ID).predecessors))
+        heirs = (one for one in membership.members if former in (one.ID, *membership.lineage(one.ID).predecessors))
         found = next(heirs, None)
         missing = f"member {former:x} has been permanently removed from the cluster"
     else:
@@ -88,7 +88,7 @@ def _check_majority(node: RaftNode, old: NodeId) -> None:
 def _check_no_other(node: RaftNode, membership: Membership, old: NodeId) -> None:
     """Let one member rejoin at a time. A learner that has gone silent must not block the others for ever."""
     for learner in node.conf_state.learners:
-        if learner != old and membership.succession(learner).promote and _responds(node, learner):
+        if learner != old and membership.lineage(learner).promote and _responds(node, learner):
             raise Refused(RejoinResponse.WAIT, f"member {learner:x} is rejoining, and must be promoted first")
 
 

@@ -52,6 +52,8 @@ class Ticker:
         self._delay = 0.0
         """Fraction of a tick by which the scheduled one is late. The next one makes up for it."""
         self._ticked_at = self._loop.time()
+        self.ticks = 0
+        """Number of ticks so far."""
         self.late_heartbeats = 0
         """Ticks of a leader that came more than two ticks late: followers may have missed a heartbeat."""
 
@@ -75,6 +77,7 @@ class Ticker:
         node = self._node
         node.report_disk(self._disk.tick())
         node.tick()
+        self.ticks += 1
         self._schedule()
         self._stall_handover.tick(self._disk.blocked_ticks)
         if not node.leader:

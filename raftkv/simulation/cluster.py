@@ -6,7 +6,7 @@ from functools import partial
 
 from raftkv.checkers.violation import Violation
 from raftkv.config import Config
-from raftkv.member.identity import member_id
+from raftkv.member.identity import DataLost, member_id
 from raftkv.pb import peer_pb2
 from raftkv.raft import Message, NodeId, Role
 from raftkv.replica.changes import EntryChanges
@@ -14,7 +14,7 @@ from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.invariants import VOTES, Invariants
 from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.network import Network
-from raftkv.simulation.options import Options
+from raftkv.simulation.options import REJOINS, Options
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
 from raftkv.simulation.trigger import Trigger
 
@@ -60,6 +60,8 @@ class SimulatedCluster:
             for number, config in enumerate(configs)
         }
         """Machine number of each member."""
+        self.replaced: set[NodeId] = set()
+        """Members that have been replaced. The new member has the same machine."""
         self.in_service = list(range(options.nodes))
         """Numbers of the machines whose members are not known to be removed."""
 
@@ -79,6 +81,7 @@ class SimulatedCluster:
             initial_cluster_token="simulation",
             heartbeat_interval_ms=options.heartbeat_ms,
             election_timeout_ms=options.heartbeat_ms * options.election_ticks,
+            auto_rejoin=bool(REJOINS & options.faults),
             snapshot_count=options.snapshot_count,
             snapshot_catchup_entries=options.catch_up_entries,
         )
@@ -106,6 +109,14 @@ class SimulatedCluster:
         """Return the machine number of a member, if it is at one of these URLs."""
         number = self.members.get(member)
         return number if number is not None and self.machines[number].url in urls else None
+
+    def at(self, url: str) -> int | None:
+        """Return the number of the newest machine at a peer URL."""
+        return next((machine.number for machine in reversed(self.machines) if machine.url == url), None)
+
+    def urls(self) -> list[str]:
+        """Return the peer URLs of the machines in service."""
+        return [self.machines[number].url for number in self.in_service]
 
     def process(self, number: int) -> Process | None:
         return self.machines[number].process
@@ -145,6 +156,8 @@ class SimulatedCluster:
             # Kept alive, because freeing its coroutines would run their `finally` blocks.
             self._dead.append(process)
             self.invariants.died(process.replica.node.id)
+        if (rejoining := self.machines[number].rejoining) is not None:
+            self._dead.append(rejoining)
         self.machines[number].kill(power=power)
 
     def kill_and_restart(self, number: int, seconds: float) -> None:
@@ -167,12 +180,14 @@ class SimulatedCluster:
         if machine.process is not None:
             # Its last iteration may have applied its own removal.
             self.after_iteration(machine.process)
-        if any(self.members.get(member) == number for member in self.invariants.removed):
+        if any(self.members.get(member) == number for member in self.invariants.removed - self.replaced):
             if number in self.in_service:
                 self.in_service.remove(number)
+        elif error is None and machine.process is not None and machine.process.identity.member_id in self.replaced:
+            self.scheduler.after(0.0, machine.start, DataLost("it was replaced", former=machine.process.identity))
         elif not machine.explains(error):
             self.fail(f"I24: member {number} stopped by itself: {reason}")
-        elif machine.process is not None:
+        elif machine.process is not None or machine.rejoining is not None:
             self.scheduler.after(RESTART_SECONDS, self.start, number)
         self.stops += 1
         self.kill(number, power=False)
@@ -203,8 +218,8 @@ class SimulatedCluster:
     def close(self) -> None:
         """Kill everything."""
         for machine in self.machines:
-            if machine.process is not None:
-                machine.process.kill()
+            for process in filter(None, (machine.process, machine.rejoining)):
+                process.kill()
         self.client_loop.kill()
 
     # Checks
@@ -217,6 +232,11 @@ class SimulatedCluster:
     def after_iteration(self, process: Process) -> None:
         """Check a process after an iteration of its event loop."""
         try:
+            if process.replacements is not None:
+                process.replacements.check()
+                for heir in process.replica.state.membership.lineages.values():
+                    self.members.setdefault(heir.member, self.members[heir.predecessors[0]])
+                    self.replaced.update(heir.predecessors)
             self.invariants.check(process)
         except Violation as violation:
             self.fail(str(violation))

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.log_faults import LogFaults
 from raftkv.simulation.machine import SYNC_SECONDS, Process
 from raftkv.simulation.options import (
     ADDRESS_CHANGES,
@@ -22,6 +21,7 @@ from raftkv.simulation.options import (
     Options,
     generator,
 )
+from raftkv.simulation.rejoin_faults import RejoinFaults
 from raftkv.simulation.scheduler import ITERATION_NS
 from raftkv.simulation.staged import FAULTS, fault
 from raftkv.wal import votes
@@ -69,7 +69,7 @@ def plan_faults(options: Options) -> list[Fault]:
     return faults
 
 
-class Nemesis(LogFaults):
+class Nemesis(RejoinFaults):
     """Applies a plan of faults to a cluster."""
 
     def __init__(

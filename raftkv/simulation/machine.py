@@ -11,7 +11,7 @@ import hashlib
 import os
 import random
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
@@ -20,11 +20,12 @@ from raftkv import errors
 from raftkv.api.peer_calls import peer_methods
 from raftkv.api.services import client_methods
 from raftkv.config import Config, StartError
-from raftkv.member.assembly import assemble, known_members, publish, replica_options
+from raftkv.member.assembly import REJOIN, answer_rejoin, assemble, known_members, publish, replica_options
 from raftkv.member.data_dir import DataDir
-from raftkv.member.first_start import bootstrap, check_store_follows, continue_from_store, open_store
-from raftkv.member.identity import Identity, first_members
-from raftkv.member.join import check_not_removed, joined_identity
+from raftkv.member.first_start import bootstrap, check_store_follows, continue_from_store, open_log, open_store
+from raftkv.member.identity import DataLost, Identity, first_members
+from raftkv.member.join import MEMBERS, check_not_removed, joined_identity
+from raftkv.member.rejoin import Rejoiner, StaysOut, check_not_interrupted, start_anew
 from raftkv.mvcc import Store
 from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
@@ -32,6 +33,7 @@ from raftkv.peer import SNAPSHOT, codec
 from raftkv.peer import snapshot as peer_snapshot
 from raftkv.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.peer.authentication import REMOVED, PeerAuthenticator, call_metadata
+from raftkv.peer.connection import Metadata
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
 from raftkv.replica.background import Done, Work
@@ -43,6 +45,7 @@ from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.simulation.network import Network
 from raftkv.simulation.options import MEMBER_CHANGES, Options
+from raftkv.simulation.rejoin_checks import ReplacementCheck
 from raftkv.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, ScheduledEvent, Scheduler
 from raftkv.simulation.trigger import Trigger
 from raftkv.status import Code, StatusError
@@ -69,6 +72,16 @@ class Supervisor(Protocol):
     @property
     def members(self) -> Mapping[NodeId, int]:
         """Machine number of each member."""
+
+    @property
+    def replaced(self) -> Collection[NodeId]:
+        """Members that have been replaced."""
+
+    def at(self, url: str) -> int | None:
+        """Return the number of the machine at a peer URL."""
+
+    def urls(self) -> list[str]:
+        """Return the peer URLs of the machines in service."""
 
     def listening(self, member: NodeId, urls: Sequence[str]) -> int | None:
         """Return the machine number of a member, if it is at one of these URLs."""
@@ -199,6 +212,10 @@ class Machine:
         self.disk = FaultyDisk(f"{options.seed}/{number}")
         self.disk.cold = self.rng.choice((0.0, 0.3, 1.0))
         self.process: Process | None = None
+        self.rejoining: Process | None = None
+        """Instead of `process`: one that has no replica, and asks for a new ID."""
+        self.unmounted: FaultyDisk | None = None
+        """The volume with the member's current data, while the machine has another one."""
         self.iteration_ns = ITERATION_NS
         self._sync_seconds = SYNC_SECONDS
         self._stall_until = 0
@@ -221,22 +238,25 @@ class Machine:
         self.known = known
         """For a member that joins a running cluster: the members as an existing one describes them."""
 
-    def start(self) -> None:
-        """Start a process, unless one runs. It is ready when this returns, unless it refuses to start."""
-        if self.process is None:
+    def start(self, lost: DataLost | None = None) -> None:
+        """Start a process, unless one runs. It is ready when this returns, unless it refuses to start or rejoins, as it
+        does if it knows that its data is `lost`."""
+        if self.process is None and self.rejoining is None:
             self.lives += 1
             process = Process(self)
-            process.loop.run_in(self._boot, process)
+            process.loop.run_in(partial(self._boot, process) if lost is None else partial(process.rejoin, lost))
 
     def _boot(self, process: "Process") -> None:
         if process.start():
             self.flipped = None
             self.starts += 1
             self.process = process
+            if process.identity.member_id not in self.supervisor.replaced:
+                self.unmounted = None
 
     def kill(self, *, power: bool) -> None:
         """Kill the process, if there is one, or cut the power. Jobs in progress may be interrupted halfway."""
-        process, self.process = self.process, None
+        process, self.process, self.rejoining = self.process or self.rejoining, None, None
         if process is not None:
             process.kill(self._interrupt)
             process.server.break_calls(5.0 if power else 0.0)
@@ -246,6 +266,25 @@ class Machine:
             self.disk.crash()
         else:
             self.disk.kill()
+
+    def mount(self, disk: FaultyDisk) -> None:
+        """Give a stopped machine another volume, and put its own away."""
+        self.disk.outage, disk.cold = None, self.disk.cold
+        self.disk, self.unmounted = disk, self.disk
+
+    def remount(self) -> None:
+        """Undo `mount`."""
+        self.disk, self.unmounted = self.unmounted or self.disk, None
+
+    def rejoiner(self, caller: Caller) -> Rejoiner:
+        """Return the member's side of a rejoin, with this machine's flags. Its calls come from `caller`."""
+
+        async def call(url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
+            if (target := self.supervisor.at(url)) is None:
+                raise ConnectionError(f"no machine is at {url}")
+            return await caller.call(target, path, [request], timeout, port="peer", metadata=metadata)
+
+        return Rejoiner(replace(self.config, initial_advertise_peer_urls=(self.url,)), call, self.supervisor.urls)
 
     def snapshot_received(self, process: "Process") -> None:
         """Record that the process has received a snapshot completely."""
@@ -286,6 +325,9 @@ class Machine:
     def explains(self, error: BaseException | None) -> bool:
         """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
         store = self.data_dir.store
+        if isinstance(error, StaysOut):
+            # Its URL may have changed meanwhile. The checks at the end notice if it stays out for good.
+            return True
         if self.process is None:
             return self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
         if isinstance(error, StoreDamaged):
@@ -366,6 +408,7 @@ class Process:
         self._disconnected: set[int] = set()
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
+        self.replacements: ReplacementCheck | None = None
 
     @property
     def idle(self) -> bool:
@@ -383,7 +426,7 @@ class Process:
 
     def known_members(self) -> peer_pb2.KnownMembers:
         """Return the members as this one describes them to a member that joins."""
-        return known_members(self._identity, self.replica)
+        return known_members(self.identity, self.replica)
 
     # Life
 
@@ -391,15 +434,39 @@ class Process:
         """Open the data directory, start the replica, and return whether that succeeded. Runs in the event loop."""
         try:
             self._start()
-        except (StartError, OSError, RefusedLog) as error:
-            self.kill()
-            self._supervisor.member_stopped(self.number, f"refused to start: {error}", error)
-        except PowerCut:
-            self.kill()
+        except (StartError, OSError, RefusedLog, PowerCut) as error:
+            # A flipped bit is restored later, so its file must stay.
+            if isinstance(error, DataLost) and self.machine.config.auto_rejoin and self.machine.flipped is None:
+                self.rejoin(error)
+            else:
+                self._refuse_to_start(error)
+            return False
+        return True
+
+    def _refuse_to_start(self, error: Exception) -> None:
+        self.kill()
+        if isinstance(error, PowerCut):
             self._supervisor.kill_and_restart(self.number, 0.5)
         else:
-            return True
-        return False
+            self._supervisor.member_stopped(self.number, f"refused to start: {error}", error)
+
+    def rejoin(self, lost: DataLost) -> None:
+        """Get a new ID and create its data, which the next process opens. Runs in the event loop."""
+        machine = self.machine
+
+        async def rejoin() -> None:
+            try:
+                identity, known = await machine.rejoiner(self._caller).replace(lost)
+                machine.repair_store()
+                start_anew(machine.disk, machine.data_dir, lost, identity, known, machine.options.segment_bytes)
+            except (StartError, OSError, PowerCut) as error:
+                self._refuse_to_start(error)
+            else:
+                machine.kill(power=False)
+                machine.scheduler.after(0.0, machine.start)
+
+        machine.rejoining = self
+        self._rejoining = self.loop.create_task(rejoin())
 
     def _after_iteration(self) -> None:
         if self is self.machine.process:
@@ -423,12 +490,16 @@ class Process:
         data_dir = self.machine.data_dir
         slice_keys = min(SLICE_ITEMS, self.machine.options.large_keys)
         contents: WalContents | None = None
+        check_not_interrupted(disk, data_dir)
         if any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
-            wal, contents = Wal.open(disk, data_dir.wal, segment_bytes)
+            wal, contents = open_log(disk, data_dir, segment_bytes)
             identity = Identity.decode(contents.identity)
             store = open_store(disk, data_dir, contents, slice_keys=slice_keys)
             check_store_follows(data_dir, store, contents)
-            check_not_removed(config, Membership(store), identity.member_id)
+            check_not_removed(config, Membership(store), identity)
+        elif self.machine.starts:
+            # A real member learns this from the others.
+            raise DataLost("this member has taken part before")
         else:
             known = self.machine.known
             if known is None:
@@ -446,7 +517,7 @@ class Process:
 
     def _assemble(self, identity: Identity, wal: Wal, contents: WalContents | None, store: Store) -> None:
         config, drawn = self.machine.config, self.machine.options
-        self._identity = identity
+        self.identity = identity
         self.wal = ObservedWal(wal, contents)
         options = replace(
             replica_options(config),
@@ -470,14 +541,36 @@ class Process:
         )
         self.server.apps["client"] = App(client_methods(config, replica.api))
         calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica.api)
+        if config.auto_rejoin:
+            calls |= self._take_part_in_rejoins()
         self.server.apps["peer"] = App({SNAPSHOT: Method.client_stream(self._receive_snapshot), **calls})
         replica.lifecycle.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result()), failed.result()))
         replica.lifecycle.removed.add_done_callback(lambda _: self.stopped("it was removed"))
         self._supervisor.member_started(self)
         replica.start()
-        if MEMBER_CHANGES in drawn.faults:
+        if MEMBER_CHANGES in drawn.faults or config.auto_rejoin:
             self._connect()
         self._publishing = self.loop.create_task(publish(config, replica))
+
+    def _take_part_in_rejoins(self) -> dict[str, Method]:
+        """Start the tasks of a member with --auto-rejoin, and return its methods for others that rejoin."""
+        replica = self.replica
+
+        async def members(request: bytes, context: Context) -> bytes:
+            return self.known_members().SerializeToString()
+
+        async def rejoin(request: bytes, context: Context) -> bytes:
+            return await answer_rejoin(self.identity, replica, request)
+
+        async def notice_replacement() -> None:
+            rejoiner = self.machine.rejoiner(self._caller)
+            await rejoiner.wait_until_replaced(self.identity, lambda: bool(replica.node.leader))
+            replica.lifecycle.set_removed()
+
+        self.replacements = ReplacementCheck(replica)
+        work = replica.api.member_changes.promote_learners(every=False), notice_replacement()
+        self._rejoin_tasks = [self.loop.create_task(one) for one in work]
+        return {MEMBERS: Method.unary(members), REJOIN: Method.unary(rejoin)}
 
     def _ports(self) -> Ports:
         wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (
@@ -544,7 +637,7 @@ class Process:
 
     def _deliver(self, target: int, message: Message, announced: Announcement) -> None:
         process = self._supervisor.process(target)
-        if process is None:
+        if process is None or process.identity.member_id != message.to:
             self._lost(target, message)
         elif process.replica.state.membership.is_removed(message.sender):
             self._lost(target, message)
@@ -552,7 +645,12 @@ class Process:
         else:
             self._disconnected.discard(target)
             process._announced[message.sender] = announced
-            process.loop.run_in(process.replica.inbox.receive, message)
+            process.loop.run_in(process._receive, message)
+
+    def _receive(self, message: Message) -> None:
+        if self.replacements is not None:
+            self.replacements.received(message)
+        self.replica.inbox.receive(message)
 
     def _lost(self, target: int, message: Message) -> None:
         if target not in self._disconnected:
@@ -570,7 +668,7 @@ class Process:
     def _refuse_connection(self, caller: int) -> None:
         process = self._supervisor.process(caller)
         if process is not None and self.machine.process is None:
-            self._network.post((self.number, caller), partial(process.report_down, self._identity.member_id))
+            self._network.post((self.number, caller), partial(process.report_down, self.identity.member_id))
 
     def report_down(self, peer: NodeId) -> None:
         """Report to this member, as its transport would, that a peer is down."""
@@ -582,11 +680,13 @@ class Process:
         for peer in self._addresses.urls:
             target = self.find(peer)
             if target is not None and target != self.number:
-                self._network.post((self.number, target), partial(self._connected, target))
+                self._network.post((self.number, target), partial(self._connected, target, peer))
 
-    def _connected(self, target: int) -> None:
+    def _connected(self, target: int, peer: NodeId) -> None:
         process = self._supervisor.process(target)
-        if process is not None and process.replica.state.membership.is_removed(self._identity.member_id):
+        if process is None or process.identity.member_id != peer:
+            return
+        if process.replica.state.membership.is_removed(self.identity.member_id):
             self._refuse(target)
 
     def _refuse(self, target: int) -> None:
@@ -608,7 +708,7 @@ class Process:
         target = self.find(peer)
         if target is None:
             raise ConnectionError(f"member {peer:x} is not at a known address")
-        metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
+        metadata = call_metadata(self.identity.cluster_id, self.identity.member_id, peer)
         return await self._caller.call(target, path, requests, timeout, port="peer", metadata=metadata)
 
     async def _send_snapshot(
@@ -629,8 +729,8 @@ class Process:
             raise ConnectionError(error.message) from error
 
     async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
-        replica, member_id = self.replica, self._identity.member_id
-        sender = PeerAuthenticator(self._identity.cluster_id, member_id).sender(context)
+        replica, member_id = self.replica, self.identity.member_id
+        sender = PeerAuthenticator(self.identity.cluster_id, member_id).sender(context)
         if replica.state.membership.is_removed(sender):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
         return await peer_snapshot.receive_snapshot(parts, sender, member_id, replica.parts.incoming.begin)

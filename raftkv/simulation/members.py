@@ -219,6 +219,12 @@ class MembershipModel:
             self._removed.add(change.remove)
         elif kind == "update" and change.update.ID in self.urls:
             self._take_urls(change.update)
+        elif kind == "replace" and change.replace.old in self.urls:
+            old, urls = change.replace.old, self.urls.pop(change.replace.old)
+            self.voters.discard(old)
+            self.learners.discard(old)
+            self._removed.add(old)
+            self._add(rpc_pb2.Member(ID=change.replace.new, peerURLs=urls, isLearner=True), entry.index)
 
     def _add(self, member: rpc_pb2.Member, index: int) -> None:
         if member.ID in self.voters | self.learners | self._removed:

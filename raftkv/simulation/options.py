@@ -22,6 +22,8 @@ PARTITIONED_CHANGE = "partitioned-change"
 """Fault type that needs an operator too, to start and remove the members it leaves behind."""
 ADDRESS_CHANGES = "address-changes"
 """Fault type: the operator also moves members to other peer URLs."""
+REJOINS = frozenset({"lost-volume", "second-process"})
+"""Fault types with which the members have --auto-rejoin."""
 OVERLOAD = "overload"
 """Fault type: many requests at the same time, to members with low limits."""
 CLOCK_SKEW = "clock-skew"
@@ -127,6 +129,7 @@ PROBABILITIES = {
     OVERLOAD: 0.15,
     LONG_STALL: 0.15,
     LEADER_DEATH: 0.15,
+    **dict.fromkeys(REJOINS, 0.15),
 }
 """Probability that a seed has a fault type; 1/3 for all others."""
 

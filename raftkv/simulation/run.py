@@ -125,6 +125,7 @@ class Simulation:
             "lost": cluster.network.lost,
             # Member changes.
             "changes": self.clients.operator.changes if self.clients.operator is not None else 0,
+            "rejoins": len(cluster.replaced),
             "entries": len(cluster.invariants.committed),
             # Keys for which the linearizability checker exceeded its step limit.
             "undecided": self._undecided,
@@ -195,6 +196,8 @@ class Simulation:
         replicas = self._replicas()
         running = sorted(replica.node.id for replica in replicas)
         if any(running != [member.ID for member in replica.state.membership.members] for replica in replicas):
+            return False
+        if any(one.promote for replica in replicas for one in replica.state.membership.lineages.values()):
             return False
         removed = [process for process in self.cluster.processes() if process.replica not in replicas]
         # A removed member that finds none of the current ones cannot disturb them either.

@@ -48,6 +48,9 @@ class WalError(Exception):
 class RefusedLog(Exception):
     """The log cannot be used, and has not been changed. The message names the file and the remedy."""
 
+    problem = ""
+    """What has been lost, without the remedy; empty if nothing has."""
+
 
 class UnsupportedLog(RefusedLog):
     """Another version of raftkv wrote the log."""
@@ -69,6 +72,7 @@ class LostVote(RefusedLog):
             "member (`raftctl member remove`), delete its data and add it as a new one; a cluster of one member is "
             "restored with `raftctl snapshot restore`"
         )
+        self.problem = problem
 
 
 class CorruptLog(RefusedLog):
@@ -81,6 +85,7 @@ class CorruptLog(RefusedLog):
         )
         self.path = path
         self.offset = offset
+        self.problem = f"{path}: {problem} at byte {offset}"
 
 
 class RecordType(IntEnum):

@@ -26,6 +26,7 @@ from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.raft.read_only import Read, ReadRounds
 from raftkv.raft.succession import Succession
+from raftkv.replica import replacement
 from raftkv.replica.applier import Applier
 from raftkv.replica.flush import Flusher
 from raftkv.replica.leases import LeaseManager
@@ -928,6 +929,56 @@ def locks_for_expired_leases(original: Any) -> Any:
         return True
 
     return wait
+
+
+# Rejoining
+
+
+@_replaces(replacement, "_check_silent")
+def replaces_live_members(original: Any) -> Any:
+    """The leader replaces a follower as soon as a process with its name asks."""
+    return lambda node, old, attempts: original(node, old, attempts) if old == node.id else None
+
+
+@_replaces(Progress, "observed_silence")
+def new_leaders_assume_silence(original: Any) -> Any:
+    """A member that has not responded to a new leader yet counts as silent for ever."""
+    return property(lambda self: self.silent_ticks)
+
+
+@_replaces(replacement, "_check_majority")
+def replaces_without_majority(original: Any) -> Any:
+    """The leader proposes a replacement although the other voters do not respond."""
+    return lambda node, old: None
+
+
+@_replaces(replacement, "_check_no_other")
+def concurrent_rejoins(original: Any) -> Any:
+    """The leader replaces a member while another one still rejoins."""
+    return lambda node, membership, old: None
+
+
+@_replaces(Membership, "load")
+def forgets_to_promote(original: Any) -> Any:
+    """Only a leader that was running during a replacement promotes the learner."""
+
+    def load(self: Any) -> None:
+        original(self)
+        for lineage in self.lineages.values():
+            lineage.promote = False
+
+    return load
+
+
+@_replaces(MemberChanges, "replace")
+def rejoins_with_the_old_id(original: Any) -> Any:
+    """A member that has lost its data gets its ID back."""
+
+    async def keep(self: Any, request: Any) -> int:
+        await self._wait_for_earlier_changes()
+        return replacement.choose(self._node, self._membership, request)
+
+    return keep
 
 
 # Stalled disks

@@ -1,0 +1,96 @@
+"""Faults for --auto-rejoin: volumes that go missing or lose their log, and second processes with a member's flags.
+
+A lost volume is only put away. If the cluster has no majority without it after the last fault, the operator finds it
+again, so any number of members may lose theirs.
+"""
+
+import contextlib
+import random
+
+from raftkv.member.identity import DataLost
+from raftkv.member.rejoin import StaysOut
+from raftkv.simulation.disk import FaultyDisk
+from raftkv.simulation.log_faults import LogFaults
+from raftkv.simulation.machine import Machine
+from raftkv.simulation.scheduler import SECOND
+from raftkv.simulation.staged import fault
+
+PATIENT_ELECTIONS = 4
+"""Election timeouts without a leader after which the operator brings lost volumes back."""
+_ENDPOINT = -272
+
+
+class RejoinFaults(LogFaults):
+    """The faults after which members replace themselves."""
+
+    def heal(self) -> None:
+        super().heal()
+        self._find_volumes(0)
+
+    def _find_volumes(self, leaderless: int) -> None:
+        cluster = self._cluster
+        lost = [machine for machine in cluster.machines if machine.unmounted is not None]
+        if leaderless >= PATIENT_ELECTIONS:
+            for machine in lost:
+                cluster.kill(machine.number, power=True)
+                machine.remount()
+                cluster.start(machine.number)
+        elif lost:
+            leaderless = leaderless + 1 if cluster.leader() is None else 0
+            cluster.scheduler.after(self._election, self._find_volumes, leaderless)
+
+    @fault
+    def lost_volume(self, rng: random.Random, seconds: float) -> int:
+        """Restart a member without its data, without its log, or with a damaged log. Sometimes it loses power while it
+        rejoins, another member fails just before, or its old volume returns afterwards."""
+        cluster, number = self._cluster, self._any(rng)
+        machine = cluster.machines[number]
+        old = machine.disk
+        if not self._mount(machine, None):
+            return number
+        kept = rng.choice(((), (), (machine.data_dir.store,), (machine.data_dir.store, machine.data_dir.wal)))
+        for directory in kept:
+            for path, image in old.synced_files(directory).items():
+                # The header of a segment is never torn.
+                file = machine.disk.create(path, 0)
+                file.write(0, image[:20] + bytes(8) + b"?" + image[29:] if path.endswith(".wal") else image)
+                file.sync()
+            machine.disk.sync_directory(directory)
+        chance = rng.random()
+        if chance < 0.3:
+            machine.disk.cut_power(after=rng.randrange(40))
+        elif chance < 0.5:
+            self._later((1.2 + rng.random()) * self._election, self._cut, self._links(self._any(rng)), seconds * 2)
+        elif chance < 0.7:
+            self._later(6 * self._election + seconds, self._mount, machine, old)
+        self._later(rng.choice((0.02, seconds)), cluster.start, number)
+        return number
+
+    def _mount(self, machine: Machine, disk: FaultyDisk | None) -> bool:
+        """Give a running machine an empty volume, or restart it with an older one. Return whether that was possible."""
+        if machine.process is None or machine.unmounted is not None or machine.repairs or disk is machine.disk:
+            return False
+        self._cluster.kill(machine.number, power=True)
+        machine.mount(disk or FaultyDisk(f"{machine.options.seed}/{machine.number}/{machine.lives}"))
+        if disk is not None:
+            self._cluster.start(machine.number)
+        return True
+
+    @fault
+    def second_process(self, rng: random.Random, seconds: float) -> int:
+        """Ask to rejoin with the flags of a member, as a second process would. It replaces a member that is down or cut
+        off, and then dies."""
+        cluster, number = self._cluster, self._any(rng)
+        rejoiner = cluster.machines[number].rejoiner(cluster.caller(_ENDPOINT))
+
+        async def ask() -> None:
+            with contextlib.suppress(StaysOut):
+                await rejoiner.replace(DataLost("this is a second process"))
+
+        def start() -> None:
+            task = cluster.client_loop.create_task(ask())
+            left = cluster.options.seconds - cluster.scheduler.now / SECOND
+            cluster.client_loop.call_later(min(left, 3 * self._election + seconds), task.cancel)
+
+        cluster.client_loop.run_in(start)
+        return number
