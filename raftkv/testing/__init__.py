@@ -11,6 +11,7 @@
 
 from raftkv.testing.addresses import Ports
 from raftkv.testing.cluster import Cluster
+from raftkv.testing.damage import Damage, copy_files, damage_file
 from raftkv.testing.embedded import EmbeddedMember
 from raftkv.testing.faults import ActiveFault
 from raftkv.testing.group import MemberGroup
@@ -24,6 +25,7 @@ __all__ = [
     "CLIENTS",
     "ActiveFault",
     "Cluster",
+    "Damage",
     "EmbeddedMember",
     "Envelope",
     "Loopback",
@@ -32,5 +34,7 @@ __all__ = [
     "MemberProcess",
     "Ports",
     "Program",
+    "copy_files",
+    "damage_file",
     "until",
 ]

@@ -14,6 +14,7 @@ from typing import Any, Literal
 
 from raftkv import system
 from raftkv.observe import failpoints
+from raftkv.testing.damage import Copy, Damage, damage_file
 from raftkv.testing.faults import ActiveFault
 from raftkv.testing.group import MemberGroup, MemberRef
 from raftkv.testing.links import CLIENTS, MEMBERS, Link, Links, Undo
@@ -55,8 +56,9 @@ class Cluster(MemberGroup):
     ) -> None:
         """Start a cluster, and wait until all its members are ready.
 
-        The `network` of proxies needs no privileges, and `seed` determines its random decisions. Namespaces drop real
-        packets, and need Linux, root, `ip` and `iptables`. `MemberGroup` explains the other arguments.
+        The `network` of proxies needs no privileges, and `seed` determines its random decisions and those of `damage`.
+        Namespaces drop real packets, and need Linux, root, `ip` and `iptables`. `MemberGroup` explains the other
+        arguments.
 
         Raises:
             ValueError: an argument is not valid.
@@ -68,6 +70,7 @@ class Cluster(MemberGroup):
             raise ValueError(f"network={network!r}: choose 'proxies' or 'namespaces'")
         self.seed = random.getrandbits(32) if seed is None else seed
         self.network = network
+        self._rng = random.Random(self.seed)
         self.history: list[tuple[int, str]] = []
         """Time (`time.monotonic_ns`) and description of each fault and of its end."""
         self._faults: list[ActiveFault] = []
@@ -336,6 +339,20 @@ class Cluster(MemberGroup):
                 self._join(victim, learner=victim in self._learners)
 
         return self._begin("wipe", victim, replace, victim)
+
+    def damage(
+        self, member: MemberRef, file: str = "segment", fault: str = "flip", *, earlier: Copy | None = None
+    ) -> Damage:
+        """Damage one of a member's files, as `damage_file` describes. This cannot be undone: the member must find the
+        damage and repair it.
+
+        Raises:
+            TimeoutError: the member has no such file.
+        """
+        victim = self[member]
+        damage = damage_file(victim.data, file, fault, self._rng, earlier)
+        self.note(f"damage {victim}: {damage}")
+        return damage
 
     def failpoint(self, member: MemberRef, name: str, action: str) -> ActiveFault:
         """Arm a failpoint (docs/formats.md) with `exit`, `delay(SECONDS)`, `enospc` or `eio`. Undoing this also
