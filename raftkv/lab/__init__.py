@@ -6,6 +6,6 @@ cluster     the members and their links, from `raftkv.testing`
 traffic     a client for each member, and the checks of their history
 journal     everything that happened; the page only draws this
 controls    the calls behind the buttons
-tour        the eight scenes, which `stage` runs
+tour        the nine scenes, which `stage` runs
 export      a run as one HTML file
 """

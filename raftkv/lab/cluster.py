@@ -12,7 +12,7 @@ from raftkv.console.site import Json
 from raftkv.lab import probe
 from raftkv.lab.journal import Journal
 from raftkv.raft import messages
-from raftkv.testing import ActiveFault, Cluster, Envelope, MemberProcess, Program
+from raftkv.testing import ActiveFault, Cluster, Damage, Envelope, MemberProcess, Program, until
 
 LINK_SECONDS = 0.12
 """Latency between members. On plain loopback, no message would ever be seen in flight."""
@@ -21,8 +21,10 @@ DELAY_SECONDS = 0.3
 _FLAGS = (
     *("--heartbeat-interval", "300", "--election-timeout", "1800"),
     *("--snapshot-count", "20", "--snapshot-catchup-entries", "150"),
+    *("--scan-interval", "1s"),
 )
 _NO_DATA: Json = {"term": 0, "commit": 0, "snapshot": 0, "last": 0, "voters": 0, "terms": [], "changes": []}
+_NOTICE_SECONDS = 30.0
 
 
 class LabCluster(Cluster):
@@ -38,12 +40,35 @@ class LabCluster(Cluster):
         self.observe(self._record_message)
 
     def state(self, member: str) -> Json:
-        """Return what a member reported last. Its role may also be down, starting or paused."""
+        """Return what a member reported last. Its role may also be down, starting, paused or repairing."""
         return self.journal.states.get(member) or _NO_DATA | {"role": "starting"}
 
     def names(self, *without: str) -> list[str]:
         """Return the names of all members except these."""
         return [member.name for member in self.members if member.name not in without]
+
+    def damaged(self) -> list[str]:
+        """Return the names of the members that have found damage in their stores, and have not been repaired yet."""
+        return [name for name in self.names() if self.state(name).get("damaged")]
+
+    def damage_store(self, member: str) -> Damage:
+        """Flip a bit in the store of a running member, and wait until the member has found it.
+
+        Raises:
+            TimeoutError: the member does not find it.
+        """
+        began = self.journal.now()
+
+        def found() -> bool:
+            return any(event["track"] == member and event.get("damaged") for event in self.journal.since(began))
+
+        def attempt() -> Damage | None:
+            damage = self.damage(member)
+            # The member may have copied this segment already, and be about to remove it.
+            until(lambda: found() or not damage.path.exists(), f"{member} finds the damage", _NOTICE_SECONDS)
+            return damage if found() else None
+
+        return until(attempt, f"{member} finds the damage", _NOTICE_SECONDS)
 
     # Faults of links. The page draws the links that each of them affects.
 
@@ -95,7 +120,8 @@ class LabCluster(Cluster):
     def _take_report(self, report: Json) -> None:
         for member in self.members:
             if member.pid == report["pid"]:
-                self._reports[member] = report
+                # A member under repair has no Raft state to report, but keeps its log, term and vote.
+                self._reports[member] = self._reports.get(member, _NO_DATA) | report
                 self._record_member(member)
 
     def _record_member(self, member: MemberProcess) -> None:

@@ -43,6 +43,7 @@ class Controls:
             "isolate": cluster.isolate,
             "slow_disk": lambda member: cluster.slow_disk(member, 0.5),
             "full_disk": cluster.full_disk,
+            "damage": self._damage,
             "wipe": self._wipe,
             "remove": self._remove,
             # Two members
@@ -97,9 +98,21 @@ class Controls:
         self._cluster.separate([leader, *followers][: len(followers) // 2])
 
     def _wipe(self, member: str) -> None:
-        if any(fault.kind == "wipe" for fault in self._cluster.faults):
-            raise ValueError("Replace the wiped member first. A cluster that loses most of its disks cannot recover.")
+        self._check_disks(*self._cluster.names(member))
         self._cluster.wipe(member)
+
+    def _damage(self, member: str) -> None:
+        if not self._cluster[member].serving():
+            raise ValueError(f"{member} is not running, so it would not notice. End its faults first.")
+        self._check_disks(*self._cluster.names())
+        self._cluster.damage_store(member)
+
+    def _check_disks(self, *members: str) -> None:
+        reason = "A cluster that loses most of its disks cannot recover."
+        if any(fault.kind == "wipe" for fault in self._cluster.faults):
+            raise ValueError(f"Replace the wiped member first. {reason}")
+        if damaged := [member for member in self._cluster.damaged() if member in members]:
+            raise ValueError(f"Let {damaged[0]} repair its store first, which needs a majority of others. {reason}")
 
     def _undo(self, fault: ActiveFault) -> None:
         self._check_wiped(fault)

@@ -32,13 +32,17 @@ def _role(node: RaftNode) -> str:
     return "learner" if node.id in node.conf_state.learners else "non-member"
 
 
-def _state(node: RaftNode) -> dict[str, object]:
+def _state(member: Member) -> dict[str, object]:
+    if member.repairing:
+        return {"pid": os.getpid(), "role": "repairing", "damaged": True}
+    node = member.replica.node
     log = node.log
     entries = log.slice(max(log.snapshot_index, log.last_index - REPORTED_ENTRIES) + 1, log.last_index + 1)
     return {
         "pid": os.getpid(),
         "id": f"{node.id:x}",
         "role": _role(node),
+        "damaged": member.replica.state.store.backend.damage is not None,
         "term": node.term,
         "vote": f"{node.voted_for:x}",
         "voters": len(node.conf_state.voters),
@@ -54,13 +58,21 @@ async def _run() -> None:
     config = parse(sys.argv[1:], os.environ)
     set_up(config.log_level, config.log_format)
     member = Member(config)
-    await member.start()
-    failed = asyncio.ensure_future(member.wait_failed())
+    started = False
+
+    async def run() -> BaseException:
+        nonlocal started
+        await member.start()
+        started = True
+        return await member.wait_failed()
+
+    # The start may include a repair, which must be reported too.
+    failed = asyncio.ensure_future(run())
     reported, target = None, str(Path(config.data_dir).with_name(SOCKET_NAME))
     with socket.socket(system.unix_family(), socket.SOCK_DGRAM) as lab:
         lab.setblocking(False)
         while not failed.done():
-            if not member.repairing and (state := _state(member.replica.node)) != reported:
+            if (started or member.repairing) and (state := _state(member)) != reported:
                 try:
                     lab.sendto(json.dumps(state).encode(), target)
                     reported = state

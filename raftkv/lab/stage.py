@@ -37,6 +37,7 @@ class Stage:
         self.traffic = traffic
         self.state = cluster.state
         self.now = cluster.journal.now
+        self.wait(lambda: not cluster.damaged())
         for member in cluster.names():
             self.caught_up(member)
         self.leader = cluster.leader().name

@@ -210,6 +210,32 @@ def lost_disk(stage: Stage) -> Observations:
 
 
 @scene(
+    "A damaged disk",
+    "Raft assumes that disks return what was written, but real ones sometimes do not. A member whose store fails a "
+    "checksum fetches a new one from the others. It keeps its log, term and vote, so it needs no new ID.",
+    action="Flip a bit",
+    look_for=(
+        "A follower finds a flipped bit in its store.",
+        "It stops serving, and the others keep committing writes.",
+        "It is sent a store whose hash a majority confirms.",
+        "It returns by itself, with the same ID, and catches up.",
+    ),
+    source="sections 3.8 and 5.1",
+)
+def damaged_disk(stage: Stage) -> Observations:
+    cluster = stage.cluster
+    # A member delays its repairs if it needs one after another.
+    member = min(stage.followers, key=lambda name: cluster[name].log().count("repaired the store"))
+    damage = cluster.damage_store(member)
+    yield f"{member} reports a wrong checksum in {damage.path.name}"
+    left = stage.event(track=member, role="repairing")
+    yield f"a write through {stage.write()['member']} succeeded"
+    yield f"{stage.event(kind='InstallSnapshot', to=member)['from']} sent its store"
+    back = stage.event(lambda state: state["time"] > left["time"], track=member, damaged=False)
+    yield f"after {back['time'] - left['time']:.1f} s; it has committed entry {stage.caught_up(member)}"
+
+
+@scene(
     "A membership change",
     "The list of members is itself stored in the log. It changes by one member at a time, so any old majority "
     "overlaps any new one. A new member catches up before it may vote.",

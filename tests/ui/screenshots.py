@@ -62,4 +62,5 @@ if __name__ == "__main__":
     with chromium() as browser, tab(browser, 1280, 660, device_scale_factor=1.5, reduced_motion="reduce") as window:
         show_scene(window, "A stale leader returns", 3, "lab", "light")
         show_scene(window, "A split vote", 5, "lab-split-vote", "dark")
+        show_scene(window, "A damaged disk", 3, "lab-repair", "light")
         show_console(window)

@@ -106,6 +106,26 @@ def test_a_member_is_restarted_wiped_and_replaced(page: Page, url: str) -> None:
     until(lambda: state(url, "m0")["id"] != old["id"], "m0 has a new ID", pause=0.3)
 
 
+def test_a_damaged_member_waits_for_a_majority_and_is_repaired(page: Page, url: str) -> None:
+    page.goto(url)
+    select(page, "m2")
+    press(page, "Kill")
+    press(page, "Damage disk", 409)
+    select(page, "m1")
+    press(page, "Damage disk")
+    marked = page.get_by_role("button", name=re.compile("^m1: .*damaged store"))
+    expect(marked).to_be_visible()
+    select(page, "m0")
+    for label in ("Damage disk", "Wipe disk"):
+        press(page, label, 409)
+        expect(page.get_by_role("alert")).to_contain_text("Let m1 repair its store first")
+    assert not having(journal(url), role="repairing")
+    press(page, "End kill m2")
+    expect(marked).to_have_count(0)
+    expect(page.get_by_role("img", name=re.compile("m1: [^.]*then repairing, then"))).to_be_visible()
+    expect(figure(page, "Lost writes")).to_have_text("0")
+
+
 def test_faults_and_changes_of_the_cluster(page: Page, url: str) -> None:
     page.goto(url)
     for label, effect, count in (("Partition", ": cut", 2), ("Kill leader", ": down", 1)):

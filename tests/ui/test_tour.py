@@ -100,6 +100,18 @@ class Claims:
         assert self.after[member]["id"] != self.before[member]["id"]
         assert self.after[member]["commit"] > self.old["last"]
 
+    def damaged_disk(self) -> None:
+        [member] = {state["track"] for state in self.find(damaged=True)}
+        states, before, after = self.find(track=member), self.before[member], self.after[member]
+        assert [role for role, _ in groupby(state["role"] for state in states)] == ["follower", "repairing", "follower"]
+        left = having(states, role="repairing")[0]
+        back = next(state for state in states if state["time"] > left["time"] and not state["damaged"])
+        assert left["time"] < self.find(kind="InstallSnapshot", to=member)[-1]["time"] < back["time"]
+        assert self.wrote_after(left)
+        assert not [put for put in self.find(kind="put") if put["member"] != member and put["outcome"] != "ok"]
+        assert after["commit"] >= back["snapshot"] > left["commit"]
+        assert all(after[field] == before[field] for field in ("pid", "id", "term", "vote"))
+
     def membership(self) -> None:
         size, states = len(self.names), [self.old, *self.find(track=self.leader)]
         added = self.find(role="learner")[-1]

@@ -13,6 +13,7 @@ const MEMBER_ACTIONS = {
   isolate: "Isolate",
   slow_disk: "Slow disk",
   full_disk: "Full disk",
+  damage: "Damage disk",
   wipe: "Wipe disk",
   remove: "Remove",
 };

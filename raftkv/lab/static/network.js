@@ -11,6 +11,7 @@ export const MESSAGE_LEGEND = html(
 );
 
 const RADIUS = 42;
+const DAMAGE_BADGE = { x: -35, y: 29, width: 70, height: 17, rx: 8 };
 const LANE_OFFSET = 4;
 const MESSAGE_RADIUS = { heartbeat: 2.5, append: 3.5, vote: 5.5, snapshot: 9 };
 
@@ -78,9 +79,10 @@ export function network({ members, faults }, controls) {
     return svg("g.link", attributes, target, forth.shape, back.shape, state === "cut" && cross);
   }
 
-  function node({ name, role, term }) {
+  function node({ name, role, term, damaged }) {
     const select = controls && (() => controls.select(name));
-    const attributes = accessible(`${name}: ${role}, term ${term}`, controls?.member === name, select);
+    const label = `${name}: ${role}, term ${term}${damaged ? ", damaged store" : ""}`;
+    const attributes = accessible(label, controls?.member === name, select);
     return svg(
       `g.member.${role}`,
       { ...attributes, transform: `translate(${at[name].x} ${at[name].y})` },
@@ -89,6 +91,7 @@ export function network({ members, faults }, controls) {
       svg("text.name", { y: -11 }, name),
       svg("text.role", { y: 6 }, role),
       svg("text", { y: 22 }, term ? `term ${term}` : "no data"),
+      damaged && svg("g.damage", svg("rect", DAMAGE_BADGE), svg("text", { y: 41 }, "damaged")),
     );
   }
 
