@@ -5,7 +5,7 @@ import itertools
 import json
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -184,15 +184,21 @@ def _compare_members(cluster: CheckedCluster) -> None:
             raise Violation(f"I22: {member.name} knows the members {known}")
 
 
-def check(cluster: CheckedCluster, recorder: Recorder, settled: Settled, summary: WorkloadSummary) -> None:
-    """Compare everything with the log. The members must have stopped.
+def check(
+    cluster: CheckedCluster,
+    recorder: Recorder,
+    settled: Settled,
+    summary: WorkloadSummary,
+    compacted: Mapping[int, Entry] | None = None,
+) -> None:
+    """Compare everything with the log. The members must have stopped. `compacted` is as for `common_log`.
 
     Raises:
         Violation: the workload recorded a problem, or a response or a member's state contradicts the log.
     """
     if recorder.problems:
         raise Violation(recorder.problems[0])
-    entries = common_log(cluster, settled.index)
+    entries = common_log(cluster, settled.index, compacted)
     # Every leader begins its term with an entry.
     summary.elections = len({term for term, *_ in entries if term}) - 1
     model = Model()
@@ -225,10 +231,11 @@ def check(cluster: CheckedCluster, recorder: Recorder, settled: Settled, summary
             raise Violation(f"I11: the accesses to {key!r} are not linearizable")
 
 
-def common_log(cluster: CheckedCluster, index: int) -> list[Entry]:
+def common_log(cluster: CheckedCluster, index: int, compacted: Mapping[int, Entry] | None = None) -> list[Entry]:
     """Return all committed entries. Up to `index`, members must have the same ones (I3). Later ones need a majority.
 
-    Members that have replaced their first entries with a snapshot lack these, but at least one member has them.
+    Members that have replaced their first entries with a snapshot lack these, but at least one member has them, or
+    `compacted` has: committed entries by index, which were read earlier.
     """
     logs: list[dict[int, Entry]] = []
     for member in cluster.members:
@@ -238,7 +245,7 @@ def common_log(cluster: CheckedCluster, index: int) -> list[Entry]:
     common: list[Entry] = []
     while True:
         found = [log.get(len(common) + 1) for log in logs]
-        there = {entry for entry in found if entry is not None}
+        there = {*found, (compacted or {}).get(len(common) + 1)} - {None}
         if len(common) < index and len(there) != 1:
             raise Violation(f"I3: members have different entries at index {len(common) + 1}: {found}")
         entry = max(there, key=found.count, default=None)
@@ -249,7 +256,7 @@ def common_log(cluster: CheckedCluster, index: int) -> list[Entry]:
 
 def log_directory(data: Path) -> Path:
     """Return the directory of a member's log."""
-    return next(data.rglob("*.wal")).parent
+    return next(data.rglob("wal/*.wal")).parent
 
 
 def keep(cluster: CheckedCluster, recorder: Recorder, summary: WorkloadSummary, parent: Path) -> Path:
