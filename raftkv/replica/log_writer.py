@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from raftkv.disk import File
 from raftkv.observe.failpoints import failpoint
 from raftkv.raft import Message, RaftNode, Ready, SnapshotMetadata
 from raftkv.replica.background import BackgroundJobs, Blocking, Work
@@ -43,6 +44,7 @@ class LogWriter:
         send: Callable[[Sequence[Message]], None],
         jobs: BackgroundJobs,
         thread: Blocking,
+        reclaim_thread: Blocking,
         lifecycle: Lifecycle,
         wakeup: Wakeup,
         timer: WriteTimer,
@@ -51,13 +53,14 @@ class LogWriter:
         on_compacted: Callable[[int], None],
     ) -> None:
         """`wakeup` runs after each write. `on_synced` gets its duration (seconds), and `on_compacted` the last index
-        that was dropped from the log."""
+        that was dropped from the log. `reclaim_thread` frees the space of removed segments."""
         self._node = node
         self._wal = wal
         self._retention = retention
         self._send = send
         self._jobs = jobs
         self._wal_thread = thread
+        self._reclaim_thread = reclaim_thread
         self._lifecycle = lifecycle
         self._wakeup = wakeup
         self._timer = timer
@@ -160,7 +163,13 @@ class LogWriter:
         self._node.compact(index)
         self._on_compacted(index)
         logger.info("compacted the log up to %d", index)
-        self._jobs.run(self._wal_thread, partial(self._wal.release, index), lambda: None)
+        removed: list[File] = []
+
+        def free_space() -> None:
+            for file in removed:
+                self._jobs.run(self._reclaim_thread, file.close, lambda: None)
+
+        self._jobs.run(self._wal_thread, lambda: removed.extend(self._wal.release(index)), free_space)
 
 
 def _recorded(point: SnapshotMetadata) -> tuple[int, int, bytes]:

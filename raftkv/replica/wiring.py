@@ -223,6 +223,7 @@ def connect(
         send=ports.send,
         jobs=jobs,
         thread=ports.wal_thread,
+        reclaim_thread=ports.reclaim_thread,
         lifecycle=lifecycle,
         wakeup=wakeup,
         timer=disk.log,

@@ -20,6 +20,7 @@ from raftkv import errors
 from raftkv.api.peer_calls import peer_methods
 from raftkv.api.services import client_methods
 from raftkv.config import Config, StartError
+from raftkv.disk import File
 from raftkv.member.assembly import REJOIN, answer_rejoin, assemble, known_members, publish, replica_options
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap, check_store_follows, continue_from_store, open_log, open_store
@@ -178,8 +179,8 @@ class ObservedWal:
                 self._terms[index] = term
                 self._last = index
 
-    def release(self, index: int) -> None:
-        self._wal.release(index)
+    def release(self, index: int) -> list[File]:
+        return self._wal.release(index)
 
     def holds(self, index: int, term: int) -> bool:
         """Whether an entry is durable."""

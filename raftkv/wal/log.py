@@ -137,7 +137,7 @@ class Log(Protocol):
 
     def write(self, groups: Sequence[RecordGroup]) -> None: ...
 
-    def release(self, index: int) -> None: ...
+    def release(self, index: int) -> list[File]: ...
 
 
 class Wal:
@@ -317,18 +317,24 @@ class Wal:
             return bytes(min(ZERO_AHEAD_BYTES - end % ZERO_AHEAD_BYTES, self._size - end))
         return b""
 
-    def release(self, index: int) -> None:
+    def release(self, index: int) -> list[File]:
         """Remove segments that contain only entries up to `index`, except the last segment. Blocks, as `write`.
 
         A snapshot record of `index` or later must be durable, because the remaining entries continue from it.
+
+        Return the removed files, still open. Closing one frees its blocks, which can take 100 ms, so the caller does
+        that in another thread than the writes.
         """
+        removed = []
         while len(self._segments) > 1 and self._segments[0].last_index <= index:
             path = self._segments.pop(0).path
             self._save_extent(sync=True)
             with suppress(FileNotFoundError):
+                removed.append(self._disk.open(path, writable=False))
                 self._disk.remove(path)
             # Sync each removal before the next one. Otherwise a crash could leave a gap between two segments.
             self._disk.sync_directory(self._directory)
+        return removed
 
     def close(self) -> None:
         """Close the files."""

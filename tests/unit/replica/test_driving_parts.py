@@ -143,6 +143,7 @@ def new_writer(one: Follower, directory: Path, thread: Thread) -> LogWriter:
         send=lambda messages: None,
         jobs=one.jobs,
         thread=thread.run,
+        reclaim_thread=thread.run,
         lifecycle=one.lifecycle,
         wakeup=one.wakeup,
         timer=WriteTimer(),

@@ -66,6 +66,7 @@ class Voter:
             send=self.sent.extend,
             jobs=BackgroundJobs(self.lifecycle),
             thread=self.thread.run,
+            reclaim_thread=self.thread.run,
             lifecycle=self.lifecycle,
             wakeup=Wakeup(self.lifecycle),
             timer=WriteTimer(),

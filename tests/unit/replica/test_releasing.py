@@ -71,3 +71,37 @@ def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Path) -> 
         assert after == {path.name for path in directory.glob("*.seg")} != before
 
     asyncio.run(scenario())
+
+
+def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        store, rng, held = Store(Backend(str(tmp_path / "store"))), random.Random(1), []
+        store.backend.tidy()
+        membership = Membership(store)
+        membership.bootstrap([rpc_pb2.Member(ID=1)])
+        wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"", 4096)
+        threads = dict.fromkeys(THREADS, at_once) | {"reclaim_thread": lambda *job: held.append(job)}
+        replica = Replica(
+            node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=wal,
+            store=store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            ports=make_ports(rng, **threads),
+            options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, snapshot_count=1, catch_up_entries=0),
+        )
+        replica.start()
+        put = rpc_pb2.PutRequest(key=b"k", value=bytes(3000)).SerializeToString()
+        for _ in range(3):
+            await replica.api.consensus.propose("put", put)
+        await replica.parts.flusher.flushed()
+        for _ in range(2):
+            await replica.api.consensus.propose("put", put)
+        assert any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))
+        for job in held:
+            at_once(*job)
+        assert not any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))
+        store.backend.close()
+        wal.close()
+
+    asyncio.run(scenario())
