@@ -1,5 +1,8 @@
 """What a member reports about its repairs. Unlike its other metrics, this outlives a replica."""
 
+import asyncio
+import contextlib
+
 from raftkv.gateway.metrics import counter, gauge
 from raftkv.member.kept import DAMAGED, DIFFERED, LOST, Kept
 
@@ -12,6 +15,8 @@ class RepairStatus:
         """Why the member has left; empty if it has not."""
         self._repairs = 0
         self._kept: dict[str, int] = {}
+        self._directories: Kept | None = None
+        self._counting: asyncio.Future[None] | None = None
 
     def left(self, problem: str) -> None:
         """Record that the member has left, unless it has not returned since an earlier problem."""
@@ -28,6 +33,11 @@ class RepairStatus:
     def count(self, kept: Kept) -> None:
         """Count the directories with files that are kept for inspection. Blocks."""
         self._kept = {kind: len(kept.directories(kind)) for kind in (DAMAGED, DIFFERED, LOST)}
+        self._directories = kept
+
+    def _count_again(self, kept: Kept) -> None:
+        with contextlib.suppress(OSError):
+            self.count(kept)
 
     def absence(self) -> str:
         """Return why the member has no replica."""
@@ -35,6 +45,9 @@ class RepairStatus:
 
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4."""
+        # An operator may remove the directories. The next scrape shows that, because a disk must not block this one.
+        if self._directories and any(self._kept.values()) and (self._counting is None or self._counting.done()):
+            self._counting = asyncio.get_running_loop().run_in_executor(None, self._count_again, self._directories)
         kept = (({"kind": kind}, number) for kind, number in self._kept.items())
         own = (
             gauge("raftkv_repair_in_progress", "1 while this member has left for a repair.", bool(self.problem)),
