@@ -1,4 +1,4 @@
-"""Errors that end a command, and etcdctl's exit statuses."""
+"""Errors that end a command, and exit statuses: those of etcdctl, and two for `doctor`."""
 
 ERROR = 1
 BAD_CONNECTION = 2
@@ -6,6 +6,8 @@ INVALID_INPUT = 3
 BAD_FEATURE = 4
 WATCH_CANCELED = 5
 NOT_SAVED = 5
+FOUND_WARNING = 6
+FOUND_CRITICAL = 7
 BAD_ARGUMENTS = 128
 INTERRUPTED = 130
 

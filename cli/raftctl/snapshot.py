@@ -206,6 +206,21 @@ def hashkv(path: str, *, rev: int) -> None:
     printer.table(("HASH", "HASH REVISION", "COMPACT REVISION"), [tuple(map(str, found))], record)
 
 
+def changes_of_file(path: str, *, skip_hash_check: bool) -> Iterator[tuple[int, bytes, int | None]]:
+    """Yield the revision, the key and the size of the value (None: a deletion) of each change, showing progress."""
+    with _refusals(), progress_bars(transient=True) as bars:
+        checking, reading = bars.counter("checking", golang.humanize), bars.counter("reading", golang.humanize)
+        with EtcdFile(path, skip_hash_check=skip_hash_check, progress=checking) as file:
+            # A compaction may have removed the last change.
+            yield max(file.compacted_revision, 1), b"", None
+            done = 0
+            for number, (revision, _, deleted, kv) in enumerate(file.records()):
+                done += len(kv.key) + len(kv.value)
+                if number % 1000 == 0:
+                    reading(done, file.size_bytes)
+                yield revision, kv.key, None if deleted else len(kv.value)
+
+
 def defragment_directory(path: str) -> None:
     """Defragment the store of a stopped member, and print its size before and after to stderr."""
     from raftkv.member.offline import defragment

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from raftkv.client import AsyncClient, ClientTls
+from raftkv.console.diagnosis import Diagnosis
 from raftkv.console.keys import KeyBrowser
 from raftkv.console.listings import Listings
 from raftkv.console.overview import Overview
@@ -14,9 +15,10 @@ def console_site(
     client: AsyncClient, endpoints: list[str], tls: ClientTls | None = None, objects: ObjectFormat | None = None
 ) -> Site:
     """Return the console of the cluster that `client` reaches at `endpoints`. `objects` shows values as YAML."""
-    keys, listings = KeyBrowser(client, objects), Listings(client)
+    keys, listings, diagnosis = KeyBrowser(client, objects), Listings(client), Diagnosis(client, tls)
     site = Site()
     site.add_files(Path(__file__).with_name("static"))
     site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.save, keys.delete, keys.changes)
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
+    site.add_calls(diagnosis.doctor, diagnosis.usage)
     return site

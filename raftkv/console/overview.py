@@ -1,22 +1,16 @@
 """The members of a cluster: their health, alarms, size and request counters."""
 
 import asyncio
-import contextlib
 import re
 import time
 from collections import Counter
-from pathlib import Path
-from urllib.parse import urlsplit
 
-from raftkv import system
 from raftkv.client import AsyncClient, ClientError, ClientTls, Member, Status
-from raftkv.client.endpoints import HTTPS, target
 from raftkv.console.site import Json
-from raftkv.http.tls import DialTls
+from raftkv.diagnosis import pages
 
 PROBE_SECONDS = 2.0
 """Time limit for each question to a member, so that a dead one does not hide the others."""
-_STARTED = re.compile(rb'^grpc_server_started_total\{.*grpc_method="(\w+)".*\} (\S+)$', re.MULTILINE)
 _ALARM = re.compile(r"alarm:\s*(\w+)")
 
 
@@ -62,31 +56,11 @@ class Overview:
 
     async def _requests(self, endpoint: str) -> dict[str, int] | None:
         """Return the number of calls by method since the member started; None if it does not serve /metrics."""
-        with contextlib.suppress(OSError, ValueError):
-            counts: Counter[str] = Counter()
-            for method, count in _STARTED.findall(await asyncio.wait_for(self._metrics(endpoint), PROBE_SECONDS)):
-                counts[method.decode()] += int(float(count))
-            return +counts or None
-        return None
-
-    async def _metrics(self, endpoint: str) -> bytes:
-        address = target(endpoint, tls=self._tls is not None)
-        url = urlsplit("//" + address.removeprefix(HTTPS))
-        if address.startswith("unix:"):
-            reader, writer = await system.open_unix_connection(address.removeprefix("unix:"))
-        elif address.startswith(HTTPS):
-            tls = self._tls or ClientTls()
-            certificate, key, ca = (Path(file) if file else None for file in (tls.certificate, tls.key, tls.ca))
-            context = DialTls(certificate=certificate, key=key, ca=ca, verify=tls.verify).context()
-            context.set_alpn_protocols(["http/1.1"])
-            name = tls.server_name or url.hostname
-            reader, writer = await asyncio.open_connection(url.hostname, url.port, ssl=context, server_hostname=name)
-        else:
-            reader, writer = await asyncio.open_connection(url.hostname, url.port)
-        with contextlib.closing(writer):
-            # A response in HTTP/1.0 has no chunks, and ends with the connection.
-            writer.write(f"GET /metrics HTTP/1.0\r\nHost: {url.netloc}\r\n\r\n".encode())
-            return await reader.read()
+        metrics = pages.Metrics(await pages.get(endpoint, "/metrics", self._tls, PROBE_SECONDS) or "")
+        counts: Counter[str] = Counter()
+        for labels, count in metrics.samples("grpc_server_started_total"):
+            counts[labels["grpc_method"]] += int(count)
+        return +counts or None
 
 
 def _status(status: Status) -> Json:

@@ -126,6 +126,7 @@ class Site:
             await send({"type": "http.response.start", "status": 200, "headers": _headers(b"text/event-stream")})
             async for result in results:
                 await event(result, more=True)
+            await send({"type": "http.response.body", "body": b""})
         except (SiteError, ClientError) as error:
             await event({"error": _explain(error)}, more=False)
         finally:

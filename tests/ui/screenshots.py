@@ -17,11 +17,11 @@ from tests.ui.lab import play
 Scheme = Literal["light", "dark"]
 
 
-def save(page: Page, name: str, scheme: Scheme = "light") -> None:
+def save(page: Page, name: str, scheme: Scheme = "light", *, whole: bool = True) -> None:
     page.emulate_media(color_scheme=scheme)
     page.mouse.move(0, 0)
     page.wait_for_timeout(500)
-    page.screenshot(path=ROOT / f"docs/images/{name}.png", full_page=True)
+    page.screenshot(path=ROOT / f"docs/images/{name}.png", full_page=whole)
     print(f"docs/images/{name}.png", flush=True)
 
 
@@ -56,6 +56,23 @@ def show_console(page: Page) -> None:
             save(page, "console-overview", "dark")
 
 
+def show_diagnosis(page: Page) -> None:
+    with Cluster() as cluster, cluster.client() as client, console(cluster.endpoints, "--command-timeout=5s") as url:
+        for place, (key, value) in enumerate(OBJECTS.items(), 1):
+            kind = key.split("/")[2]
+            spaces = ["shop", "shop", "shop", "billing", "billing", "search"] * (120 // place**2)
+            put_all(client, ((f"/registry/{kind}/{space}/{number}", value) for number, space in enumerate(spaces)))
+        page.goto(url + "#space?prefix=/registry/")
+        expect(page.get_by_role("table")).to_be_visible()
+        save(page, "console-space", "dark", whole=False)
+        full, dead = cluster.followers()
+        cluster.full_disk(full)
+        cluster.kill(dead)
+        named(page, "link", "Doctor").click()
+        expect(named(page, "region", "Findings")).to_be_visible()
+        save(page, "console-doctor")
+
+
 if __name__ == "__main__":
     if CHROMIUM is None:
         sys.exit(MISSING)
@@ -64,3 +81,4 @@ if __name__ == "__main__":
         show_scene(window, "A split vote", 5, "lab-split-vote", "dark")
         show_scene(window, "A damaged disk", 3, "lab-repair", "light")
         show_console(window)
+        show_diagnosis(window)

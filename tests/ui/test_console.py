@@ -271,3 +271,32 @@ def test_tls_and_authentication(page: Page, tmp_path: Path) -> None:
             edit(page, "1", "2")
             named(page, "button", "Save").click()
             expect(page.get_by_role("dialog")).to_contain_text("permission denied")
+
+
+@one_server
+def test_the_doctor_shows_a_problem_with_its_remedy(page: Page, client: Client, url: str) -> None:
+    client.admin.raise_alarm(client.admin.status().member_id, "NOSPACE")
+    try:
+        page.goto(url + "#doctor")
+        expect(figure(page, "Diagnosis")).to_have_text("Critical")
+    finally:
+        client.admin.disarm()
+    expect(figure(page, "Working voters")).to_have_text("1 of 1")
+    expect(page.get_by_role("article").first).to_contain_text("the whole cluster refuses puts")
+    expect(page.get_by_role("code").last).to_have_text("raftctl alarm disarm")
+    check_usable(page)
+
+
+@one_server
+def test_space_is_measured_on_request_and_by_folder(page: Page, client: Client, url: str) -> None:
+    put_all(client, [("a/b/c/1", bytes(93)), ("a/b/c/2", bytes(93)), ("z", bytes(49))])
+    page.goto(url + "#space")
+    expect(figure(page, "Keys")).to_have_text("\N{EN DASH}")
+    named(page, "button", "Measure").click()
+    expect(figure(page, "Size")).to_have_text("250 B")
+    expect(page.get_by_role("row").nth(1)).to_contain_text("80.0%")
+    check_usable(page)
+    named(page, "link", "a/b/").click()
+    expect(figure(page, "Keys")).to_have_text("2")
+    expect(named(page, "link", "a/b/c/1")).to_be_visible()
+    expect(page.get_by_role("alert")).to_be_empty()

@@ -2,13 +2,17 @@
 
 import { accessPage } from "./access.js";
 import { changesPage } from "./changes.js";
+import { doctorPage } from "./doctor.js";
 import { keysPage } from "./keys.js";
 import { leasesPage } from "./leases.js";
 import { overviewPage } from "./overview.js";
+import { spacePage } from "./space.js";
 
 export const consolePages = {
   overview: { title: "Overview", create: overviewPage },
+  doctor: { title: "Doctor", create: doctorPage },
   keys: { title: "Keys", create: keysPage },
+  space: { title: "Space", create: spacePage },
   changes: { title: "Changes", create: changesPage },
   leases: { title: "Leases and locks", create: leasesPage },
   access: { title: "Users and roles", create: accessPage },

@@ -1,0 +1,108 @@
+"""du: keys and bytes by prefix."""
+
+import asyncio
+import json
+import os
+from collections.abc import Iterator
+
+import click
+
+from raftctl.failure import Failure
+from raftctl.flags import Command, switch
+from raftctl.printers import Row, write_line
+from raftctl.printers.columns import columns
+from raftctl.session import session
+from raftkv import errors
+from raftkv.diagnosis.usage import DEPTH, TOP, Tally, Usage, add_history, scan
+from raftkv.diagnosis.wording import size
+from raftkv.observe.progress_bars import progress_bars
+
+_POSITIVE = click.IntRange(min=1)
+
+
+@click.command("du", cls=Command, arguments="[PREFIX]")
+@click.option("--depth", type=_POSITIVE, default=DEPTH, metavar="N", help=f"Levels to list.  [default: {DEPTH}]")
+@click.option("--top", type=_POSITIVE, default=TOP, metavar="N", help=f"Entries under each prefix.  [default: {TOP}]")
+@click.option("--snapshot", type=click.Path(), metavar="FILE", help="Read a snapshot instead of a cluster.")
+@switch("--skip-hash-check", help="Accept a file without a hash, copied from a data directory of etcd.")
+def du(prefix: str = "", *, depth: int, top: int, snapshot: str | None, skip_hash_check: bool) -> None:
+    """Print the number and size of the keys by prefix, the largest first.
+
+    Keys are split at slashes. A size is that of the current keys and values. All values below PREFIX are read, in pages
+    at one revision. For a snapshot, HISTORY is the size of the earlier versions, which a compaction would free.
+
+    \b
+    Examples:
+      raftctl du
+      raftctl du /registry/ --depth 1 --top 5
+      raftctl du --snapshot backup.db -w json
+    """
+    printer = session().printer("simple", "table", "json")
+    tally = Tally(os.fsencode(prefix), depth, top)
+    if snapshot is None:
+        _read_cluster(tally)
+    else:
+        _read_snapshot(tally, snapshot, skip_hash_check=skip_hash_check)
+    total, history = tally.result(), snapshot is not None
+    if session().form == "json":
+        write_line(json.dumps({"revision": tally.revision} | _record(total, history=history)))
+        return
+    headings = ("SIZE", *(["HISTORY"] if history else []), "KEYS", "PREFIX")
+    rows = [*_rows(total, history=history), _row(total, f"total at revision {tally.revision}", history=history)]
+    if session().form == "table":
+        width = max(len(row[-1]) for row in rows)
+        printer.table(headings, [(*row[:-1], row[-1].ljust(width)) for row in rows], None)
+    else:
+        write_line("\n".join(columns([headings, *rows], ">" * (len(headings) - 1) + "<")))
+
+
+def _read_cluster(tally: Tally) -> None:
+    client = session().async_client()
+
+    async def read() -> None:
+        async with client:
+            async for done, total in scan(client, tally):
+                bars.show("reading", done, total, f"{done:,} of {total:,} keys")
+
+    try:
+        with progress_bars(transient=True) as bars:
+            asyncio.run(read())
+    except errors.Compacted as error:
+        remedy = "try again with a longer prefix, or save a snapshot and use --snapshot"
+        raise Failure(f"revision {tally.revision} was compacted while it was read: {remedy}") from error
+
+
+def _read_snapshot(tally: Tally, path: str, *, skip_hash_check: bool) -> None:
+    # Imported here because it is slow, and a cluster does not need it.
+    from raftctl.snapshot import changes_of_file
+
+    add_history(tally, changes_of_file(path, skip_hash_check=skip_hash_check))
+
+
+def _name(prefix: bytes) -> str:
+    """Return a key as text that is safe to print to a terminal."""
+    text = prefix.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
+    return "".join(one if one.isprintable() else "".join(f"\\x{byte:02x}" for byte in one.encode()) for one in text)
+
+
+def _row(usage: Usage, name: str, *, history: bool) -> Row:
+    return size(usage.size), *([size(usage.history)] if history else []), f"{usage.keys:,}", name
+
+
+def _rows(parent: Usage, indent: str = "", *, history: bool) -> Iterator[Row]:
+    for child in parent.children:
+        yield _row(child, indent + _name(child.prefix), history=history)
+        yield from _rows(child, indent + "  ", history=history)
+    if parent.omitted:
+        yield _row(parent.rest(), f"{indent}({parent.omitted:,} more)", history=history)
+
+
+def _record(usage: Usage, *, history: bool) -> dict[str, object]:
+    return {
+        "prefix": _name(usage.prefix),
+        "keys": usage.keys,
+        "bytes": usage.size,
+        **({"history_bytes": usage.history} if history else {}),
+        "omitted": usage.omitted,
+        "children": [_record(child, history=history) for child in usage.children],
+    }

@@ -1,0 +1,15 @@
+"""Aligned columns without borders, for the commands that etcdctl does not have."""
+
+from collections.abc import Sequence
+
+from raftctl.printers import Row
+
+
+def columns(rows: Sequence[Row], alignments: str) -> list[str]:
+    """Return one line for each row. `alignments` has `<` or `>` for each column.
+
+    >>> columns([("KEYS", "PREFIX"), ("7", "a/")], "><")
+    ['KEYS  PREFIX', '   7  a/']
+    """
+    formats = [f"{side}{max(map(len, cells))}" for side, cells in zip(alignments, zip(*rows, strict=True), strict=True)]
+    return ["  ".join(map(format, row, formats)).rstrip() for row in rows]

@@ -1,0 +1,174 @@
+"""Rules about the stores: space, compaction, and members whose data differs."""
+
+from collections import defaultdict
+from collections.abc import Hashable, Iterator
+
+from raftkv.client import Status
+from raftkv.diagnosis.facts import Facts, MemberFacts, Observation
+from raftkv.diagnosis.report import Finding
+from raftkv.diagnosis.wording import listed, plural, size
+
+NEARLY_FULL = 0.8
+"""Share of the quota from which a store is reported."""
+FREE_BYTES = 128 << 20
+"""Unused space in a store that is worth a defragmentation, if it is also more than half of the store."""
+NEVER_COMPACTED, NOT_COMPACTED = 100_000, 1_000_000
+"""Number of retained revisions that is reported if there has been no compaction, and if there has been one."""
+KEPT_REVISIONS = 1000
+"""Number of revisions that a suggested compaction leaves for watchers."""
+
+
+def quota_bytes(seen: Observation) -> int | None:
+    """Return the quota of a member; None if it has none, or it is unknown. Status has it only since etcd 3.6."""
+    quota = int(seen.after.total("etcd_server_quota_backend_bytes")) or (
+        seen.status.db_size_quota if seen.status else 0
+    )
+    return quota if quota > 0 else None
+
+
+def size_bytes(seen: Observation) -> int | None:
+    """Return the size that counts towards the quota: the data in use for raftkv, and the whole file for etcd."""
+    if seen.status is None:
+        return None
+    return seen.status.db_size_in_use if seen.is_raftkv else seen.status.db_size
+
+
+def _alarmed(facts: Facts, kind: str) -> set[int]:
+    """Return the IDs in the alarms of a kind. A member that is cut off may still have alarms that were cleared."""
+    asked = [facts.leader] if facts.leader else facts.members
+    return {member for one in asked for member, found in one.seen.alarms if found == kind}
+
+
+def _compact(status: Status) -> str:
+    return f"raftctl compaction {status.revision - min(KEPT_REVISIONS, status.revision // 10)}"
+
+
+def space(facts: Facts) -> Iterator[Finding]:
+    """Report NOSPACE alarms, stores near their quota, and stores that are mostly unused space."""
+    alarmed = _alarmed(facts, "NOSPACE")
+    nearly_full: list[tuple[str, str]] = []
+    commands: list[str] = []
+    free = "Find what takes the space, and delete keys or compact. Otherwise raise --quota-backend-bytes."
+    for one in facts.members:
+        name, seen, status = one.name, one.seen, one.seen.status
+        used, quota = size_bytes(seen), quota_bytes(seen)
+        if status is None or used is None:
+            continue
+        defragment = f"raftctl defrag --endpoints {seen.endpoint}"
+        usage = f"{name} uses {size(used)}" + (f", {used / quota:.0%} of its quota of {size(quota)}." if quota else ".")
+        near = quota is not None and used >= NEARLY_FULL * quota
+        if one.member.id in alarmed:
+            alarmed.remove(one.member.id)
+            yield _full(one, usage, near=near, advice=free, commands=["raftctl du", _compact(status), defragment])
+        elif near:
+            nearly_full.append((name, usage))
+            commands = [*(commands or ["raftctl du", _compact(status)]), *([] if seen.is_raftkv else [defragment])]
+        elif (unused := status.db_size - status.db_size_in_use) > max(FREE_BYTES, status.db_size_in_use):
+            evidence = [f"{size(unused)} of its {size(status.db_size)} are unused."]
+            advice = "Return the space to the file system. A member of etcd serves no requests meanwhile."
+            yield Finding(
+                "note", "fragmented", [name], f"The store of {name} is mostly empty.", evidence, advice, [defragment]
+            )
+    for member in sorted(alarmed):
+        name = next((one.name for one in facts.members if one.member.id == member), f"{member:x}")
+        summary = f"{name} ran out of space, so the whole cluster refuses puts."
+        evidence = ["Its NOSPACE alarm is active, and it did not report its size."]
+        advice = "Make room on that member, or remove it. Then clear the alarm."
+        yield Finding("critical", "full", [name], summary, evidence, advice, ["raftctl alarm disarm"])
+    if nearly_full:
+        names, evidence = map(list, zip(*nearly_full, strict=True))
+        summary = f"The quota is nearly used up on {listed(names)}. Once it is, the cluster refuses puts."
+        yield Finding("warning", "quota", names, summary, evidence, free, commands)
+
+
+def _full(one: MemberFacts, usage: str, *, near: bool, advice: str, commands: list[str]) -> Finding:
+    summary = f"{one.name} has reached its quota, so the whole cluster refuses puts."
+    if not near and one.seen.is_raftkv:
+        summary = f"The disk of {one.name} is full, so the whole cluster refuses puts."
+        advice = "Free space on the file system of its data directory."
+        commands = ["df -h DATA_DIR", *(commands if one.seen.status and one.seen.status.db_size > FREE_BYTES else [])]
+    elif not near:
+        summary = f"{one.name} ran out of space earlier, so the whole cluster still refuses puts."
+        advice, commands = "It has room again. Clear the alarm.", []
+    if one.seen.is_raftkv:
+        advice += " The member then clears its alarm, unless that was raised by hand."
+    commands = [*commands, "raftctl alarm disarm"]
+    return Finding("critical", "full", [one.name], summary, ["Its NOSPACE alarm is active.", usage], advice, commands)
+
+
+def compaction(facts: Facts) -> Iterator[Finding]:
+    """Report a history that grows without limit."""
+    seen = facts.leader.seen if facts.leader else None
+    if seen is None or seen.status is None or "etcd_debugging_mvcc_compact_revision" not in seen.after:
+        return
+    compacted = max(0, int(seen.after.total("etcd_debugging_mvcc_compact_revision")))
+    keys, retained = seen.after.total("etcd_debugging_mvcc_keys_total"), seen.status.revision - compacted
+    # Revisions that only created keys are not history that a compaction could remove.
+    if retained >= max(NOT_COMPACTED if compacted else NEVER_COMPACTED, 2 * keys):
+        yield Finding(
+            "warning",
+            "compaction",
+            [],
+            "The history is rarely compacted." if compacted else "The history has never been compacted.",
+            [f"The store retains {plural(retained, 'revision')} for {plural(keys, 'key')}."],
+            "Compact it now, and start the members with --auto-compaction-retention 1h unless a client compacts.",
+            [_compact(seen.status)],
+        )
+
+
+def _fingerprints(seen: Observation) -> Iterator[tuple[Hashable, str]]:
+    """Yield a position, and a description of the data that must be equal on all members at that position."""
+    if seen.status and seen.hash:
+        found = seen.hash
+        position = (found.revision, max(found.compact_revision, 0), seen.status.version.rpartition(".")[0])
+        yield position, f"the hash {found.hash} at revision {found.revision:,}"
+    # Status does not read its two numbers at one instant, so they belong together only if neither has changed.
+    states = {(one.status.raft_applied_index, one.status.revision) for one in seen.samples}
+    if len(seen.samples) > 2 and len(states) == 1 and seen.serves:
+        index, revision = states.pop()
+        yield index, f"revision {revision:,} at applied index {index:,}"
+
+
+def differences(facts: Facts) -> Iterator[Finding]:
+    """Report CORRUPT alarms, and members whose data differs."""
+    groups: defaultdict[Hashable, defaultdict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
+    for one in facts.members:
+        for position, text in _fingerprints(one.seen):
+            groups[position][text].append(one.name)
+    alarmed = _alarmed(facts, "CORRUPT")
+    evidence = ["The CORRUPT alarm is active, so the cluster refuses requests."] if alarmed else []
+    suspects = {one.name for one in facts.members if one.member.id in alarmed}
+    for group in groups.values():
+        if len(group) > 1:
+            evidence += [
+                f"{listed(names)} {'has' if len(names) == 1 else 'have'} {text}." for text, names in group.items()
+            ]
+            if majority := next((names for names in group.values() if len(names) > len(facts.members) / 2), None):
+                suspects |= {name for names in group.values() if names is not majority for name in names}
+    if evidence:
+        yield _differs([one for one in facts.members if one.name in suspects], evidence, alarmed=bool(alarmed))
+    elif facts.unhashed:
+        summary = f"The hashes of the members were not compared: {facts.unhashed}."
+        advice = "Compare them when the cluster can bear the load."
+        yield Finding("note", "not-compared", [], summary, [], advice, ["raftctl doctor --hash"])
+
+
+def _differs(suspects: list[MemberFacts], evidence: list[str], *, alarmed: bool) -> Finding:
+    names = [one.name for one in suspects]
+    if len(suspects) == 1:
+        (one,) = suspects
+        summary = f"The data of {one.name} differs from that of the other members."
+        advice = "Stop it, keep a copy of its data directory, and replace it with an empty member."
+        commands = [
+            f"raftctl member remove {one.member.id:x}",
+            f"raftctl member add {one.name} --learner --peer-urls {','.join(one.member.peer_urls)}",
+        ]
+        if one.seen.is_raftkv and not alarmed:
+            advice = "It is repaired when the members next compare their state. If that does not happen, replace it:"
+    else:
+        summary = "The members have different data, and it is not clear which is right."
+        advice = "Keep a copy of every data directory. Compare the members, and replace those that are wrong."
+        commands = ["raftctl endpoint hashkv --cluster -w table"]
+    return Finding(
+        "critical", "differs", names, summary, evidence, advice, commands + ["raftctl alarm disarm"] * alarmed
+    )

@@ -1,0 +1,44 @@
+"""Numbers and lists as they appear in sentences."""
+
+from collections.abc import Iterable
+
+
+def size(count: float) -> str:
+    """Format a number of bytes.
+
+    >>> size(900), size(1536), size(2 << 30)
+    ('900 B', '1.5 KiB', '2.0 GiB')
+    """
+    power = min(max(int(count).bit_length() - 1, 0) // 10, 6)
+    return f"{count / 1024**power:.1f} {' KMGTPE'[power]}iB" if power else f"{count:.0f} B"
+
+
+def duration(seconds: float) -> str:
+    """Format a duration in the unit that suits it.
+
+    >>> duration(0.0012), duration(0.25), duration(3), duration(600), duration(5 * 86400)
+    ('1.2 ms', '250 ms', '3.0 s', '10 minutes', '5 days')
+    """
+    for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
+        if seconds >= 2 * length:
+            return plural(int(seconds // length), unit)
+    return f"{seconds:.1f} s" if seconds >= 1 else f"{seconds * 1000:.{1 if seconds < 0.01 else 0}f} ms"
+
+
+def plural(count: float, noun: str) -> str:
+    """Return a number with its noun.
+
+    >>> plural(1, "key"), plural(1200, "key")
+    ('1 key', '1,200 keys')
+    """
+    return f"{count:,.0f} {noun}{'' if count == 1 else 's'}"
+
+
+def listed(words: Iterable[str]) -> str:
+    """Join words with commas and "and".
+
+    >>> listed("a"), listed("abc")
+    ('a', 'a, b and c')
+    """
+    *others, last = words
+    return f"{', '.join(others)} and {last}" if others else last
