@@ -73,7 +73,7 @@ from raftkv.member.identity import DataLost, Identity, check_settings, first_mem
 from raftkv.member.kept import Kept
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.listeners import Listeners
-from raftkv.member.repair import StoreRepair, keep_differing_store, known_peers
+from raftkv.member.repair import StoreRepair, calls_for_repair, keep_differing_store, known_peers
 from raftkv.member.repair_status import RepairStatus
 from raftkv.mvcc import Store
 from raftkv.observe.histogram import Histogram
@@ -249,9 +249,8 @@ class Member:
         while True:
             started = clock()
             error = await asyncio.shield(self.replica.lifecycle.failed)
-            alone = len(self.replica.state.membership.peers) < 2
             lost = self._may_rejoin and isinstance(error, LostEntries | Replaced)
-            if self._stopping or not (lost or (not alone and isinstance(error, StoreDamaged | StateDiffers))):
+            if self._stopping or not (lost or calls_for_repair(error, self.replica.state.membership)):
                 return error
             relapses = relapses + 1 if clock() - started < HEALTHY_SECONDS + self._stay_seconds else 0
             self._stay_seconds = min(2.0 ** min(max(0, relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)

@@ -24,7 +24,7 @@ from raftkv.config import Config, StartError
 from raftkv.disk import Disk
 from raftkv.member.contacts import CallUrl, Contacts
 from raftkv.member.data_dir import DataDir
-from raftkv.member.identity import Identity
+from raftkv.member.identity import DataLost, Identity
 from raftkv.member.kept import DAMAGED, DIFFERED, Kept
 from raftkv.observe.failpoints import failpoint
 from raftkv.pb import peer_pb2
@@ -35,8 +35,8 @@ from raftkv.raft import EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
 from raftkv.replica.background import Blocking, in_thread
 from raftkv.replica.changes import hash_state
 from raftkv.replica.corruption import CALL_SECONDS
-from raftkv.replica.failures import replacement
-from raftkv.replica.membership import decode_conf_state, encode_conf_state, stored_members
+from raftkv.replica.failures import StateDiffers, replacement
+from raftkv.replica.membership import Membership, decode_conf_state, encode_conf_state, stored_members
 from raftkv.replica.repairs import PEER_SEND_STORE
 from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.snapshot_transfer import IncomingSnapshot
@@ -54,6 +54,11 @@ PAUSE_SECONDS = (0.1, 2.0)
 """Shortest and longest pause after all members have been asked."""
 SILENCE_SECONDS = 30.0
 """Time after which a transfer that does not begin or continue is abandoned."""
+
+
+def calls_for_repair(error: BaseException | None, membership: Membership) -> bool:
+    """Return whether a member whose replica has stopped with an error should fetch a store from the others."""
+    return isinstance(error, StoreDamaged | StateDiffers) and len(membership.peers) > 1
 
 
 def keep_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
@@ -116,7 +121,8 @@ class StoreRepair:
         """Replace the store. Return False if no member has provided one for `PATIENCE_SECONDS`.
 
         Raises:
-            StartError: this member has differed before, or was removed from its cluster.
+            DataLost: this member was removed from its cluster.
+            StartError: it has differed before.
             OSError, WalError: the disk fails.
         """
         await in_thread(self._thread, self._check_history)
@@ -166,7 +172,9 @@ class StoreRepair:
             await request.ended.wait()
         except StatusError as error:
             if error.message == REMOVED:
-                raise StartError(f"{self._damage.problem}, and {REMOVED.removeprefix('raftkv: ')}") from error
+                # With --auto-rejoin, the leader decides whether it was replaced, and so may return.
+                problem = f"{self._damage.problem}, and {REMOVED.removeprefix('raftkv: ')}"
+                raise DataLost(problem, problem, self._identity) from error
             return None if error.message == errors.NotLeader.TEXT else f"member {source:x}: {error.message}"
         except (OSError, DecodeError) as error:
             return f"member {source:x}: {str(error) or 'its store has not arrived'}"

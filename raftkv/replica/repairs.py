@@ -64,6 +64,8 @@ class Repairs:
         self._hand_over = hand_over
         self._fail = fail
         self._preparing = asyncio.Lock()
+        self._leaving = False
+        """Whether this member is about to leave, so that no other may count on it."""
         self._flushed_at: SnapshotMetadata | None = None
         state.subscribe_to_checks(self._checked)
 
@@ -95,14 +97,23 @@ class Repairs:
         if not voters.has_quorum({*voters.voters} - {self._node.id}):
             return False
         try:
-            return may_leave(self._node.id, await self._comparisons.compare(await self._hashes.check()))
+            index = await self._hashes.check()
+            self._leaving = may_leave(self._node.id, await self._comparisons.compare(index))
+            # Another member may have found damage since it answered, and may have counted on this one. Of two members
+            # that both stop answering and then ask again, at least one misses the other.
+            if self._leaving:
+                self._leaving = may_leave(self._node.id, await self._comparisons.compare(index))
         except StatusError as error:
             logger.debug("not compared with the others: %s", error)
-            return False
+            self._leaving = False
+        return self._leaving
 
     async def hash_at(self, index: int) -> peer_pb2.StateHash:
-        """Return this member's hash at a check, with the errors of `StateHashes.at`."""
-        return await self._comparisons.answer(index)
+        """Return this member's hash at a check, with the errors of `StateHashes.at`, unless it is about to leave."""
+        answer = await self._comparisons.answer(index)
+        if self._leaving:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member is leaving for a repair")
+        return answer
 
     async def send_store(self, to: NodeId, *, only_as_leader: bool) -> peer_pb2.ConfirmedStore:
         """Begin to send the store as of a new check, and return the hash that a majority without `to` has there.
