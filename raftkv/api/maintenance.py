@@ -14,6 +14,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context
 from raftkv.status import Code, StatusError
+from raftkv.storage.segment_file import in_pieces
 
 logger = logging.getLogger(__name__)
 
@@ -116,14 +117,11 @@ class MaintenanceService:
         header = b"" if await self._catch_up() else replica.status.header()
         view = await maintenance.settled_view()
         left, pages = await maintenance.in_thread(partial(etcd_database, view))
+        pieces = in_pieces(pages, READ_BYTES)
         digest = hashlib.sha256()
 
         def read() -> bytes:
-            some, size = [], 0
-            while size < READ_BYTES and (page := next(pages, b"")):
-                some.append(page)
-                size += len(page)
-            data = b"".join(some)
+            data = next(pieces, b"")
             digest.update(data)
             return data
 

@@ -141,13 +141,14 @@ def rows_of(flags: bytes) -> Iterator[int]:
     return compress(range(len(flags)), flags)
 
 
-def in_pieces(values: Iterable[bytes]) -> Iterator[bytes]:
-    """Join values into pieces of about `PIECE_BYTES`."""
+def in_pieces(values: Iterable[bytes], piece_bytes: int | None = None) -> Iterator[bytes]:
+    """Join values into pieces of about `piece_bytes`, by default `PIECE_BYTES`."""
+    piece_bytes = piece_bytes or PIECE_BYTES
     parts, size = [], 0
     for value in values:
         parts.append(value)
         size += len(value)
-        if size >= PIECE_BYTES:
+        if size >= piece_bytes:
             yield b"".join(parts)
             parts, size = [], 0
     if size:
