@@ -55,6 +55,8 @@ class Flusher:
         self._loop = asyncio.get_running_loop()
         self.busy = False
         """Whether a flush is in progress, or waits for the end of an entry."""
+        self.completed = 0
+        """Number of flushes that have ended."""
         self._writing = False
         """Whether it is in its thread, and has not found the disk full."""
         self._postponed = False
@@ -116,6 +118,7 @@ class Flusher:
                 self._loop.call_later(FULL_SECONDS, self._retry, applied, backend, flush)
                 return
             self.busy = False
+            self.completed += 1
             self._wake()
             if current:
                 backend.end_flush(flush)

@@ -24,6 +24,8 @@ CHECK_SECONDS = 0.5
 PATIENCE_SECONDS = 10.0
 """Longest wait for the end of a compaction, which may remove the records that a rewrite would copy. Also the pause
 after a rewrite has found the disk full."""
+_FREEING_FLUSHES = 2
+"""Flushes after a rewrite until its old files take no space: the first removes them, and the second closes them."""
 
 
 class Reclaimer:
@@ -50,8 +52,8 @@ class Reclaimer:
         self._store = store
         self._flusher = flusher
         self._fits = fits
-        self._copied_bytes = 0
-        """Size of the rewrites whose old files may still take space."""
+        self._copies: list[tuple[int, int]] = []
+        """For each recent rewrite: the number of the flush that frees its old files, and the bytes that it wrote."""
         self._jobs = jobs
         self._thread = thread
         self._flush_thread = flush_thread
@@ -100,17 +102,20 @@ class Reclaimer:
             if backend is self._store.backend:
                 backend.end_rewrite(rewrite)
         # Many rewrites fit between two measurements, and the flush that removes their old files needs space itself.
-        self._copied_bytes += 0 if rewrite.written is None else rewrite.written.stored_bytes
-        if not self._fits(self._copied_bytes):
+        flusher = self._flusher
+        self._copies = [(flush, size) for flush, size in self._copies if flush > flusher.completed]
+        if rewrite.written is not None:
+            # A flush in progress may have begun before this rewrite ended.
+            freed_by = flusher.completed + int(flusher.busy) + _FREEING_FLUSHES
+            self._copies.append((freed_by, rewrite.written.stored_bytes))
+        if not self._fits(sum(size for _, size in self._copies)):
             await self._free_space()
         if backend is not self._store.backend:
             raise errors.Stopped
 
     async def _free_space(self) -> None:
-        # The first flush removes the old files, and the second one closes them.
-        for _ in range(2):
+        for _ in range(_FREEING_FLUSHES):
             await self._flusher.flushed()
-        self._copied_bytes = 0
 
     def remove(self, backend: Backend) -> None:
         """Remove a store that a snapshot has replaced, after its last flush and its last rewrite."""

@@ -93,6 +93,27 @@ async def test_old_files_are_removed_at_once_if_the_copies_reach_the_reserve(
         assert stored_values(member) == stored
 
 
+@pytest.mark.parametrize(("flushes", "at_once"), [(0, True), (1, True), (2, False)])
+@in_virtual_time
+async def test_a_copy_counts_until_any_two_flushes_have_freed_its_old_files(
+    tmp_path: Path, flushes: int, at_once: bool
+) -> None:
+    # There is room for the first copy of three values or the second of one, but not for both.
+    async with follower(tmp_path, free_bytes=RESERVE_BYTES + 7 * VALUE_BYTES // 2) as member:
+        await waste(member, 7)
+        await member.apply(put(b"7"), put(b"8"), put(b"last"))
+        await member.flush()
+        member.parts.api.quota.tick()
+        await tick(member)
+        for _ in range(flushes):
+            await member.flush()
+        await member.compact()
+        before = stored_values(member)
+        await tick(member)
+        await iterations()
+        assert stored_values(member) == (1 if at_once else before + 1)
+
+
 @in_virtual_time
 async def test_damage_is_neither_copied_nor_tried_again(tmp_path: Path) -> None:
     async with follower(tmp_path) as member:
