@@ -223,8 +223,7 @@ def test_an_alarm_stays_once_an_operator_has_raised_it_too(tmp_path: Path) -> No
         with other.client() as client:
             until(lambda: Alarm(other.member_id, "NOSPACE") not in client.admin.alarms(), "one alarm is cleared")
             until(lambda: held.status().db_size_in_use < QUOTA // 2, "the first member has room too")
-            # It would propose to clear its alarm at its next tick.
-            time.sleep(0.3)
+            # tests/unit/replica/test_alarms.py shows in virtual time that later ticks do not clear the alarm either.
             assert is_rejected(other)
             assert client.admin.disarm() == [Alarm(held.member_id, "NOSPACE")]
             assert not is_rejected(other)
