@@ -22,6 +22,7 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.client.results import Header, Item
+from raftkv.sent_away import SENT_AWAY
 from raftkv.status import Code
 
 
@@ -146,6 +147,7 @@ _NO_LEADER = (
     errors.NoLeader.TEXT,
     # etcd's Raft has neither appended nor forwarded the proposal, usually because leadership is being transferred.
     "raft proposal dropped",
+    SENT_AWAY,
 )
 _REFUSED_BY_MEMBER = (
     *_NO_LEADER,
@@ -217,7 +219,7 @@ def concerns_member(error: ClientError) -> bool:
 
 
 def awaits_leader(error: ClientError) -> bool:
-    """Return whether a member refused a request that it may accept after an election."""
+    """Return whether a member refused a request that it may accept after an election, or once its outage has ended."""
     return error.message.startswith(_NO_LEADER)
 
 

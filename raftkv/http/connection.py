@@ -10,11 +10,21 @@ from collections.abc import Callable
 
 from raftkv.http import frames, limits
 from raftkv.http.asgi import DIRECT, ASGIApp
+from raftkv.http.away import (
+    CLOSE_SECONDS,
+    MAX_DELAYED_BYTES,
+    MAX_UNDECIDED,
+    MAX_UNDECIDED_BYTES,
+    SETTINGS_DELAY_SECONDS,
+    Away,
+    Verdict,
+)
 from raftkv.http.frames import ErrorCode, ProtocolError
 from raftkv.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.http.limits import SLICE_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
 from raftkv.http.requests import HeaderReader, address_of, connection_scope
 from raftkv.http.stream import Stream, StreamOwner
+from raftkv.sent_away import FAILOVER_HEADER_BYTES
 
 logger = logging.getLogger(__name__)
 
@@ -54,10 +64,12 @@ class Connection(StreamOwner):
         user: str = "",
         load: ServerLoad | None = None,
         ping_seconds: float = 0.0,
+        away: Away | None = None,
     ) -> None:
         """`on_close` is called once the connection is closed and the application has finished all its requests.
 
         `user` is the name in the client's certificate. `ping_seconds` is the minimum time between pings (0: no limit).
+        `away` is given while the server sends its clients away.
         """
         super().__init__(load or ServerLoad())
         self._transport = transport
@@ -89,6 +101,14 @@ class Connection(StreamOwner):
         self._unread_responses: dict[Stream, int] = {}
         """Complete responses that wait for the client, and their unsent bytes at the last check."""
         self._progress_timer: asyncio.TimerHandle | None = None
+        self._away = away
+        self._delay_timer: asyncio.TimerHandle | None = None
+        """Runs while all output is held back, beginning with our SETTINGS."""
+        self._close_timer: asyncio.TimerHandle | None = None
+        """Runs while a client that was sent away may close the connection itself."""
+        if away is not None:
+            self._corked = True
+            self._delay_timer = self._loop.call_later(SETTINGS_DELAY_SECONDS, self._end_delay)
         self.write_frames(
             frames.settings(
                 [
@@ -117,7 +137,7 @@ class Connection(StreamOwner):
         self._received = b""
         if self._lingering_close is not None:
             self._lingering_close.closed()
-        for timer in (self._frame_timer, self._progress_timer, self._bdp_timer):
+        for timer in (self._frame_timer, self._progress_timer, self._bdp_timer, self._delay_timer, self._close_timer):
             if timer is not None:
                 timer.cancel()
         self._unread_responses.clear()
@@ -144,9 +164,13 @@ class Connection(StreamOwner):
             self._apply_initial_window()
         except ProtocolError as error:
             self._fail(error)
-        self._start_requests()
-        self._corked = False
-        self._write_output()
+        if self._away is None:
+            self._start_requests()
+        else:
+            self._screen_requests(self._away)
+        if self._delay_timer is None:
+            self._corked = False
+            self._write_output()
         used = budget - self._budget
         if self._deferred or self._budget <= 0:
             self._update_deferred()
@@ -296,6 +320,7 @@ class Connection(StreamOwner):
     def _receive_goaway(self, last_stream: int) -> None:
         """Close the connection after the last response, because the client sends no more requests."""
         self.drain()
+        self._stop_waiting()
 
     # Requests
 
@@ -385,17 +410,88 @@ class Connection(StreamOwner):
         if self._draining:
             self._loop.call_soon(self._close_if_drained)
 
+    # Sending the client away
+
+    def send_away(self, away: Away | None) -> None:
+        """Send GOAWAY and screen new requests; None: serve all requests again. Requests that have started continue."""
+        self._away = away
+        if away is None:
+            self._end_delay()
+            self._start_requests()
+        elif self._delay_timer is None and not self._fails_over():
+            self._go_away(self._new_requests, away.reason)
+
+    def _fails_over(self) -> bool:
+        """Whether the client has one connection for each server, and chooses another one after an error."""
+        return self._peer_header_bytes == FAILOVER_HEADER_BYTES
+
+    def _end_delay(self) -> None:
+        if self._delay_timer is not None:
+            self._delay_timer.cancel()
+            self._delay_timer = None
+            self._corked = False
+            self._write_output()
+
+    def _screen_requests(self, away: Away) -> None:
+        """Start new requests in order, until one must be excluded or needs the rest of its body.
+
+        GOAWAY excludes all streams above one ID, so no request may start before all earlier ones have a verdict.
+        """
+        fails_over = self._fails_over()
+        # A client that does not wait for our SETTINGS, such as a health probe, is not diverted by their delay.
+        if self._last_stream or fails_over or self._output_bytes > MAX_DELAYED_BYTES:
+            self._end_delay()
+        waiting = [stream for stream in self._new_requests if not stream.closed]
+        self._new_requests = []
+        while waiting:
+            verdict = away.screen(waiting[0], fails_over)
+            if verdict is Verdict.SERVE:
+                self._new_requests.append(waiting.pop(0))
+                self._start_requests()
+            elif verdict is Verdict.ANSWERED:
+                self._running.add(waiting.pop(0))
+            elif verdict is Verdict.UNDECIDED and _may_wait(waiting):
+                self._new_requests = waiting
+                return
+            else:
+                self._go_away(waiting, away.reason)
+                return
+
+    def _go_away(self, excluded: list[Stream], reason: str) -> None:
+        """Send a GOAWAY that excludes these requests, which are the last ones and have not started."""
+        if self.closed or (self._draining and not excluded):
+            return
+        if excluded:
+            self._last_started = max(0, excluded[0].id - 2)
+            self._new_requests = []
+        self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR, reason))
+        if not self._draining:
+            self._draining = True
+            self._close_timer = self._loop.call_later(CLOSE_SECONDS, self._stop_waiting)
+        for stream in excluded:
+            self._close_stream(stream)
+
+    def _stop_waiting(self) -> None:
+        """Stop waiting for the client to close the connection."""
+        if self._close_timer is not None:
+            self._close_timer.cancel()
+            self._close_timer = None
+            self._close_if_drained()
+
     # Shutdown
 
     def drain(self) -> None:
         """Accept no more requests (GOAWAY), and close the connection after the last response."""
-        if not self._draining and not self.closed:
+        if self._away is not None and not self._fails_over():
+            self._end_delay()
+            self._go_away([], self._away.reason)
+        elif not self._draining and not self.closed:
             self._draining = True
             self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR))
         self._close_if_drained()
 
     def _close_if_drained(self) -> None:
-        if self._draining and not self._streams and not self._running and not self.closed:
+        if self._draining and not self._streams and not self._running and not self.closed and self._close_timer is None:
             self._close()
 
     def abort(self) -> None:
@@ -418,3 +514,7 @@ class Connection(StreamOwner):
         self._budget = 0
         self._cancel_all()
         self._lingering_close = LingeringClose(self._transport)
+
+
+def _may_wait(undecided: list[Stream]) -> bool:
+    return len(undecided) <= MAX_UNDECIDED and sum([one.unread_bytes for one in undecided]) <= MAX_UNDECIDED_BYTES

@@ -13,6 +13,7 @@ from typing import Any, TypeAlias, cast
 
 from raftkv import system
 from raftkv.http.asgi import ASGIApp
+from raftkv.http.away import Away
 from raftkv.http.connection import MAX_STREAMS, Connection
 from raftkv.http.frames import PREFACE
 from raftkv.http.http1 import Http1
@@ -79,6 +80,7 @@ class HttpServer:
         self._ping_seconds = ping_seconds
         self._tls = ListenerTls(tls) if tls else None
         self._started = self._stopping = False
+        self._away: Away | None = None
         self._retry: asyncio.TimerHandle | None = None
         self._handshakes: dict[_NewConnection, asyncio.Task[None]] = {}
         """Tasks of the connections that are being established, oldest first."""
@@ -115,6 +117,13 @@ class HttpServer:
             connection.abort()
         if not await self._all_closed():
             logger.error("requests on %s did not end after they were cancelled", self.address)
+
+    def send_away(self, away: Away | None) -> None:
+        """Send the HTTP/2 clients to other servers; None: serve them again. HTTP/1.1 has no means for this."""
+        self._away = away
+        for connection in tuple(self._connections):
+            if isinstance(connection, Connection):
+                connection.send_away(away)
 
     async def _all_closed(self) -> bool:
         """Wait until all connections are closed. Return False if that takes too long."""
@@ -202,7 +211,9 @@ class HttpServer:
         tls = transport.get_extra_info("ssl_object")
         # After ALPN has selected HTTP/2, anything but its preface is a connection error (RFC 9113, section 3.4).
         if data.startswith(PREFACE[:16]) or (tls is not None and tls.selected_alpn_protocol() == "h2"):
-            return Connection(self._app, transport, self._max_streams, self.remove, user, self.load, self._ping_seconds)
+            return Connection(
+                self._app, transport, self._max_streams, self.remove, user, self.load, self._ping_seconds, self._away
+            )
         if PREFACE.startswith(data):
             return None
         return Http1(self._app, transport, self.add, self.remove, user)

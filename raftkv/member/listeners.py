@@ -12,6 +12,7 @@ from raftkv.config.flag_types import socket_path
 from raftkv.config.tls import Port, listener_tls
 from raftkv.http import HttpServer, ServerLoad, listen, listen_unix
 from raftkv.http.asgi import ASGIApp
+from raftkv.http.away import Away
 
 _REMEDIES = {
     errno.EADDRINUSE: "stop the program that uses it, or choose another",
@@ -79,6 +80,11 @@ class Listeners:
             self._servers.append(server)
             await server.start()
         self.addresses = tuple(server.address for server in self._servers)
+
+    def send_away(self, away: Away | None) -> None:
+        """Send the clients of every socket that is served to other members; None: serve them again."""
+        for server in self._servers:
+            server.send_away(away)
 
     async def stop(self) -> None:
         """Stop serving. Until `unbind`, new connections wait for the next `serve`. Safe to call twice."""

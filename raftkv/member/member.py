@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 
 from raftkv import errors
 from raftkv.api.audit_log import AuditLog, RotatingFile
+from raftkv.api.away import served_without_replica
 from raftkv.api.peer_calls import peer_methods, repair_methods
 from raftkv.api.rate_limits import URGENT, check_rate_limits
 from raftkv.api.services import client_methods
@@ -43,6 +44,7 @@ from raftkv.gateway import (
 from raftkv.gateway.metrics import Metrics, starting_metrics
 from raftkv.http import ServerLoad
 from raftkv.http.asgi import Receive, Scope, Send
+from raftkv.http.away import Away
 from raftkv.http.limits import connections_allowed
 from raftkv.member import join, rejoin, rejoin_check
 from raftkv.member.assembly import (
@@ -55,6 +57,7 @@ from raftkv.member.assembly import (
     replica_options,
     watch_for_damage,
 )
+from raftkv.member.away import ClientDiversion
 from raftkv.member.data_dir import DataDir, disk_error, member_directory
 from raftkv.member.first_election import hold_first_election
 from raftkv.member.first_start import (
@@ -148,6 +151,7 @@ class Member:
         self._hints: set[str] = set()
         """Peer URLs, besides those in the flags, at which a member without data looks for its cluster."""
         self._repairs = RepairStatus()
+        self._diversion = ClientDiversion(self._send_clients_away)
         self._dialer = Dialer(dial_tls(config))
         self._ready = asyncio.Event()
         self._checks = HealthChecks(lambda: self._serving, self._repairs.absence)
@@ -238,7 +242,7 @@ class Member:
         )
 
     def _render_metrics(self) -> bytes:
-        return self._replica_metrics() + self._repairs.render()
+        return self._replica_metrics() + self._repairs.render() + self._diversion.render()
 
     # Runs
 
@@ -734,9 +738,22 @@ class Member:
         assert self._clients is not None
         self._run_exit.push_async_callback(self._clients.stop)
         await self._clients.serve(Multiplexer(app, http), load, ping_seconds=config.grpc_keepalive_min_time_seconds)
+        self._diversion.end()
+        replica.parts.availability.subscribe(partial(self._diversion.follow, app))
+        replica.lifecycle.subscribe(partial(self._leave_for_repair, replica))
+
+    def _leave_for_repair(self, replica: Replica) -> None:
+        """Send clients away before a replica that has just failed refuses their next call."""
+        error = replica.lifecycle.failed.result()
+        if isinstance(error, StoreDamaged | StateDiffers) and len(replica.state.membership.peers) > 1:
+            replica.parts.availability.damaged()
+
+    def _send_clients_away(self, away: Away | None) -> None:
+        assert self._clients is not None
+        self._clients.send_away(away)
 
     async def _serve_without_replica(self) -> None:
-        """Serve health checks and metrics on the client port, and refuse all calls."""
+        """Serve health checks and metrics on the client port, and send gRPC clients to the other members."""
         pages = Router(client_pages(self._checks, self._render_metrics, debug=self.config.enable_pprof))
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
@@ -750,6 +767,7 @@ class Member:
         assert self._clients is not None
         self._run_exit.push_async_callback(self._clients.stop)
         await self._clients.serve(app)
+        self._diversion.begin(self._repairs.absence(), served_without_replica)
 
     # Threads
 

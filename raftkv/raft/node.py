@@ -423,6 +423,16 @@ class RaftNode:
         """Return the index up to which each member's log is known to match ours; empty unless we lead."""
         return {} if self._leading is None else self._leading.match_indexes()
 
+    def ticks_since_quorum(self) -> int:
+        """Return the ticks since a follower heard from its leader, or since a leader heard from a quorum."""
+        if self._leading is None:
+            return self._election_elapsed
+        silent = {peer: progress.silent_ticks for peer, progress in self._leading.followers().items()}
+        ranked = sorted([silent.get(voter, 0) for voter in self.conf_state.voters])
+        ticks = ranked[len(ranked) // 2] if ranked else 0
+        # A leader steps down after two election timeouts of silence. With more, it is new and has had no response yet.
+        return ticks if ticks <= 2 * self.config.election_ticks else 0
+
     def followers(self) -> dict[NodeId, Progress]:
         """Return the state of every other member, which must not be changed; empty unless we lead."""
         return {} if self._leading is None else self._leading.followers()

@@ -36,6 +36,7 @@ Other requests:
     replacement         the checks for a member that rejoins
     conf_changes        puts an applied change into force
     leadership          waits for a leader, and transfers leadership
+    availability        decides when clients are sent to the other members
     quota               the space quota
     maintenance         hashes, backups and defragmentation
 

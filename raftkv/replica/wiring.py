@@ -16,6 +16,7 @@ from raftkv.raft import RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.applier import Applier
 from raftkv.replica.authentication import Authenticator
+from raftkv.replica.availability import Availability
 from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.conf_changes import ConfChanges
@@ -75,6 +76,7 @@ class Parts:
     timings: Timings
     slow_requests: SlowRequestLog
     disk: DiskMonitor
+    availability: Availability
     proposals: Proposals
     reads: LinearizableReads
     conf_changes: ConfChanges
@@ -294,6 +296,8 @@ def connect(
     )
     incoming = IncomingSnapshots(store, install=installer.install, thread=ports.background_thread)
 
+    availability = Availability(node, disk, lambda: state.index)
+
     # Damage
     scanner = Scanner(store, jobs=jobs, thread=ports.background_thread)
     hashes = StateHashes(state, maintenance, propose)
@@ -314,7 +318,7 @@ def connect(
         comparisons,
         flusher=flusher,
         outgoing=outgoing,
-        hand_over=leadership.hand_over,
+        hand_over=partial(availability.leave, leadership.hand_over, proposals),
         fail=lifecycle.fail,
     )
 
@@ -322,7 +326,8 @@ def connect(
     ticker = Ticker(
         node,
         disk,
-        (reads, leadership, leases, quota, flusher, reclaimer, RecoveryLog(node)),
+        # An outage ends watches with an error after which clients resume them, before `leadership` ends them for good.
+        (reads, availability, leadership, leases, quota, flusher, reclaimer, RecoveryLog(node)),
         stall_handover=StallHandover(node),
         tick_seconds=options.tick_seconds,
         rng=rng,
@@ -370,6 +375,7 @@ def connect(
         timings=timings,
         slow_requests=slow_requests,
         disk=disk,
+        availability=availability,
         proposals=proposals,
         reads=reads,
         conf_changes=conf_changes,

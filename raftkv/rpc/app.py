@@ -11,7 +11,7 @@ does. Most handlers finish before that, and a proposal cannot be withdrawn.
 
 import asyncio
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from raftkv.http.asgi import (
     BODY_COMPLETE,
@@ -81,7 +81,8 @@ class App:
         self._load = load or ServerLoad()
         self._urgent = frozenset(urgent)
         self._deadlines = Deadlines()
-        self._streams: set[TaskCancelScope] = set()
+        self._streams: dict[TaskCancelScope, Method | None] = {}
+        """The streaming calls, each with its method if it came directly from an HTTP/2 connection."""
         self._stopping = False
 
     def stop_streams(self) -> None:
@@ -93,6 +94,18 @@ class App:
         self._stopping = True
         for cancel in tuple(self._streams):
             cancel(_stopping())
+
+    def end_streams(self, paths: Collection[str], error: Callable[[], StatusError]) -> None:
+        """End the current calls of these streaming methods, except for those that another application passed on."""
+        methods = [self._methods[path] for path in paths]
+        self._end_streams(methods, error)
+        # The tasks of calls that arrived in this event-loop iteration have not started yet.
+        asyncio.get_running_loop().call_soon(self._end_streams, methods, error)
+
+    def _end_streams(self, methods: list[Method], error: Callable[[], StatusError]) -> None:
+        for cancel, method in tuple(self._streams.items()):
+            if method in methods:
+                cancel(error())
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":
@@ -116,7 +129,7 @@ class App:
             return False
         if scope["path"] in self._methods:
             return True
-        return _GRPC_TYPE.match(dict(scope["headers"]).get(b"content-type", b"")) is not None
+        return is_grpc(dict(scope["headers"]).get(b"content-type", b""))
 
     def try_inline(self, request: Stream) -> bool:
         """Handle a request without a task if it is an uncompressed unary call."""
@@ -295,7 +308,7 @@ class App:
             await requests.read_all_now()
         else:
             reader = asyncio.get_running_loop().create_task(requests.read())
-        self._streams.add(cancel_scope)
+        self._streams[cancel_scope] = None if direct is None else method
         try:
             if method.kind is Kind.CLIENT_STREAM:
                 await responses.send(await method.handler(requests, context))
@@ -305,11 +318,16 @@ class App:
                 await responses.start()
                 await forward(method.handler(request, context), responses.send)
         finally:
-            self._streams.discard(cancel_scope)
+            del self._streams[cancel_scope]
             if reader is None:
                 requests.close()
             else:
                 reader.cancel()
+
+
+def is_grpc(content_type: bytes) -> bool:
+    """Return whether a content type is that of gRPC."""
+    return _GRPC_TYPE.match(content_type) is not None
 
 
 def _context(

@@ -172,7 +172,7 @@ def test_every_watcher_receives_the_whole_history_through_ten_kills(three: Clust
 
 
 def test_streams_that_require_a_leader_end_when_there_is_none(three: Cluster) -> None:
-    """Other streams stay open. New ones that require a leader are rejected."""
+    """Watches end so that clients resume them elsewhere. New streams that require a leader are rejected."""
     with_leader = (("hasleader", "true"),)
     survivor = next(member for member in three.members if member is not three.leader())
     others = [member for member in three.members if member is not survivor]
@@ -192,16 +192,17 @@ def test_streams_that_require_a_leader_end_when_there_is_none(three: Cluster) ->
             for member in others:
                 member.kill()
             assert (observed.code(), observed.details()) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
-        assert error_of(strict) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
+        assert error_of(strict) == error_of(patient) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: leader changed")
         with Stream(survivor.endpoint, metadata=with_leader) as late:
             late.create(key=b"k")
             assert error_of(late) == (grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
         for member in others:
             member.start()
         three.wait_ready(survivor)
-        with three.client() as client:
+        with watching(survivor) as again, three.client() as client:
+            assert again.next().created
             client.put("k", "back")
-        assert patient.next().events[0].kv.value == b"back"
+            assert again.next().events[0].kv.value == b"back"
 
 
 def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one(three: Cluster) -> None:
@@ -212,8 +213,9 @@ def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one
     first.start()
     first.wait_listening()
     timed_out = (grpc.StatusCode.UNAVAILABLE, "etcdserver: request timed out")
+    sent_away = (grpc.StatusCode.UNAVAILABLE, "etcdserver: leader changed")
     with watching(first) as alone:
-        assert error_of(alone) == timed_out
+        assert error_of(alone) in (timed_out, sent_away)
     for member in others:
         member.start()
     while True:
@@ -222,7 +224,7 @@ def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one
                 assert stream.next().created
                 return
             except grpc.RpcError as error:
-                assert (error.code(), error.details()) == timed_out
+                assert (error.code(), error.details()) in (timed_out, sent_away)
 
 
 def watching(member: Process) -> Stream:

@@ -1,0 +1,69 @@
+"""Sends the gRPC clients of a member to the other members, and lets them return. See docs/decisions/0030."""
+
+import logging
+from collections.abc import Callable
+
+from raftkv import errors
+from raftkv.api.away import KEEP_ALIVE, WATCH, is_local, served_when_cut_off, served_when_stalled
+from raftkv.gateway.metrics import counter, gauge
+from raftkv.http.away import Away
+from raftkv.replica.availability import Outage
+from raftkv.rpc import App
+from raftkv.rpc.away import CallScreen, Serves
+from raftkv.sent_away import SENT_AWAY
+from raftkv.status import Code, StatusError
+
+logger = logging.getLogger(__name__)
+
+
+class ClientDiversion:
+    """Switches the client port between serving its clients and sending them away. It outlives a replica."""
+
+    def __init__(self, send_away: Callable[[Away | None], None]) -> None:
+        """`send_away` passes the order to the servers of the client port."""
+        self._send_away = send_away
+        self._active = False
+        self._calls = 0
+
+    def follow(self, app: App, outage: Outage | None) -> None:
+        """React to the beginning or the end of an outage of the replica that `app` serves."""
+        ended = [WATCH, KEEP_ALIVE]
+        if outage is None:
+            self.end()
+            return
+        if outage is Outage.CUT_OFF:
+            self.begin(outage.value, served_when_cut_off, errors.NoLeader)
+        elif outage is Outage.STALLED:
+            self.begin(outage.value, served_when_stalled)
+            ended.remove(KEEP_ALIVE)
+        else:
+            self.begin(outage.value, lambda path, _: is_local(path))
+        # etcd's client resumes a watch elsewhere after this error, but gives it up after `no leader`.
+        app.end_streams(ended, errors.LeaderChanged)
+
+    def begin(self, reason: str, serves: Serves, refusal: Callable[[], StatusError] | None = None) -> None:
+        """Send clients away, except for the calls that `serves` selects. `refusal` is for raftkv's own client."""
+        if not self._active:
+            logger.warning("sending clients to the other members, because %s", reason)
+        self._active = True
+        text = f"{SENT_AWAY}, because {reason}"
+        screen = CallScreen(serves, refusal or (lambda: StatusError(Code.UNAVAILABLE, text)), self._count)
+        self._send_away(Away(text, screen))
+
+    def end(self) -> None:
+        """Serve all clients again. Safe to call twice."""
+        if self._active:
+            logger.info("serving all clients again")
+            self._active = False
+            self._send_away(None)
+
+    def _count(self) -> None:
+        self._calls += 1
+
+    def render(self) -> bytes:
+        """Return the metrics in Prometheus' text format 0.0.4."""
+        own = (
+            gauge("raftkv_sending_clients_away", "1 while clients are sent to the other members.", self._active),
+            counter("raftkv_calls_sent_away_total", "Calls that were sent to the other members.", self._calls),
+        )
+        return "".join(own).encode()

@@ -1,0 +1,154 @@
+"""A member that is cut off or has a stalled disk sends its clients away: what clients of that one member see."""
+
+import contextlib
+import http.client
+import json
+from collections.abc import Iterator
+
+import grpc
+import pytest
+
+from raftkv import errors
+from raftkv.client import Client, Refused, rpcs
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.testing import Cluster, MemberProcess
+from raftkv.testing.waiting import until
+from tests.support.raftctl import raftctl
+from tests.support.watching import SECONDS, Stream
+
+PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
+REFUSED = pb.PutRequest(key=b"refused")
+WITH_LEADER = (("hasleader", "true"),)
+SENDS_AWAY = "sending clients to the other members, because this member"
+USE_ANOTHER = "raftkv: use another member, because this member"
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with Cluster(3) as three:
+        three.client().put("key", "before")
+        three.wait_ready()
+        yield three
+
+
+def page(member: MemberProcess, path: str, body: dict[str, object] | None = None) -> tuple[int, str]:
+    with contextlib.closing(http.client.HTTPConnection(member.direct_endpoint, timeout=SECONDS)) as connection:
+        if body is None:
+            connection.request("GET", path)
+        else:
+            connection.request("POST", path, json.dumps(body), {"Grpc-Metadata-Hasleader": "true"})
+        response = connection.getresponse()
+        return response.status, response.read().decode()
+
+
+def wait_until_away(member: MemberProcess, away: bool = True) -> None:
+    line = f"\nraftkv_sending_clients_away {away:d}"
+    until(lambda: line in page(member, "/metrics")[1], f"the metrics of {member} have {line}")
+
+
+def put(key: bytes) -> bytes:
+    return pb.PutRequest(key=key, value=b"v").SerializeToString()
+
+
+def end_of(stream: Stream) -> tuple[grpc.StatusCode, str]:
+    with pytest.raises(grpc.RpcError) as caught:
+        stream.next()
+    return caught.value.code(), caught.value.details()
+
+
+def check_local_calls(member: MemberProcess, channel: grpc.Channel) -> None:
+    """Check that status, serializable reads and backups work for a plain gRPC client, and for raftctl."""
+    status = channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=SECONDS)
+    assert pb.StatusResponse.FromString(status).header.member_id == member.id
+    read = channel.unary_unary(RANGE)(pb.RangeRequest(key=b"key", serializable=True).SerializeToString(), SECONDS)
+    assert pb.RangeResponse.FromString(read).kvs[0].value == b"before"
+    parts = channel.unary_stream("/etcdserverpb.Maintenance/Snapshot")(b"", timeout=SECONDS)
+    assert b"before" in b"".join(pb.SnapshotResponse.FromString(part).blob for part in parts)
+    done = raftctl(f"--endpoints={member.endpoint}", "get", "key", "--consistency=s", "--command-timeout=60s")
+    assert done.stdout == b"key\nbefore\n"
+    assert page(member, "/livez") == (200, "ok\n")
+
+
+def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
+    member = cluster.followers()[0]
+    with contextlib.ExitStack() as stack:
+        channel = stack.enter_context(grpc.insecure_channel(member.endpoint))
+        watches = [stack.enter_context(Stream(member.endpoint, metadata=one)) for one in ((), WITH_LEADER)]
+        for watch in watches:
+            watch.create(key=b"key")
+            assert watch.next().created
+        with cluster.isolate(member):
+            wait_until_away(member)
+            assert f"{SENDS_AWAY} is cut off" in member.log()
+            assert {end_of(watch) for watch in watches} == {(grpc.StatusCode.UNAVAILABLE, errors.LeaderChanged.TEXT)}
+            with Stream(member.endpoint, metadata=WITH_LEADER) as late:
+                late.create(key=b"key")
+                assert end_of(late) == (grpc.StatusCode.UNAVAILABLE, errors.NoLeader.TEXT)
+            check_local_calls(member, channel)
+
+            # A client with one endpoint gets an error after its one transparent retry.
+            with pytest.raises(grpc.RpcError) as caught:
+                channel.unary_unary(PUT)(put(b"refused"), timeout=SECONDS)
+            assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
+            assert f"{USE_ANOTHER} is cut off" in caught.value.details()
+            assert "\nraftkv_calls_sent_away_total 2" in page(member, "/metrics")[1]
+            with member.client() as client, pytest.raises(errors.NoLeader):
+                client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
+            with Client(
+                [member.endpoint, *(one.endpoint for one in cluster.others(member))], timeout=SECONDS
+            ) as client:
+                client.put("elsewhere", "v")
+
+            assert page(member, "/health")[0] == 503
+            assert page(member, "/v3/kv/range", {"key": "a2V5"})[0] == 503
+        wait_until_away(member, False)
+        assert "serving all clients again" in member.log()
+        channel.unary_unary(PUT)(put(b"back"), timeout=SECONDS, wait_for_ready=True)
+    assert cluster.client().get("refused") is None
+
+
+def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
+    member = cluster.followers()[0]
+    with grpc.insecure_channel(member.endpoint) as channel, Stream(member.endpoint, metadata=WITH_LEADER) as watch:
+        watch.create(key=b"key")
+        assert watch.next().created
+        cluster.slow_disk(member, 600.0)
+        forwarded = channel.unary_unary(PUT).future(put(b"forwarded"), timeout=SECONDS)
+        wait_until_away(member)
+        assert end_of(watch) == (grpc.StatusCode.UNAVAILABLE, errors.LeaderChanged.TEXT)
+        with member.client() as client, pytest.raises(Refused, match=f"{USE_ANOTHER}'s disk is stalled"):
+            client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
+        endpoints = ",".join(one.endpoint for one in (member, *cluster.others(member)))
+        assert raftctl(f"--endpoints={endpoints}", "put", "elsewhere", "v", "--command-timeout=60s").stdout == b"OK\n"
+        check_local_calls(member, channel)
+        # The write has taken effect, so its client must not be told that it may repeat it.
+        assert forwarded.details() == errors.Timeout.TEXT
+    with cluster.leader().client() as client:
+        assert [client.get(key) is not None for key in ("forwarded", "refused")] == [True, False]
+
+
+def test_a_write_that_was_accepted_before_is_not_sent_away(cluster: Cluster) -> None:
+    """It succeeds when the member returns, or ends with the member's timeout if it was lost on its way."""
+    member = cluster.followers()[0]
+    with grpc.insecure_channel(member.endpoint) as channel:
+        grpc.channel_ready_future(channel).result(SECONDS)
+        with cluster.isolate(member):
+            queued = channel.unary_unary(PUT).future(put(b"queued"), timeout=SECONDS)
+            wait_until_away(member)
+        assert queued.exception() is None or queued.details().startswith(errors.Timeout.TEXT)
+    assert "\nraftkv_calls_sent_away_total 0" in page(member, "/metrics")[1]
+
+
+def test_an_election_sends_nobody_away(cluster: Cluster) -> None:
+    leader = cluster.leader()
+    with contextlib.ExitStack() as stack:
+        watches = [stack.enter_context(Stream(one.endpoint, metadata=WITH_LEADER)) for one in cluster.others(leader)]
+        for watch in watches:
+            watch.create(key=b"key")
+            assert watch.next().created
+        cluster.isolate(leader)
+        wait_until_away(leader)
+        with cluster.leader().client() as client:
+            client.put("key", "after")
+        assert [watch.next().events[0].kv.value for watch in watches] == [b"after"] * 2
+    assert not any(SENDS_AWAY in member.log() for member in cluster.others(leader))
