@@ -18,7 +18,7 @@ SLOW_TESTS := $(addprefix tests/,benchmarks cli client cluster compiled installa
 PYTEST := $(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 --no-annotate --no-header
 
-.PHONY: help check static run cluster lab screenshots compiled certs test test-slow test-all soak sim mutant fuzz partition partition-compose failover distant-reads bench bench-compare lint format docs proto sync-client kubernetes lock clean
+.PHONY: help check static run cluster lab screenshots compiled certs test test-slow test-all soak sim mutant fuzz partition partition-compose failover distant-reads outage bench bench-compare lint format docs proto sync-client kubernetes lock clean
 help:
 	@echo "make run                start one member on http://localhost:2379 (flags: ARGS='--name a')"
 	@echo "make cluster            start three members on this machine (ARGS='--members 5')"
@@ -40,6 +40,7 @@ help:
 	@echo "make partition-compose  do the same to the cluster of docker-compose.yml; needs Docker"
 	@echo "make failover           measure how long writes fail after the leader dies, in etcd and raftkv (ARGS='--times 10')"
 	@echo "make distant-reads      measure reads with 40 ms between the members, in etcd and raftkv (ARGS='--round-trip 10')"
+	@echo "make outage             count the writes that fail while a member is cut off or stalled, in etcd and raftkv"
 	@echo "make bench              compare the speed of etcd and raftkv (ARGS='--quick'; benchmarks/README.md)"
 	@echo "make bench-compare      compare the speed of two commits (A=main B=.)"
 	@echo
@@ -172,6 +173,9 @@ failover: $(READY)
 
 distant-reads: $(READY)
 	@exec $(BIN)/python -m benchmarks.distant_reads $(ARGS)
+
+outage: $(READY)
+	@exec $(BIN)/python -m benchmarks.outage $(ARGS)
 
 fuzz: $(READY)
 	@exec $(BIN)/python -m tests.fuzz $(ARGS)

@@ -16,12 +16,12 @@ Figures = dict[str, float]
 """The results of a step. Each name includes its unit."""
 
 
-def missing() -> str:
+def missing(sources: Path = SOURCES) -> str:
     """Return why the program cannot be built, or an empty string."""
     try:
-        build_program(SOURCES)
+        build_program(sources)
     except GoError as error:
-        return f"cannot build {SOURCES}: {error}"
+        return f"cannot build {sources}: {error}"
     return ""
 
 

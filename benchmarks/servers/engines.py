@@ -127,7 +127,8 @@ def settle(*engines: Engine) -> None:
             return
 
 
-def _tls_flags(contender: Contender) -> list[str]:
+def tls_flags(contender: Contender) -> list[str]:
+    """Return the flags for TLS on the client port and between the members."""
     files = {"cert": "server.pem", "key": "server.key"}
     files |= {"peer-cert": "peer.pem", "peer-key": "peer.key", "peer-trusted-ca": "ca.pem"}
     flags = ["--peer-client-cert-auth", *(f"--{flag}-file={certificates() / name}" for flag, name in files.items())]
@@ -145,7 +146,7 @@ def running(
         EngineError: a member did not become ready.
     """
     trust = ClientTls(ca=certificates() / "ca.pem") if tls else None
-    flags = [*flags, *_tls_flags(contender)] if tls else flags
+    flags = [*flags, *tls_flags(contender)] if tls else flags
     with _as_engine_error(contender.name):
         group = MemberGroup(size, flags=flags, program=contender.server, directory=directory, tls=trust, peer_tls=tls)
     with group:

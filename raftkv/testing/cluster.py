@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from raftkv import system
+from raftkv.client.tls import ClientTls
 from raftkv.observe import failpoints
 from raftkv.testing.damage import Copy, Damage, damage_file
 from raftkv.testing.faults import ActiveFault
@@ -52,6 +53,8 @@ class Cluster(MemberGroup):
         directory: Path | str | None = None,
         seed: int | None = None,
         program: Program = RAFTKV,
+        tls: ClientTls | None = None,
+        peer_tls: bool = False,
         start: bool = True,
     ) -> None:
         """Start a cluster, and wait until all its members are ready.
@@ -59,6 +62,8 @@ class Cluster(MemberGroup):
         The `network` of proxies needs no privileges, and `seed` determines its random decisions and those of `damage`.
         Namespaces drop real packets, and need Linux, root, `ip` and `iptables`. `MemberGroup` explains the other
         arguments.
+
+        With `peer_tls`, or with another `program`, proxies cannot read Raft messages, so their faults have no effect.
 
         Raises:
             ValueError: an argument is not valid.
@@ -75,7 +80,16 @@ class Cluster(MemberGroup):
         """Time (`time.monotonic_ns`) and description of each fault and of its end."""
         self._faults: list[ActiveFault] = []
         self._links: Links = Proxies(self.seed) if network == "proxies" else Namespaces()
-        super().__init__(members, flags=flags, program=program, directory=directory, network=self._links, start=start)
+        super().__init__(
+            members,
+            flags=flags,
+            program=program,
+            directory=directory,
+            network=self._links,
+            tls=tls,
+            peer_tls=peer_tls,
+            start=start,
+        )
 
     def _environment_of(self, name: str) -> dict[str, str]:
         return {

@@ -37,6 +37,8 @@ class MessageTap:
         self._router = router
         self._forth, self._back = forth, back
         self._preface_bytes = len(frames.PREFACE)
+        self._opaque = False
+        """Whether the connection uses TLS or HTTP/1.1, and so is passed on unread."""
         self._path: str | None = None
         """The method of the first call, once known. Empty: there is nothing more to read."""
         self._from_sender, self._from_receiver = bytearray(), bytearray()
@@ -52,6 +54,10 @@ class MessageTap:
     def from_sender(self, data: bytes) -> None:
         """Handle data of the member that opened the connection."""
         passing = data[: self._preface_bytes]
+        self._opaque = self._opaque or not frames.PREFACE.startswith(passing, len(frames.PREFACE) - self._preface_bytes)
+        if self._opaque:
+            self._forth.send(data)
+            return
         self._preface_bytes -= len(passing)
         self._from_sender += data[len(passing) :]
         for kind, _, frame in _take_frames(self._from_sender):
@@ -72,6 +78,9 @@ class MessageTap:
 
     def from_receiver(self, data: bytes) -> None:
         """Handle data of the member that accepted the connection."""
+        if self._opaque:
+            self._back.send(data)
+            return
         self._from_receiver += data
         passing = b""
         for kind, stream, frame in _take_frames(self._from_receiver):

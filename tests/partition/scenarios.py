@@ -11,13 +11,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
+from benchmarks.servers.syncs import syncs
 from raftkv.client import Alarm, Client, ClientError
 from raftkv.testing import CLIENTS, MemberProcess, until
 from raftkv.testing.cluster import ELECTION_MS
 from raftkv.testing.waiting import PATIENCE_SECONDS
 from raftkv.testing.workload.recorder import Recorder
 from tests.partition.cluster import FaultyCluster, in_background
-from tests.partition.disks import Ext4, Small, syncs
+from tests.partition.disks import Ext4, Small
 
 WRITES = 20
 """Number of acknowledged writes that prove that the cluster accepts writes."""

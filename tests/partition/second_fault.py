@@ -5,10 +5,10 @@ import random
 import threading
 from collections.abc import Callable, Iterator
 
+from benchmarks.servers.syncs import NotPermitted
 from raftkv.client import ClientError
 from raftkv.testing import MemberExited, MemberProcess
 from tests.partition.cluster import FaultyCluster, in_background
-from tests.partition.disks import NotPermitted
 from tests.partition.starving import starve
 
 LOST = 0.03

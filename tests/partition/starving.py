@@ -22,7 +22,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Protocol
 
-from tests.partition.disks import PREFIX, NotPermitted, Target
+from benchmarks.servers.syncs import NotPermitted, Target
+from tests.partition.disks import PREFIX
 
 RUN_MS, OF_MS = 20, 200
 ADJUST_SECONDS = 0.4

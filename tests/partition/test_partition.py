@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.servers.syncs import NotPermitted
 from raftkv.checkers.history import ClientOperation, History
 from raftkv.checkers.linearizability import FOREVER, Access
 from raftkv.checkers.violation import Violation
@@ -25,7 +26,7 @@ from raftkv.testing.workload.holders import GUARDED, is_gone
 from raftkv.testing.workload.recorder import Recorder
 from raftkv.testing.workload.verdict import Settled, WorkloadSummary
 from tests.partition.cluster import KEPT, FaultyCluster, faulty_cluster
-from tests.partition.disks import PREFIX, NotPermitted, remove_leftovers
+from tests.partition.disks import PREFIX, remove_leftovers
 from tests.partition.scenarios import SCENARIOS, wait_writes
 from tests.partition.second_fault import second_fault
 from tests.partition.starving import remove_left_groups

@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.servers.syncs import NotPermitted
 from raftkv.testing import until
 from tests.partition import starving
-from tests.partition.disks import PREFIX, NotPermitted
+from tests.partition.disks import PREFIX
 
 SECONDS = 2.0
 
