@@ -117,7 +117,7 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
         if not seen.knows_leader or (facts.leader and facts.leader.seen.before and not facts.listeners(one)):
             evidence = [f"It responds at {seen.endpoint}, but has no contact with the leader.", *failure]
             peers = seen.after.samples("etcd_network_active_peers")
-            if peers:
+            if not all(up for _, up in peers):
                 evidence.append(f"It is connected to {sum(up for _, up in peers):.0f} of {plural(len(peers), 'peer')}.")
             advice = (
                 f"Check the network, the firewall and the peer certificates between {','.join(one.member.peer_urls)} "

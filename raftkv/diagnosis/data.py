@@ -164,7 +164,7 @@ def _differs(suspects: list[MemberFacts], evidence: list[str], *, alarmed: bool)
             f"raftctl member add {one.name} --learner --peer-urls {','.join(one.member.peer_urls)}",
         ]
         if one.seen.is_raftkv and not alarmed:
-            advice = "It is repaired when the members next compare their state. If that does not happen, replace it:"
+            advice = "Restart it, so that it compares its state and is repaired. If that does not help, replace it:"
     else:
         summary = "The members have different data, and it is not clear which is right."
         advice = "Keep a copy of every data directory. Compare the members, and replace those that are wrong."

@@ -16,7 +16,7 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
         if not seen.absent:
             continue
         code, summary, advice = "starting", f"{name} is still starting.", "Its log shows the progress."
-        if any("rejoin" in reason for reason in seen.unready):
+        if any("this member is rejoining" in reason for reason in seen.unready):
             code, summary = "rejoining", f"{name} has lost its data, and is rejoining with a new ID."
         elif seen.after.total("raftkv_repair_in_progress"):
             code, summary = "repairing", f"{name} is replacing its store with that of another member."
@@ -64,8 +64,10 @@ def damaged_stores(facts: Facts) -> Iterator[Finding]:
             evidence = [f"It keeps {plural(count, 'old store')} in member/kept, and stops if it differs again."]
             advice = "That store may have had the better data. Inspect it on the member's machine, then move it away."
             yield Finding("warning", "kept-store", [name], summary, evidence, advice, show)
-        if count := metrics.total("raftkv_kept_directories", kind="damaged"):
-            summary = f"{name} has found damage in its store before."
+        if count := metrics.total("raftkv_kept_directories", kind="damaged") + metrics.total(
+            "raftkv_kept_directories", kind="lost"
+        ):
+            summary = f"{name} has found its data damaged before."
             evidence = [f"It keeps the files of {plural(count, 'incident')} in member/kept."]
             advice = "Check the health of its disk. The kept files may be deleted."
             yield Finding("note", "kept-files", [name], summary, evidence, advice, show)

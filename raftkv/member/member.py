@@ -365,7 +365,7 @@ class Member:
         Raises:
             StartError: the cluster has no place for this member, or the disk is full.
         """
-        self._repairs.left(lost.problem)
+        self._repairs.left(lost.problem, rejoining=True)
         await _completed(self._end_run())
         self._hints.update(rejoin.stored_urls(self._disk, self._data_dir))
         await self._serve_without_identity()

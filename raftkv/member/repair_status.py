@@ -13,14 +13,16 @@ class RepairStatus:
     def __init__(self) -> None:
         self.problem = ""
         """Why the member has left; empty if it has not."""
+        self._rejoining = False
         self._repairs = 0
         self._kept: dict[str, int] = {}
         self._directories: Kept | None = None
         self._counting: asyncio.Future[None] | None = None
 
-    def left(self, problem: str) -> None:
+    def left(self, problem: str, *, rejoining: bool = False) -> None:
         """Record that the member has left, unless it has not returned since an earlier problem."""
         self.problem = self.problem or problem
+        self._rejoining |= rejoining
 
     def repaired(self) -> None:
         """Record that the store was replaced."""
@@ -28,7 +30,7 @@ class RepairStatus:
 
     def returned(self) -> None:
         """Record that the member has a replica again."""
-        self.problem = ""
+        self.problem, self._rejoining = "", False
 
     def count(self, kept: Kept) -> None:
         """Count the directories with files that are kept for inspection. Blocks."""
@@ -41,7 +43,8 @@ class RepairStatus:
 
     def absence(self) -> str:
         """Return why the member has no replica."""
-        return f"this member is being repaired: {self.problem}" if self.problem else "this member has not started yet"
+        doing = "rejoining" if self._rejoining else "being repaired"
+        return f"this member is {doing}: {self.problem}" if self.problem else "this member has not started yet"
 
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4."""

@@ -56,7 +56,7 @@ def writing(client: Client) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[Cluster]:
-    with Cluster(flags=CALM) as cluster:
+    with Cluster(flags=[*CALM, "--auto-rejoin"]) as cluster:
         yield cluster
 
 
@@ -134,6 +134,16 @@ def test_a_repair_is_named_and_so_are_the_files_that_it_keeps(cluster: Cluster) 
     assert doctor(cluster.endpoints, "--observe=1s")["findings"] == []
 
 
+def test_a_rejoining_member_is_named(cluster: Cluster) -> None:
+    victim = cluster.followers()[0]
+    with cluster.kill(victim):
+        shutil.rmtree(victim.data / "member/wal")
+        cluster.isolate(victim)
+        victim.start()
+        until(lambda: victim.responds("/livez"), "the member serves its health checks")
+    assert problems(doctor(cluster.endpoints)) == [f"rejoining {victim.name}"]
+
+
 @contextlib.contextmanager
 def secured(kind: str, directory: Path) -> Iterator[tuple[MemberGroup, list[str]]]:
     """Run a cluster with TLS and authentication, and yield it with the flags of a client that has not logged in."""
@@ -168,6 +178,16 @@ def test_tls_and_authentication_down_to_a_lost_quorum(kind: str, tmp_path: Path)
         found = problems(doctor(endpoints, *root, "--command-timeout=3s"))
         assert sorted(one.split()[0] for one in found) == ["down", "no-quorum", "unresponsive"]
         paused.signal(system.SIGCONT)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_expired_peer_certificate_is_named_before_a_peer_needs_it(kind: str, tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "pki")
+    certificate, key = authority.issue("peer", expired=True)
+    flags = [f"--peer-cert-file={certificate}", f"--peer-key-file={key}", f"--peer-trusted-ca-file={authority.file}"]
+    with serve_members(kind, tmp_path, 1, *flags, "--peer-client-cert-auth", peer_tls=True) as group:
+        (finding,) = doctor(group.endpoints, "--observe=1s")["findings"]
+    assert finding["summary"].startswith("The peer certificate of m0 expired ")
 
 
 @pytest.mark.parametrize("kind", [ETCD])
