@@ -118,6 +118,10 @@ class LabCluster(Cluster):
                 self.journal.set("cluster", {"members": names, "faults": faults, "latency": LINK_SECONDS})
 
     def _take_report(self, report: Json) -> None:
+        # A killed leader is replaced so quickly that its successor could otherwise appear before its death.
+        for member in self.members:
+            if not member.running():
+                self._record_member(member)
         for member in self.members:
             if member.pid == report["pid"]:
                 # A member under repair has no Raft state to report, but keeps its log, term and vote.
