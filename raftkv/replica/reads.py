@@ -24,7 +24,7 @@ Waiter = tuple[float, "asyncio.Future[None]"]
 RETRY_SECONDS = 0.5
 """Time after which a round without a response is repeated."""
 LONG_ROUND_SECONDS = 0.005
-LONG_ROUNDS = 8
+LONG_ROUNDS = 32
 """Number of consecutive rounds of at least `LONG_ROUND_SECONDS` after which rounds overlap. A busy machine makes some
 rounds long, but a long link all of them."""
 SPACING_SECONDS = 0.002
