@@ -4,10 +4,10 @@ from contextlib import closing
 from typing import TextIO
 
 from raftkv.disk import OsDisk
+from raftkv.wal import extent, votes
 from raftkv.wal import format as fmt
-from raftkv.wal import votes
 from raftkv.wal.format import LogRecord, RecordType
-from raftkv.wal.log import WalContents, end_of_log, read_tail
+from raftkv.wal.log import WalContents, end_of_log, read_tail, segment_name
 from raftkv.wal.reader import Reader
 
 SHOWN_BYTES = 32
@@ -37,6 +37,9 @@ def dump(directory: str, out: TextIO) -> str | None:
         for name, copy in zip(votes.NAMES, copies, strict=True):
             out.write(f"{name} {copy.problem if copy.vote is None else _describe_vote(copy.vote)}\n")
         votes.newest(copies, contents.identity, contents.latest_vote())
+        known = extent.read(disk, directory)
+        if known is not None and (last := segment_name(known.last)) > names[-1]:
+            problem = problem or f"{directory}/{last} is missing, and with it the end of the log"
     except fmt.RefusedLog as error:
         problem = problem or str(error)
     return problem

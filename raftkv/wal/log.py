@@ -357,7 +357,7 @@ class Wal:
         header = fmt.encode_header(
             SegmentHeader(sequence, last.chain, salt, last.hard_state, last.snapshot, self._identity)
         )
-        path = f"{self._directory}/{_name(sequence)}"
+        path = f"{self._directory}/{segment_name(sequence)}"
         file, size = self._allocate(path + ".tmp", len(header) + needed)
         file.write(0, header)
         file.sync()
@@ -429,7 +429,7 @@ class Wal:
             with closing(self._disk.open(path, writable=False)) as file:
                 reader = Reader(file)
                 header, offset = fmt.decode_header(path, reader)
-                if name != (own := _name(header.sequence)):
+                if name != (own := segment_name(header.sequence)):
                     raise CorruptLog(path, 0, f"the file contains segment {header.sequence}, which belongs in {own}")
                 if contents is None:
                     self._identity, chain = header.identity, header.chain
@@ -472,7 +472,8 @@ class Wal:
         return chain
 
 
-def _name(sequence: int) -> str:
+def segment_name(sequence: int) -> str:
+    """Return the name of a segment's file."""
     return f"{sequence:016x}.wal"
 
 

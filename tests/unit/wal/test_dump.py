@@ -89,3 +89,12 @@ def test_a_damaged_segment_does_not_hide_the_next(log: Path) -> None:
     assert problem is not None
     assert log.name in problem
     assert "index=3 " in "\n".join(lines)
+
+
+def test_a_missing_last_segment_is_a_problem(log: Path) -> None:
+    wal, _ = Wal.open(OsDisk(), str(log.parent), SEGMENT)
+    wal.repair()
+    wal.write([wal.encode(None, [Entry(3, 3, EntryKind.NORMAL, b"x" * 4000)])])
+    wal.close()
+    max(log.parent.glob("*.wal")).unlink()
+    assert "0000000000000001.wal is missing" in str(shown(log)[1])
