@@ -131,6 +131,7 @@ class Rejoiner:
         logger.warning("%s; this member will rejoin its cluster with a new ID", lost.problem)
         failpoint("rejoin-asking")
         clock, patience = asyncio.get_running_loop().time, self._options.request_seconds
+        election = self._options.election_seconds
         began = silent_at = clock()
         while True:
             response = await self._request(lost.former)
@@ -157,9 +158,10 @@ class Rejoiner:
                     "no other member is known",
                     "name one in --initial-cluster, or restore a backup (`raftctl snapshot restore`)",
                 )
-            stuck = response.outcome == RejoinResponse.NO_MAJORITY
+            # An ordinary election is no reason for such advice.
+            stuck = response.outcome == RejoinResponse.NO_MAJORITY and clock() - began > 4 * election
             self._waiting(f"{response.reason}. {_NO_MAJORITY}" if stuck else response.reason)
-            await asyncio.sleep(self._options.election_seconds / 2)
+            await asyncio.sleep(election / 2)
 
     def _stays_out(self, lost: DataLost, reason: str, remedy: str) -> StaysOut:
         name = self._config.name
@@ -172,7 +174,8 @@ class Rejoiner:
     async def _request(self, former: Identity | None) -> RejoinResponse:
         """Find the leader, and ask it once."""
         config, timeout = self._config, self._options.request_seconds
-        answers = await self._ask(timeout, former)
+        # If this is a second process, the leader may be at its own URL.
+        answers = await self._ask(timeout, former, also=self._own)
         url = next((url for url, known in answers.items() if known.leading), None)
         if url is None:
             reason = f"there is no leader at {', '.join(self._peers()) or 'any known address'}"
@@ -202,11 +205,13 @@ class Rejoiner:
     def _peers(self) -> list[str]:
         return sorted({*self._urls, *self._hints()} - self._own)
 
-    async def _ask(self, timeout: float, former: Identity | None = None) -> dict[str, KnownMembers]:
+    async def _ask(
+        self, timeout: float, former: Identity | None = None, also: Iterable[str] = ()
+    ) -> dict[str, KnownMembers]:
         """Return the member lists by URL, once a leader has responded or all calls have ended. With a `former`
         identity, other clusters are ignored."""
         answers: dict[str, KnownMembers] = {}
-        urls = self._peers()
+        urls = [*self._peers(), *sorted(also)]
         ended: asyncio.Queue[bool] = asyncio.Queue()
 
         async def ask(url: str) -> None:

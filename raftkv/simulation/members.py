@@ -194,6 +194,8 @@ class MembershipModel:
         """`founders` maps IDs to peer URLs."""
         self.voters = set(founders)
         self.learners: set[NodeId] = set()
+        self.owed_a_vote: set[NodeId] = set()
+        """Members that have taken the place of a voter, whatever has become of them."""
         self._removed: set[NodeId] = set()
         self.urls = {member: frozenset(urls) for member, urls in founders.items()}
 
@@ -221,6 +223,8 @@ class MembershipModel:
             self._take_urls(change.update)
         elif kind == "replace" and change.replace.old in self.urls:
             old, urls = change.replace.old, self.urls.pop(change.replace.old)
+            if old in self.voters | self.owed_a_vote:
+                self.owed_a_vote.add(change.replace.new)
             self.voters.discard(old)
             self.learners.discard(old)
             self._removed.add(old)

@@ -79,7 +79,7 @@ class RejoinFaults(LogFaults):
     @fault
     def second_process(self, rng: random.Random, seconds: float) -> int:
         """Ask to rejoin with the flags of a member, as a second process would. It replaces a member that is down or cut
-        off, and then dies."""
+        off, and then dies. Sometimes the member is cut off now, and the leader before it can be replaced."""
         cluster, number = self._cluster, self._any(rng)
         rejoiner = cluster.machines[number].rejoiner(cluster.caller(_ENDPOINT))
 
@@ -90,7 +90,10 @@ class RejoinFaults(LogFaults):
         def start() -> None:
             task = cluster.client_loop.create_task(ask())
             left = cluster.options.seconds - cluster.scheduler.now / SECOND
-            cluster.client_loop.call_later(min(left, 3 * self._election + seconds), task.cancel)
+            cluster.client_loop.call_later(min(left, 4 * self._election + seconds), task.cancel)
 
+        if rng.random() < 0.4 and (leader := self._leader()) not in (-1, number):
+            self._cut(self._links(number), 4 * self._election)
+            self._later((1.3 + rng.random() / 2) * self._election, self._cut, self._links(leader), 2 * self._election)
         cluster.client_loop.run_in(start)
         return number

@@ -262,6 +262,8 @@ class Simulation:
         )
         for entry in cluster.invariants.committed:
             model.apply(entry)
+        for learner in sorted(model.learners & model.owed_a_vote):
+            raise Violation(f"I23 liveness: {learner:x} has replaced a voter, but is not promoted")
         for process in cluster.serving():
             found = process.replica.state.membership.conf_state
             if (set(found.voters), set(found.learners)) != (model.voters, model.learners):

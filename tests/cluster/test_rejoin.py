@@ -188,17 +188,21 @@ def test_a_member_whose_log_was_rolled_back_rejoins(three: Cluster, tmp_path: Pa
     member.pause()
     shutil.copytree(member.data / part, tmp_path / "copy")
     member.signal(signal.SIGCONT)
-    for _ in range(3):
-        put(three, {"later": b""})
-        three.wait_ready(member)
-    term = leader.status().raft_term
-    member.stop()
-    shutil.rmtree(member.data / part)
-    shutil.copytree(tmp_path / "copy", member.data / part)
-    member.start()
-    until(lambda: "will rejoin" in member.log() or leader.status().raft_term != term, "the loss is noticed")
-    if "will rejoin" not in member.log():
-        pytest.skip("a new leader does not know what the member has acknowledged")
+
+    def roll_back() -> bool:
+        """Return False after an election: a new leader does not know what the member has acknowledged."""
+        for _ in range(3):
+            put(three, {"later": b""})
+            three.wait_ready(member)
+        term = member.status().raft_term
+        member.stop()
+        shutil.rmtree(member.data / part)
+        shutil.copytree(tmp_path / "copy", member.data / part)
+        member.start()
+        until(lambda: "will rejoin" in member.log() or leader.status().raft_term != term, "the loss is noticed")
+        return "will rejoin" in member.log()
+
+    assert any(roll_back() for _ in range(5))
     check_rejoined(three, member, before)
 
 
@@ -233,7 +237,7 @@ def test_a_member_that_an_operator_removed_stays_out(three: Cluster) -> None:
 
 
 def test_a_second_process_with_the_name_of_a_live_member_exits(three: Cluster) -> None:
-    live = three.members[0]
+    live = three.leader()
     before = listed(live)
     elsewhere, same = three.new_member("elsewhere"), three.new_member("same")
     founders = live.flag("--initial-cluster")
@@ -280,6 +284,19 @@ def test_two_members_without_data_do_not_found_a_new_cluster(three: Cluster) -> 
     for member in lost:
         wait_log(member, "Nothing has been deleted")
         assert not files(member)
+
+
+def test_a_founder_whose_flags_name_only_itself_finds_the_cluster_that_has_grown(tmp_path: Path) -> None:
+    """It would otherwise found a second cluster with the same IDs."""
+    with cluster(tmp_path, 1, *FLAGS) as grown:
+        founder = grown.members[0]
+        put(grown, KEYS)
+        grown.add_member()
+        grown.add_member()
+        before = listed(founder)
+        wipe(founder)
+        founder.start()
+        check_rejoined(grown, founder, before)
 
 
 def test_without_the_flag_the_refusal_mentions_it(tmp_path: Path) -> None:

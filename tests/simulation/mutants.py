@@ -958,16 +958,15 @@ def concurrent_rejoins(original: Any) -> Any:
     return lambda node, membership, old: None
 
 
-@_replaces(Membership, "load")
+@_replaces(Membership, "_replace")
 def forgets_to_promote(original: Any) -> Any:
-    """Only a leader that was running during a replacement promotes the learner."""
+    """A member that loses its data again before its promotion stays a learner."""
 
-    def load(self: Any) -> None:
-        original(self)
-        for lineage in self.lineages.values():
-            lineage.promote = False
+    def replace_member(self: Any, change: Any) -> Any:
+        self.lineage(change.old).promote = False
+        return original(self, change)
 
-    return load
+    return replace_member
 
 
 @_replaces(MemberChanges, "replace")
