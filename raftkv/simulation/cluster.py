@@ -7,14 +7,17 @@ from functools import partial
 from raftkv.checkers.violation import Violation
 from raftkv.config import Config
 from raftkv.member.identity import DataLost, member_id
+from raftkv.member.repair import calls_for_repair
 from raftkv.pb import peer_pb2
 from raftkv.raft import Message, NodeId, Role
 from raftkv.replica.changes import EntryChanges
+from raftkv.replica.failures import StateDiffers
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.invariants import VOTES, Invariants
 from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.network import Network
 from raftkv.simulation.options import REJOINS, Options
+from raftkv.simulation.repair_checks import BeyondRepair, RepairChecks
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
 from raftkv.simulation.trigger import Trigger
 
@@ -34,6 +37,9 @@ class SimulatedCluster:
         self.violation = ""
         self.network = Network(self.scheduler, random.Random(f"{options.seed}/network"), options.conditions)
         self.invariants = Invariants(self.scheduler)
+        self.repair_checks = RepairChecks()
+        self.beyond_repair = False
+        """Whether the run has ended because faults have left no healthy majority."""
         self._trace = trace
         self.on_message: Trigger[Message] = Trigger()
         """Fires for every Raft message."""
@@ -82,6 +88,8 @@ class SimulatedCluster:
             heartbeat_interval_ms=options.heartbeat_ms,
             election_timeout_ms=options.heartbeat_ms * options.election_ticks,
             auto_rejoin=bool(REJOINS & options.faults),
+            corrupt_check_time_seconds=options.check_seconds,
+            scan_interval_seconds=options.scan_seconds,
             snapshot_count=options.snapshot_count,
             snapshot_catchup_entries=options.catch_up_entries,
         )
@@ -134,8 +142,25 @@ class SimulatedCluster:
         return Caller(self.network, self._server, endpoint, loop or self.client_loop)
 
     def _server(self, number: int) -> Server | None:
-        process = self.process(number)
+        process = self.process(number) or self.machines[number].rejoining
         return None if process is None else process.server
+
+    def repairing(self, number: int) -> bool:
+        """Return whether the process on a machine is repairing its store."""
+        process = self.machines[number].rejoining
+        return process is not None and "peer" in process.server.apps
+
+    def unsound(self) -> list[int]:
+        """Return the numbers of the machines in service whose store is damaged for good, or has a mark."""
+        current = {number: member for member, number in self.members.items()}
+        marks = self.repair_checks.marks
+        return [one for one in self.in_service if not self.machines[one].is_sound() or marks.get(current[one])]
+
+    def lacks_majority(self) -> bool:
+        """Return whether the voters that are not `unsound` are too few to repair the others."""
+        numbers = self.unsound()
+        unsound = [member for member, number in self.members.items() if number in numbers]
+        return self.repair_checks.lacks_majority(unsound, [one.replica.node.conf_state for one in self.serving()])
 
     def leader(self) -> Process | None:
         """Return the member that considers itself leader in the highest term."""
@@ -185,6 +210,8 @@ class SimulatedCluster:
                 self.in_service.remove(number)
         elif error is None and machine.process is not None and machine.process.identity.member_id in self.replaced:
             self.scheduler.after(0.0, machine.start, DataLost("it was replaced", former=machine.process.identity))
+        elif self._begins_repair(machine, error):
+            pass
         elif not machine.explains(error):
             self.fail(f"I24: member {number} stopped by itself: {reason}")
         elif machine.process is not None or machine.rejoining is not None:
@@ -192,15 +219,42 @@ class SimulatedCluster:
         self.stops += 1
         self.kill(number, power=False)
 
+    def _begins_repair(self, machine: Machine, error: BaseException | None) -> bool:
+        """Start a repair after a stop, if the member would. Return whether it does."""
+        process, checks = machine.process, self.repair_checks
+        try:
+            if process is None:
+                differed = "differed from a majority again" in str(error)
+                if not differed or not checks.clear_differed(machine.disk, machine.data_dir):
+                    return False
+                self.scheduler.after(RESTART_SECONDS, self.start, machine.number)
+                return True
+            node = process.replica.node
+            if isinstance(error, StateDiffers):
+                checks.differs(node.id)
+            elif not machine.explains(error):
+                return False
+            if not self.options.repairs or not calls_for_repair(error, process.replica.state.membership):
+                return False
+            if process.has_chosen_to_leave():
+                checks.leaves(node.id, node.conf_state)
+        except Violation as violation:
+            self.fail(str(violation))
+        self.scheduler.after(0.0, machine.start, error)
+        return True
+
     def run_for(self, seconds: float) -> None:
         """Let virtual time pass.
 
         Raises:
             Violation: the cluster has broken an invariant.
+            BeyondRepair: it has rightly raised CORRUPT.
         """
         self.scheduler.run(self.scheduler.now + int(seconds * SECOND))
         if self.violation:
             raise Violation(self.violation)
+        if self.beyond_repair:
+            raise BeyondRepair
 
     def run_until(self, done: Callable[[], bool], seconds: float, step: float = 0.1) -> bool:
         """Let time pass until `done()` is true, for at most `seconds`. Return whether it became true.
@@ -238,8 +292,13 @@ class SimulatedCluster:
                     self.members.setdefault(heir.member, self.members[heir.predecessors[0]])
                     self.replaced.update(heir.predecessors)
             self.invariants.check(process)
+            if self.options.repairs:
+                self.repair_checks.observe(process.replica, self.lacks_majority)
         except Violation as violation:
             self.fail(str(violation))
+        except BeyondRepair:
+            self.beyond_repair = True
+            self.scheduler.stop()
         self.paused_notifications += process.replica.parts.watches.busy
         if process.replica.state.applying:
             self.paused_entries += 1

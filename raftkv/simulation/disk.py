@@ -268,9 +268,9 @@ class FaultyDisk:
         return repair
 
     def lose(self, path: str) -> Callable[[], None]:
-        """Remove a file durably, directly after `crash`. Return a function that puts it back."""
+        """Remove a file durably. Return a function that puts it back."""
         inode = self._cached.pop(path)
-        del self._durable[path]
+        self._durable.pop(path, None)
         self.damaged.add(path)
 
         def put_back() -> None:

@@ -21,7 +21,7 @@ from raftkv.simulation.options import (
     Options,
     generator,
 )
-from raftkv.simulation.rejoin_faults import RejoinFaults
+from raftkv.simulation.repair_faults import RepairFaults
 from raftkv.simulation.scheduler import ITERATION_NS
 from raftkv.simulation.staged import FAULTS, fault
 from raftkv.wal import votes
@@ -69,7 +69,7 @@ def plan_faults(options: Options) -> list[Fault]:
     return faults
 
 
-class Nemesis(RejoinFaults):
+class Nemesis(RepairFaults):
     """Applies a plan of faults to a cluster."""
 
     def __init__(

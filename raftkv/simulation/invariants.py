@@ -22,6 +22,7 @@ from raftkv.raft import (
 from raftkv.replica.changes import EntryChanges, hash_state
 from raftkv.replica.replica import Replica
 from raftkv.simulation.machine import Process
+from raftkv.simulation.repair_checks import mark_of
 from raftkv.simulation.scheduler import Scheduler
 from raftkv.simulation.trigger import Trigger
 from raftkv.storage import META
@@ -155,13 +156,14 @@ class Invariants:
                 self.check_hash(replica)
 
     def check_hash(self, replica: Replica) -> None:
-        """Compare all replicated state of a member that is between two entries, unless it is compacting.
+        """Compare all replicated state of a member that is between two entries, unless it is compacting or
+        a fault has changed it.
 
         Raises:
             Violation: another member, or an earlier process, had a different state at the same applied index.
         """
         store, index = replica.state.store, replica.state.index
-        if not store.compacting:
+        if not store.compacting and not mark_of(store.backend):
             digest = hash_state(store.view(), index).digest
             if self._hashes.setdefault(index, digest) != digest:
                 raise Violation(f"I5 state: after entry {index}, the hash of {replica.node.id:x} differs from another")

@@ -6,38 +6,59 @@ belongs in a thread is an event that takes some time, and the process may die in
 The log and the store are on the simulated disk, which loses unsynced data.
 """
 
+import asyncio
 import errno
 import hashlib
 import os
 import random
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
 from raftkv import errors
-from raftkv.api.peer_calls import peer_methods
+from raftkv.api.peer_calls import peer_methods, repair_methods
 from raftkv.api.services import client_methods
+from raftkv.checkers.violation import Violation
 from raftkv.config import Config, StartError
 from raftkv.disk import File
-from raftkv.member.assembly import REJOIN, answer_rejoin, assemble, known_members, publish, replica_options
+from raftkv.member.assembly import (
+    REJOIN,
+    answer_rejoin,
+    assemble,
+    known_members,
+    publish,
+    replica_options,
+    watch_for_damage,
+)
+from raftkv.member.contacts import CallUrl
 from raftkv.member.data_dir import DataDir
-from raftkv.member.first_start import bootstrap, check_store_follows, continue_from_store, open_log, open_store
+from raftkv.member.first_start import (
+    DamagedStore,
+    bootstrap,
+    check_store_follows,
+    continue_from_store,
+    open_log,
+    open_store,
+)
 from raftkv.member.identity import DataLost, Identity, first_members
 from raftkv.member.join import MEMBERS, check_not_removed, joined_identity
+from raftkv.member.known_peers import KnownPeers
 from raftkv.member.rejoin import Rejoiner, StaysOut, check_not_interrupted, start_anew
+from raftkv.member.repair import StoreRepair, keep_differing_store, known_peers
 from raftkv.mvcc import Store
 from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
-from raftkv.peer import SNAPSHOT, codec
+from raftkv.peer import MESSAGES, SNAPSHOT, codec
 from raftkv.peer import snapshot as peer_snapshot
 from raftkv.peer.addresses import RESPONSES, AddressBook, Announcement
-from raftkv.peer.authentication import REMOVED, PeerAuthenticator, call_metadata
+from raftkv.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata, call_metadata
 from raftkv.peer.connection import Metadata
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
-from raftkv.replica.background import Done, Work
+from raftkv.replica.background import Done, Work, in_thread
+from raftkv.replica.failures import StateDiffers
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
 from raftkv.replica.snapshot_files import StoreCopy
@@ -47,6 +68,7 @@ from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.simulation.network import Network
 from raftkv.simulation.options import MEMBER_CHANGES, Options
 from raftkv.simulation.rejoin_checks import ReplacementCheck
+from raftkv.simulation.repair_checks import RepairChecks, is_intact
 from raftkv.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, ScheduledEvent, Scheduler
 from raftkv.simulation.trigger import Trigger
 from raftkv.status import Code, StatusError
@@ -63,7 +85,7 @@ LOST_SECONDS = 0.05
 """Time until a sender notices that a connection is broken."""
 HELD_SECONDS = 0.02
 """Interval at which a held thread checks whether it may continue."""
-THREADS = {"wal": 5, "flush": 12, "background": 12, "reclaim": 5, "read": 1, "auth": 1}
+THREADS = {"wal": 5, "flush": 12, "background": 12, "reclaim": 5, "read": 1, "auth": 1, "repair": 25}
 """The threads of a process, each with the number of disk operations within which a crash may interrupt its job."""
 
 
@@ -77,6 +99,13 @@ class Supervisor(Protocol):
     @property
     def replaced(self) -> Collection[NodeId]:
         """Members that have been replaced."""
+
+    @property
+    def repair_checks(self) -> RepairChecks:
+        """The checks of all repairs."""
+
+    def repairing(self, number: int) -> bool:
+        """Return whether the process on a machine is repairing its store."""
 
     def at(self, url: str) -> int | None:
         """Return the number of the machine at a peer URL."""
@@ -158,8 +187,10 @@ class SimulatedThread:
 class ObservedWal:
     """A write-ahead log that records which entries are durable, to check what the Raft core assumes about its disk."""
 
-    def __init__(self, wal: Wal, contents: WalContents | None) -> None:
+    def __init__(self, wal: Wal, contents: WalContents | None, on_write: Callable[[], None] = lambda: None) -> None:
+        """`on_write` is called before each write."""
         self._wal = wal
+        self._on_write = on_write
         self._encoded: deque[list[tuple[int, int]]] = deque()
         self._terms = {index: term for term, index, _, _ in contents.entries} if contents is not None else {}
         self._last = max(self._terms, default=0)
@@ -173,6 +204,7 @@ class ObservedWal:
 
     def write(self, groups: Sequence[RecordGroup]) -> None:
         """Write groups durably. Their entries replace all entries with the same or a higher index."""
+        self._on_write()
         self._wal.write(groups)
         for _ in groups:
             for index, term in self._encoded.popleft():
@@ -214,7 +246,7 @@ class Machine:
         self.disk.cold = self.rng.choice((0.0, 0.3, 1.0))
         self.process: Process | None = None
         self.rejoining: Process | None = None
-        """Instead of `process`: one that has no replica, and asks for a new ID."""
+        """Instead of `process`: one that has no replica, and asks for a new ID or a new store."""
         self.unmounted: FaultyDisk | None = None
         """The volume with the member's current data, while the machine has another one."""
         self.iteration_ns = ITERATION_NS
@@ -230,6 +262,12 @@ class Machine:
         """Fires when a thread begins to flush, to rewrite a segment or to transfer a snapshot."""
         self.repairs: list[Callable[[], None]] = []
         """Undo the current damage to the store."""
+        self.needs_repair = False
+        """Whether the store may have damage that the simulation does not undo."""
+        self.on_repair_job: Trigger[Process] = Trigger()
+        """Fires when a thread begins a step of a repair."""
+        self.heard: dict[NodeId, set[NodeId]] = {}
+        """For each ID that the member has had: the senders of the messages that it has accepted."""
         self.snapshots = 0
         """Number of snapshots received completely."""
         self.on_snapshot_received: Trigger[Process] = Trigger()
@@ -239,34 +277,61 @@ class Machine:
         self.known = known
         """For a member that joins a running cluster: the members as an existing one describes them."""
 
-    def start(self, lost: DataLost | None = None) -> None:
-        """Start a process, unless one runs. It is ready when this returns, unless it refuses to start or rejoins, as it
-        does if it knows that its data is `lost`."""
+    def start(self, cause: BaseException | None = None) -> None:
+        """Start a process, unless one runs. It is ready when this returns, unless it refuses to start, rejoins or
+        repairs its store. It does one of the latter if the previous process has stopped for a `cause`."""
         if self.process is None and self.rejoining is None:
             self.lives += 1
             process = Process(self)
-            process.loop.run_in(partial(self._boot, process) if lost is None else partial(process.rejoin, lost))
+            if cause is None:
+                process.loop.run_in(self._boot, process)
+            else:
+                process.loop.run_in(process.rejoin if isinstance(cause, DataLost) else process.repair, cause)
 
     def _boot(self, process: "Process") -> None:
         if process.start():
             self.flipped = None
             self.starts += 1
             self.process = process
+            self.is_sound()
             if process.identity.member_id not in self.supervisor.replaced:
                 self.unmounted = None
 
     def kill(self, *, power: bool) -> None:
         """Kill the process, if there is one, or cut the power. Jobs in progress may be interrupted halfway."""
+        had_replica = self.process is not None
         process, self.process, self.rejoining = self.process or self.rejoining, None, None
         if process is not None:
             process.kill(self._interrupt)
             process.server.break_calls(5.0 if power else 0.0)
-            if not power:
+            if not power and had_replica:
                 process.close_streams()
         if power:
             self.disk.crash()
         else:
             self.disk.kill()
+
+    def expect_repair(self) -> None:
+        """Record that the store is unusable until a repair has ended."""
+        self.needs_repair = True
+        self.repair_store()
+
+    def is_sound(self) -> bool:
+        """Return whether the store is free of lasting damage, and end `needs_repair` if it is."""
+        if self.needs_repair and self.process is not None and not self.repairs:
+            self.needs_repair = not is_intact(self.disk, self.data_dir, self.process.replica.state.store.backend)
+        return not self.needs_repair
+
+    def call_url(self, caller: Caller) -> CallUrl:
+        """Return the function that calls the peer port at a URL, from `caller`."""
+
+        async def call(url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
+            target = self.supervisor.at(url)
+            if target is None:
+                raise ConnectionError(f"no machine is at {url}")
+            return await caller.call(target, path, [request], timeout, port="peer", metadata=metadata)
+
+        return call
 
     def mount(self, disk: FaultyDisk) -> None:
         """Give a stopped machine another volume, and put its own away."""
@@ -279,13 +344,8 @@ class Machine:
 
     def rejoiner(self, caller: Caller) -> Rejoiner:
         """Return the member's side of a rejoin, with this machine's flags. Its calls come from `caller`."""
-
-        async def call(url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
-            if (target := self.supervisor.at(url)) is None:
-                raise ConnectionError(f"no machine is at {url}")
-            return await caller.call(target, path, [request], timeout, port="peer", metadata=metadata)
-
-        return Rejoiner(replace(self.config, initial_advertise_peer_urls=(self.url,)), call, self.supervisor.urls)
+        config = replace(self.config, initial_advertise_peer_urls=(self.url,))
+        return Rejoiner(config, self.call_url(caller), self.supervisor.urls)
 
     def snapshot_received(self, process: "Process") -> None:
         """Record that the process has received a snapshot completely."""
@@ -329,6 +389,8 @@ class Machine:
         if isinstance(error, StaysOut):
             # Its URL may have changed meanwhile. The checks at the end notice if it stays out for good.
             return True
+        if isinstance(error, DamagedStore) and self.needs_repair:
+            return True
         if self.process is None:
             return self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
         if isinstance(error, StoreDamaged):
@@ -347,6 +409,7 @@ class Machine:
         self.disk.outage = None
         self.repair_store()
         self.on_store_job.disarm()
+        self.on_repair_job.disarm()
         self.on_snapshot_received.disarm()
         self.set_iteration_ns(ITERATION_NS)
 
@@ -410,6 +473,12 @@ class Process:
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
         self.replacements: ReplacementCheck | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self._leaving: asyncio.Task[None] | None = None
+        self._known_peers: KnownPeers | None = None
+        self._heard: set[NodeId] = set()
+        """The members whose messages this process accepts."""
+        self.loop.executor = partial(in_thread, self._threads[-1].run)
 
     @property
     def idle(self) -> bool:
@@ -424,6 +493,8 @@ class Process:
         self.machine.jobs[thread] += 1
         if thread in ("flush", "background", "reclaim"):
             self.machine.on_store_job.fire(self)
+        elif self is self.machine.rejoining:
+            self.machine.on_repair_job.fire(self)
 
     def known_members(self) -> peer_pb2.KnownMembers:
         """Return the members as this one describes them to a member that joins."""
@@ -436,13 +507,75 @@ class Process:
         try:
             self._start()
         except (StartError, OSError, RefusedLog, PowerCut) as error:
-            # A flipped bit is restored later, so its file must stay.
-            if isinstance(error, DataLost) and self.machine.config.auto_rejoin and self.machine.flipped is None:
-                self.rejoin(error)
+            if isinstance(error, DamagedStore) and self.machine.options.repairs and self.machine.explains(error):
+                self.repair(error.damage)
             else:
-                self._refuse_to_start(error)
+                self._rejoin_or_refuse(error)
             return False
         return True
+
+    def _rejoin_or_refuse(self, error: Exception) -> None:
+        # A flipped bit is restored later, so its file must stay.
+        if isinstance(error, DataLost) and self.machine.config.auto_rejoin and self.machine.flipped is None:
+            self.server.apps.clear()
+            self.rejoin(error)
+        else:
+            self._refuse_to_start(error)
+
+    def repair(self, cause: StoreDamaged | StateDiffers) -> None:
+        """Try to replace the store. The next process opens the new one, or the old one. Runs in the event loop."""
+        self.machine.rejoining = self
+        self._run(self._repair_and_end(cause))
+
+    async def _repair_and_end(self, cause: StoreDamaged | StateDiffers) -> None:
+        machine = self.machine
+        try:
+            if isinstance(cause, StateDiffers):
+                await asyncio.to_thread(self._keep_store, str(cause))
+            else:
+                await self._fetch_store(cause)
+        except (StartError, OSError, WalError, PowerCut) as error:
+            self._rejoin_or_refuse(error)
+        except Violation as violation:
+            self._supervisor.fail(str(violation))
+        else:
+            machine.kill(power=False)
+            machine.scheduler.after(0.0, machine.start)
+
+    def _keep_store(self, reason: str) -> None:
+        disk, data_dir = self.machine.disk, self.machine.data_dir
+        self.machine.expect_repair()
+        files = disk.synced_files(data_dir.store)
+        self._supervisor.repair_checks.kept(disk, keep_differing_store(disk, data_dir, reason), files)
+
+    async def _fetch_store(self, damage: StoreDamaged) -> None:
+        machine = self.machine
+        disk, data_dir = machine.disk, machine.data_dir
+        if not any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
+            raise DataLost(f"{damage.problem}, and the log is missing")
+        wal, contents = open_log(disk, data_dir, machine.options.segment_bytes)
+        urls = known_peers(disk, machine.config, data_dir, contents)
+        if urls is None:
+            raise DamagedStore(damage)
+        wal.repair()
+        log, call = ObservedWal(wal, contents, machine.expect_repair), machine.call_url(self._caller)
+        repair = StoreRepair(damage, disk, data_dir, log, contents, urls=urls, call=call, thread=self._threads[-1].run)
+        self.server.apps["peer"] = App(repair.methods)
+        if await repair.run():
+            self._supervisor.repair_checks.repaired(
+                Identity.decode(contents.identity).member_id, disk, data_dir, contents
+            )
+
+    def has_chosen_to_leave(self) -> bool:
+        """Return whether the replica has stopped for damage with which it could have kept serving."""
+        return self._leaving is not None and self._leaving.done()
+
+    def _run(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+        """Start a task that must not fail."""
+        task = self.loop.create_task(work)
+        task.add_done_callback(lambda done: done.result())
+        self._tasks.append(task)
+        return task
 
     def _refuse_to_start(self, error: Exception) -> None:
         self.kill()
@@ -512,9 +645,30 @@ class Process:
             wal = bootstrap(disk, data_dir, store, identity, founders, introduced=members, segment_bytes=segment_bytes)
         wal.repair()
         store.backend.tidy()
+        if self.machine.options.repairs:
+            self._load_known_peers(identity.member_id, Membership(store), contents)
         if contents is not None:
             continue_from_store(wal, contents, store)
         self._assemble(identity, wal, contents, store)
+
+    def _load_known_peers(self, member: NodeId, membership: Membership, contents: WalContents | None) -> None:
+        """Read the file `heard`, and check that no current member that was ever heard is missing (I37)."""
+        known = self._known_peers = KnownPeers(self.machine.disk, self.machine.data_dir.path)
+        known.mend(membership, contents)
+        heard = self.machine.heard.setdefault(member, set())
+        for peer in sorted(heard & membership.peers.keys()):
+            if peer not in known and contents is not None and contents.hard_state[0]:
+                self._supervisor.fail(f"I37: {member:x} has forgotten that it has heard {peer:x}")
+
+    async def _hear(self, known: KnownPeers, message: Message) -> None:
+        try:
+            await known.remember(message.sender)
+        except OSError as error:
+            self.replica.lifecycle.fail(error)
+        else:
+            self._heard.add(message.sender)
+            self.machine.heard[self.identity.member_id].add(message.sender)
+            self._receive(message)
 
     def _assemble(self, identity: Identity, wal: Wal, contents: WalContents | None, store: Store) -> None:
         config, drawn = self.machine.config, self.machine.options
@@ -542,6 +696,8 @@ class Process:
         )
         self.server.apps["client"] = App(client_methods(config, replica.api))
         calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica.api)
+        calls |= repair_methods(identity.cluster_id, identity.member_id, lambda: replica.parts.repairs)
+        calls[MEMBERS] = Method.unary(self._answer_members)
         if config.auto_rejoin:
             calls |= self._take_part_in_rejoins()
         self.server.apps["peer"] = App({SNAPSHOT: Method.client_stream(self._receive_snapshot), **calls})
@@ -552,13 +708,15 @@ class Process:
         if MEMBER_CHANGES in drawn.faults or config.auto_rejoin:
             self._connect()
         self._publishing = self.loop.create_task(publish(config, replica))
+        if drawn.repairs:
+            self._leaving = [self._run(work) for work in watch_for_damage(config, replica)][-1]
+
+    async def _answer_members(self, request: bytes, context: Context) -> bytes:
+        return self.known_members().SerializeToString()
 
     def _take_part_in_rejoins(self) -> dict[str, Method]:
         """Start the tasks of a member with --auto-rejoin, and return its methods for others that rejoin."""
         replica = self.replica
-
-        async def members(request: bytes, context: Context) -> bytes:
-            return self.known_members().SerializeToString()
 
         async def rejoin(request: bytes, context: Context) -> bytes:
             return await answer_rejoin(self.identity, replica, request)
@@ -571,11 +729,11 @@ class Process:
         self.replacements = ReplacementCheck(replica)
         work = replica.api.member_changes.promote_learners(every=False), notice_replacement()
         self._rejoin_tasks = [self.loop.create_task(one) for one in work]
-        return {MEMBERS: Method.unary(members), REJOIN: Method.unary(rejoin)}
+        return {REJOIN: Method.unary(rejoin)}
 
     def _ports(self) -> Ports:
         wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (
-            thread.run for thread in self._threads
+            thread.run for thread in self._threads[:-1]
         )
         return Ports(
             send=self._send,
@@ -649,6 +807,9 @@ class Process:
             process.loop.run_in(process._receive, message)
 
     def _receive(self, message: Message) -> None:
+        if self._known_peers is not None and message.sender not in self._heard:
+            self._run(self._hear(self._known_peers, message))
+            return
         if self.replacements is not None:
             self.replacements.received(message)
         self.replica.inbox.receive(message)
@@ -685,10 +846,24 @@ class Process:
 
     def _connected(self, target: int, peer: NodeId) -> None:
         process = self._supervisor.process(target)
+        if self._supervisor.repairing(target):
+            self.loop.run_in(lambda: self._run(self._announce(target, peer)))
         if process is None or process.identity.member_id != peer:
             return
         if process.replica.state.membership.is_removed(self.identity.member_id):
             self._refuse(target)
+
+    async def _announce(self, target: int, peer: NodeId) -> None:
+        """Open a stream to a member that refuses it, but learns this member's URLs."""
+        identity = self.identity
+        metadata = (
+            *call_metadata(identity.cluster_id, identity.member_id, peer),
+            *announcement_metadata(self._addresses.own),
+        )
+        try:
+            await self._caller.call(target, MESSAGES, [b""], CONNECT_SECONDS, port="peer", metadata=metadata)
+        except (StatusError, ConnectionError):
+            return
 
     def _refuse(self, target: int) -> None:
         """Tell this member, as the member at `target` does when it refuses a stream, that it was removed."""

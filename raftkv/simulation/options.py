@@ -24,6 +24,8 @@ ADDRESS_CHANGES = "address-changes"
 """Fault type: the operator also moves members to other peer URLs."""
 REJOINS = frozenset({"lost-volume", "second-process"})
 """Fault types with which the members have --auto-rejoin."""
+REPAIRS = frozenset({"lasting-damage", "stale-manifest", "damaged-pair", "differing-state", "heard-damage"})
+"""Fault types with which the members scan their stores, compare their states, and repair themselves."""
 OVERLOAD = "overload"
 """Fault type: many requests at the same time, to members with low limits."""
 CLOCK_SKEW = "clock-skew"
@@ -68,6 +70,9 @@ class Options:
     """Operations that a member applies in one event loop iteration."""
     large_keys: int = READ_BUDGET
     """Keys that a member reads in one event loop iteration."""
+    check_seconds: float = 3.0
+    scan_seconds: float = 2.0
+    """Pause between two comparisons of the members, and between two scans of a store, if the run has `REPAIRS`."""
     limits: dict[str, float] = field(default_factory=dict)
     """Constants that are smaller than in a real member, as in `LIMITS`."""
     compares_changes: bool = True
@@ -97,6 +102,11 @@ class Options:
         self.rates = self.rates or [1.0] * self.nodes
         self.offsets = self.offsets or [0.0] * self.nodes
 
+    @property
+    def repairs(self) -> bool:
+        """Whether the members look for damage and repair it."""
+        return not REPAIRS.isdisjoint(self.faults)
+
 
 CHOICES: dict[str, tuple[Any, ...]] = {
     "rate": (5.0, 10.0, 10.0, 20.0),
@@ -118,6 +128,8 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "apply_budget": (1, 10, APPLY_BUDGET),
     "large_keys": (1, 3, READ_BUDGET, READ_BUDGET),
     "message_bytes": (1, 2000, 1 << 20),
+    "check_seconds": (0.7, 3.0),
+    "scan_seconds": (0.5, 2.0, 8.0),
     "on_wire": (True, *[False] * 9),
     "fault_interval": (0.7, 2.0, 5.0),
 }
@@ -130,6 +142,7 @@ PROBABILITIES = {
     LONG_STALL: 0.15,
     LEADER_DEATH: 0.15,
     **dict.fromkeys(REJOINS, 0.15),
+    **dict.fromkeys(REPAIRS, 0.1),
 }
 """Probability that a seed has a fault type; 1/3 for all others."""
 

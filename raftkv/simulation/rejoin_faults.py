@@ -70,6 +70,8 @@ class RejoinFaults(LogFaults):
         """Give a running machine an empty volume, or restart it with an older one. Return whether that was possible."""
         if machine.process is None or machine.unmounted is not None or machine.repairs or disk is machine.disk:
             return False
+        if machine.number in self._cluster.unsound():
+            return False
         self._cluster.kill(machine.number, power=True)
         machine.mount(disk or FaultyDisk(f"{machine.options.seed}/{machine.number}/{machine.lives}"))
         if disk is not None:

@@ -26,6 +26,7 @@ from raftkv.simulation.limits import limited
 from raftkv.simulation.machine import Process
 from raftkv.simulation.members import MembershipModel
 from raftkv.simulation.options import LEADER_DEATH, LONG_STALL, Options, generator
+from raftkv.simulation.repair_checks import BeyondRepair, mark_of
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.stalls import StallTrial
 from raftkv.status import Code
@@ -37,6 +38,10 @@ STRAGGLING_SECONDS = 5.0
 """Time for messages and disk writes that are still in progress from the phase with faults."""
 CONVERGE_SECONDS = 30.0
 DRAIN_SECONDS = 40.0
+REPAIR_SECONDS = 120.0
+"""Time within which all lasting damage must be repaired. A damaged member pauses for up to 30 s between attempts."""
+HOPEFUL_SECONDS = 30.0
+"""Time after which a run ends if its healthy voters are still no majority."""
 
 
 @dataclass(slots=True)
@@ -92,6 +97,8 @@ class Simulation:
                 StallTrial(cluster).run(generator(self.options.seed, LONG_STALL))
             elif LEADER_DEATH in self.options.faults:
                 FailoverTrial(cluster).run(generator(self.options.seed, LEADER_DEATH))
+        except BeyondRepair:
+            cluster.beyond_repair = True
         except Violation as found:
             violation = str(found)
         except (Exception, asyncio.CancelledError) as error:
@@ -126,6 +133,10 @@ class Simulation:
             # Member changes.
             "changes": self.clients.operator.changes if self.clients.operator is not None else 0,
             "rejoins": len(cluster.replaced),
+            "repairs": cluster.repair_checks.repairs,
+            "differences": cluster.repair_checks.differences,
+            # Runs that ended early, because lasting damage left no healthy majority.
+            "beyond_repair": int(cluster.beyond_repair),
             "entries": len(cluster.invariants.committed),
             # Keys for which the linearizability checker exceeded its step limit.
             "undecided": self._undecided,
@@ -138,12 +149,15 @@ class Simulation:
 
         Raises:
             Violation: One of these takes too long (I17, I23).
+            BeyondRepair: Too many voters need a repair.
         """
         cluster, clients = self.cluster, self.clients
         election = self.options.heartbeat_ms * self.options.election_ticks / 1000 / min(self.options.rates)
-        before = len(cluster.invariants.committed)
         if clients.operator is not None:
             clients.operator.start_added_members()
+        if self.options.repairs:
+            self._await_repairs()
+        before = len(cluster.invariants.committed)
         if not cluster.run_until(
             lambda: len(cluster.invariants.committed) > before, ELECTIONS_TO_COMMIT * election + STRAGGLING_SECONDS
         ):
@@ -166,6 +180,26 @@ class Simulation:
         for task in (*clients.tasks, *watching):
             task.result()
         cluster.run_until(self._converged, CONVERGE_SECONDS)
+
+    def _await_repairs(self) -> None:
+        cluster = self.cluster
+        for seconds in (HOPEFUL_SECONDS, REPAIR_SECONDS - HOPEFUL_SECONDS):
+            if cluster.run_until(self._repaired, seconds, step=0.5):
+                return
+            if cluster.lacks_majority():
+                raise BeyondRepair
+        repairing = [number for number in cluster.in_service if cluster.repairing(number)]
+        raise Violation(f"I23 liveness: members {cluster.unsound()} are damaged or differ, {repairing} in repair")
+
+    def _repaired(self) -> bool:
+        """Whether no member is damaged or in repair, and all have the same mark."""
+        cluster = self.cluster
+        removed = cluster.invariants.removed
+        numbers = {number for member, number in cluster.members.items() if member not in removed}
+        if any(cluster.repairing(number) or not cluster.machines[number].is_sound() for number in numbers):
+            return False
+        backends = [replica.state.store.backend for replica in self._replicas()]
+        return len(set(map(mark_of, backends))) <= 1 and all(backend.damage is None for backend in backends)
 
     def _replicas(self) -> list[Replica]:
         return [process.replica for process in self.cluster.serving()]
@@ -219,6 +253,7 @@ class Simulation:
         self._check_registers()
         self._check_data_loss()
         self._check_files()
+        self.cluster.repair_checks.check_kept()
 
     def replay(self) -> Model:
         """Return the state that follows from the committed entries."""

@@ -6,6 +6,7 @@ time costs nothing: the clock jumps to the next event.
 """
 
 import asyncio
+import inspect
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
@@ -135,6 +136,8 @@ class ProcessLoop:
         self.iteration_ns = iteration_ns
         self.dead = False
         self.paused = False
+        self.executor: Callable[[Callable[[], Any]], asyncio.Future[Any]] | None = None
+        """Runs the work of `asyncio.to_thread`."""
         self._on_error = on_error
         self._after_iteration = after_iteration
         self._ready: deque[ScheduledEvent] = deque()
@@ -201,6 +204,10 @@ class ProcessLoop:
     def kill(self) -> None:
         """Stop immediately, without cancelling tasks."""
         self.dead = True
+        for event in self._ready:
+            task = getattr(event.callback, "__self__", None)
+            if isinstance(task, asyncio.Task):
+                _close_if_unstarted(task.get_coro())
         self._ready.clear()
 
     def set_iteration_ns(self, iteration_ns: int) -> None:
@@ -252,6 +259,16 @@ class ProcessLoop:
     ) -> "asyncio.Task[Any]":
         return asyncio.Task(coro, loop=self.as_asyncio)
 
+    def run_in_executor(self, executor: None, work: Callable[[], Any]) -> "asyncio.Future[Any]":
+        assert self.executor is not None
+        return self.executor(work)
+
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if not self.dead:
             self._on_error(f"{context.get('message')}: {context.get('exception')!r}")
+
+
+def _close_if_unstarted(coroutine: Any) -> None:
+    """Python warns when it frees a coroutine that was never awaited, which would fail whichever test runs then."""
+    if inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+        coroutine.close()

@@ -125,7 +125,7 @@ class StoreFaults(StagedFaults):
             if restart and rng.random() < 0.2:
                 machine.repairs.append(self._lose(number, path))
             else:
-                image = _damaged(rng, files[path], rng.choice(list(files.values())))
+                image = damaged(rng, files[path], rng.choice(list(files.values())))
                 machine.repairs.append(machine.disk.damage(path, image))
         cluster.start(number)
 
@@ -143,7 +143,7 @@ class StoreFaults(StagedFaults):
         return lambda: put_back() if machine.starts == starts else None
 
 
-def _damaged(rng: random.Random, data: bytes, other: bytes) -> bytes:
+def damaged(rng: random.Random, data: bytes, other: bytes) -> bytes:
     """Return the contents of a file with flipped bits or a lost sector, truncated, or exchanged for another file."""
     at, which = rng.randrange(len(data)), rng.random()
     if which < 0.7:

@@ -4,6 +4,7 @@
 docs/guarantees.md lists how many seeds it takes to find each of them.
 """
 
+import asyncio
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
@@ -14,19 +15,22 @@ from unittest.mock import patch
 
 from raftkv.api.lock_queue import QueuePlace
 from raftkv.lease import Lessor
+from raftkv.member.kept import Kept
+from raftkv.member.known_peers import KnownPeers
+from raftkv.member.repair import StoreRepair
 from raftkv.mvcc.keyspace import Keyspace
 from raftkv.mvcc.store import Store
 from raftkv.mvcc.txn import Txn
 from raftkv.mvcc.view import ReadView
-from raftkv.pb import log_pb2
+from raftkv.pb import log_pb2, peer_pb2
 from raftkv.peer.addresses import AddressBook
-from raftkv.raft import ConfState, Entry, EntryKind, RaftNode, RequestVoteResponse
+from raftkv.raft import ConfState, Entry, EntryKind, InstallSnapshot, RaftNode, RequestVoteResponse
 from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.raft.read_only import Read, ReadRounds
 from raftkv.raft.succession import Succession
-from raftkv.replica import replacement
+from raftkv.replica import changes, replacement, state_hashes
 from raftkv.replica.applier import Applier
 from raftkv.replica.flush import Flusher
 from raftkv.replica.leases import LeaseManager
@@ -36,12 +40,17 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.pump import Pump
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.reclaimer import Reclaimer
+from raftkv.replica.repairs import Repairs
+from raftkv.replica.scan import Scanner
+from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.replica.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import _APPLIED, ReplicatedState, applied_position, set_applied_position
+from raftkv.replica.state_hashes import StateHashes
 from raftkv.simulation import machine
 from raftkv.simulation.command import main
 from raftkv.simulation.disk import FaultyFile
+from raftkv.status import StatusError
 from raftkv.storage import META, Backend, Flush, Rewrite, StoreDamaged
 from raftkv.storage.files import Files
 from raftkv.storage.segment import Segment
@@ -978,6 +987,108 @@ def rejoins_with_the_old_id(original: Any) -> Any:
         return replacement.choose(self._node, self._membership, request)
 
     return keep
+
+
+# Repair
+
+
+@_replaces(Repairs, "send_store")
+def repairs_without_majority(original: Any) -> Any:
+    """A member offers its store for a repair although no majority confirms its hash."""
+
+    async def send_store(self: Any, to: int, *, only_as_leader: bool) -> Any:
+        try:
+            return await original(self, to, only_as_leader=only_as_leader)
+        except StatusError as error:
+            if "no majority" not in error.message:
+                raise
+            index = self._flushed_at.index
+            return peer_pb2.ConfirmedStore(index=index, hash=await self._comparisons.answer(index))
+
+    return send_store
+
+
+@_replaces(Repairs, "send_store")
+def repairs_with_older_store(original: Any) -> Any:
+    """A repair installs the last flush of another member, which may be older than the damaged store."""
+
+    async def send_store(self: Any, to: int, *, only_as_leader: bool) -> Any:
+        metadata = StoreCopy(self._state.store.backend).metadata()
+        self._outgoing.send(InstallSnapshot(self._node.id, to, self._node.term, metadata))
+        return peer_pb2.ConfirmedStore(index=metadata.index)
+
+    patch.object(StoreRepair, "_is_usable", lambda *_: True).start()
+    return send_store
+
+
+@_replaces(StoreRepair, "_replace")
+def repairs_forget_votes(original: Any) -> Any:
+    """A repair takes the term of the new store, without a vote."""
+
+    def without_vote(self: Any, metadata: Any, loaded: Any) -> None:
+        self._contents = replace(self._contents, hard_state=(0, 0, 0))
+        original(self, metadata, loaded)
+
+    return without_vote
+
+
+@_replaces(Repairs, "hash_at")
+def damaged_members_leave_together(original: Any) -> Any:
+    """A member tells the others neither that it is damaged nor that it is about to leave."""
+    return lambda self, index: _state_hash(self._hashes.at(index))
+
+
+async def _state_hash(hashing: Any) -> Any:
+    found = await hashing
+    return peer_pb2.StateHash(version=found.version, digest=found.digest)
+
+
+@_replaces(Repairs, "_may_leave")
+def leaves_without_majority(original: Any) -> Any:
+    """A damaged member leaves without asking whether the others can do without it."""
+    return lambda self: asyncio.sleep(0, True)
+
+
+@_replaces(changes, "_replicated_items")
+def compares_only_keys(original: Any) -> Any:
+    """Members compare the history of their keys, but not leases, users and members."""
+    return lambda tables: ()
+
+
+@_replaces(StateHashes, "_hash")
+def hashes_current_state(original: Any) -> Any:
+    """A member hashes the state that it has when it is asked, instead of that at the check."""
+    return lambda self, tables, index: original(self, self._state.store.tables(), index)
+
+
+@_replaces(state_hashes, "stored_compaction")
+def hashes_compacted_history(original: Any) -> Any:
+    """A member hashes the state at a check although it has compacted its history since."""
+    return lambda tables: 0
+
+
+@_replaces(Scanner, "_read")
+def does_not_scan(original: Any) -> Any:
+    """The background scan reads nothing."""
+    return lambda self, pieces, bytes_per_second: asyncio.sleep(0)
+
+
+@_replaces(Kept, "keep")
+def deletes_differing_stores(original: Any) -> Any:
+    """Of a store that has differed, only the manifest is kept."""
+    return lambda self, kind, paths, reason: original(self, kind, list(paths)[:1], reason)
+
+
+@_replaces(StoreRepair, "_check_history")
+def repairs_repeated_differences(original: Any) -> Any:
+    """A member that differs for the second time is repaired again."""
+    return lambda self: None
+
+
+@_replaces(KnownPeers, "mend")
+def forgets_heard_members(original: Any) -> Any:
+    """A damaged list of the members that were heard is replaced by an empty one."""
+    return lambda self, membership, contents: original(self, membership, None)
 
 
 # Stalled disks

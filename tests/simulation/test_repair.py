@@ -1,0 +1,229 @@
+"""Rules of a repair that random faults do not reach, in a simulated cluster of three."""
+
+import asyncio
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from raftkv.member.kept import DIFFERED, Kept
+from raftkv.member.repair import StoreRepair
+from raftkv.pb import peer_pb2
+from raftkv.replica.alarms import CORRUPT
+from raftkv.replica.corruption import Comparisons
+from raftkv.replica.repairs import Repairs
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.machine import Machine, Process
+from raftkv.simulation.options import REPAIRS, Options
+from raftkv.simulation.repair_checks import MARK
+from raftkv.storage import MANIFEST, META
+from tests.simulation.calls import get, put
+from tests.simulation.searching import sim
+
+VALUE = b"v" * 50_000
+replaces_methods = pytest.mark.plain_python("replaces methods")
+
+
+def started(**settings: Any) -> Iterator[SimulatedCluster]:
+    cluster = SimulatedCluster(Options(seed=7, heartbeat_ms=500, election_ticks=4, faults=REPAIRS))
+    for machine in cluster.machines:
+        machine.config = replace(machine.config, **settings)
+        machine.start()
+    assert cluster.run_until(lambda: cluster.leader() is not None, 20.0)
+    put(cluster, 0, b"key", VALUE)
+    cluster.run_for(3.0)
+    yield cluster
+    cluster.close()
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    yield from started()
+
+
+@pytest.fixture
+def quiet() -> Iterator[SimulatedCluster]:
+    """A cluster that neither scans nor compares periodically."""
+    yield from started(corrupt_check_time_seconds=0.0, scan_interval_seconds=0.0)
+
+
+def running(machine: Machine) -> Process:
+    assert machine.process is not None
+    return machine.process
+
+
+def flip_value(machine: Machine) -> None:
+    (segment,) = running(machine).replica.state.store.backend.durable[1]
+    assert segment.file is not None
+    machine.disk.flip(segment.file.path, 100, 0)
+    machine.disk.damaged.add(segment.file.path)
+    machine.needs_repair = True
+
+
+def report_damage(machine: Machine) -> None:
+    """Damage a value, and let the member notice it at once."""
+    flip_value(machine)
+    (segment,) = running(machine).replica.state.store.backend.durable[1]
+    assert segment.file is not None
+    segment.file.damaged("fails a checksum")
+
+
+def restart_damaged(cluster: SimulatedCluster) -> dict[str, bytes]:
+    """Restart member 0 with a damaged manifest, and return the files of its store."""
+    machine = cluster.machines[0]
+    cluster.kill(0, power=True)
+    machine.disk.damage(f"{machine.data_dir.store}/{MANIFEST}", b"damaged")
+    machine.needs_repair = True
+    cluster.start(0)
+    return machine.disk.synced_files(machine.data_dir.store)
+
+
+def await_repairs(cluster: SimulatedCluster, count: int) -> None:
+    assert cluster.run_until(lambda: len(cluster.processes()) == 3 and not cluster.unsound(), 90.0)
+    assert cluster.repair_checks.repairs == count
+    assert [get(cluster, number, b"key") for number in range(3)] == [VALUE] * 3
+
+
+def test_lasting_damage_is_repaired_and_every_check_passes() -> None:
+    done = sim("--seeds", "6", "--seconds", "8", "--jobs", "1", "--faults", ",".join(sorted(REPAIRS)))
+    assert done.returncode == 0, done.stdout
+    summary = json.loads(done.stdout)
+    assert summary["repairs"] > summary["differences"] > 0
+    assert summary["beyond_repair"] <= 2
+
+
+def test_a_damaged_member_stays_until_the_others_are_a_majority(cluster: SimulatedCluster) -> None:
+    cluster.kill(2, power=True)
+    process = running(cluster.machines[0])
+    flip_value(process.machine)
+    cluster.run_for(20.0)
+    assert process.replica.state.store.backend.damage is not None
+    assert cluster.process(0) is process
+    put(cluster, 0, b"other", b"1")
+    cluster.start(2)
+    await_repairs(cluster, 1)
+
+
+@replaces_methods
+def test_a_member_that_finds_damage_does_not_count_on_one_that_is_leaving(
+    quiet: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The member with the lower ID usually goes first, but here the other has already decided to go."""
+    low, high, _ = (quiet.machines[quiet.members[member]] for member in sorted(quiet.members))
+
+    async def slow_hand_over() -> None:
+        report_damage(low)
+        await asyncio.sleep(2.0)
+
+    monkeypatch.setattr(running(high).replica.parts.repairs, "_hand_over", slow_hand_over)
+    report_damage(high)
+    await_repairs(quiet, 2)
+
+
+@replaces_methods
+def test_a_member_asks_again_before_it_leaves(quiet: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The member with the lower ID finds damage after its answer, and leaves while the other still waits."""
+    low, high, _ = (quiet.machines[quiet.members[member]] for member in sorted(quiet.members))
+    comparisons = running(high).replica.parts.comparisons
+    compare, leaving = comparisons.compare, running(high)._leaving
+
+    async def slow_compare(index: int) -> Any:
+        found = await compare(index)
+        if asyncio.current_task() is leaving and not low.needs_repair and not quiet.repair_checks.repairs:
+            report_damage(low)
+            while low.process is not None:
+                await asyncio.sleep(0.001)
+        return found
+
+    monkeypatch.setattr(comparisons, "compare", slow_compare)
+    report_damage(high)
+    await_repairs(quiet, 2)
+
+
+@replaces_methods
+def test_a_store_without_the_confirmed_hash_is_refused(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send_store = Repairs.send_store
+
+    async def with_other_hash(self: Repairs, to: int, *, only_as_leader: bool) -> peer_pb2.ConfirmedStore:
+        confirmed = await send_store(self, to, only_as_leader=only_as_leader)
+        confirmed.hash.digest = bytes(32)
+        return confirmed
+
+    monkeypatch.setattr(Repairs, "send_store", with_other_hash)
+    check_refused_until_undone(cluster, monkeypatch)
+
+
+@replaces_methods
+def test_a_store_that_is_older_than_the_log_is_refused(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The others may have been restored from a backup with the same IDs."""
+    check_history = StoreRepair._check_history
+
+    def further_ahead(self: StoreRepair) -> None:
+        check_history(self)
+        self._contents = replace(self._contents, hard_state=(*self._contents.hard_state[:2], 1000))
+
+    monkeypatch.setattr(StoreRepair, "_check_history", further_ahead)
+    check_refused_until_undone(cluster, monkeypatch)
+
+
+def check_refused_until_undone(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    machine, files = cluster.machines[0], restart_damaged(cluster)
+    cluster.run_for(10.0)
+    assert machine.jobs["repair"] > 10
+    assert cluster.repair_checks.repairs == 0
+    assert files.items() <= machine.disk.synced_files(machine.data_dir.store).items()
+    monkeypatch.undo()
+    await_repairs(cluster, 1)
+
+
+@replaces_methods
+def test_hashes_of_another_version_are_not_compared(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    old, answer = running(cluster.machines[0]), Comparisons.answer
+
+    async def upgraded(self: Comparisons, index: int) -> peer_pb2.StateHash:
+        found = await answer(self, index)
+        if self is not old.replica.parts.comparisons:
+            found.version, found.digest = found.version + 1, found.digest[::-1]
+        return found
+
+    monkeypatch.setattr(Comparisons, "answer", upgraded)
+    before = old.replica.state.index
+    cluster.run_for(45.0)
+    assert cluster.process(0) is old
+    assert old.replica.state.index > before + 5
+    assert not old.replica.state.alarms.get(CORRUPT)
+
+
+def test_a_store_that_differed_is_kept_and_a_second_one_stops_the_member(cluster: SimulatedCluster) -> None:
+    machine = cluster.machines[0]
+    running(machine).replica.state.store.backend.put(META, MARK, b"first")
+    cluster.run_for(1.0)
+    await_repairs(cluster, 1)
+    assert len(Kept(machine.disk, machine.data_dir.path).directories(DIFFERED)) == 1
+    running(machine).replica.state.store.backend.put(META, MARK, b"second")
+    cluster.run_for(1.0)
+    # The simulated operator moves the directories away, but only when the member has refused to continue.
+    await_repairs(cluster, 2)
+    assert Kept(machine.disk, machine.data_dir.path).directories(DIFFERED) == []
+
+
+def test_the_scan_keeps_to_its_rate_and_renews_the_manifest(quiet: SimulatedCluster) -> None:
+    machine = quiet.machines[0]
+    process = running(machine)
+    scanner = process.replica.parts.scanner
+    machine.disk.damage(f"{machine.data_dir.store}/{MANIFEST}", b"damaged")
+    machine.needs_repair = True
+    scanning = process.loop.create_task(scanner.run(interval_seconds=1.0, bytes_per_second=len(VALUE) / 10))
+    quiet.run_for(10.9)
+    assert scanner.scans == 0
+    assert not machine.is_sound()
+    quiet.run_for(3.0)
+    assert scanner.scans == 1
+    assert machine.is_sound()
+    assert not scanning.done()
