@@ -22,7 +22,7 @@ MAX_DOUBLINGS = 8
 class Refused(Exception):
     """The member is not replaced now. The message is the reason, and `outcome` tells the caller how to go on."""
 
-    def __init__(self, outcome: "RejoinResponse.Outcome.ValueType", reason: str) -> None:
+    def __init__(self, outcome: "RejoinResponse.Outcome", reason: str) -> None:
         super().__init__(reason)
         self.outcome = outcome
 
