@@ -109,5 +109,5 @@ def test_a_history_without_the_log_fails(calm: tuple[Path, list[Phase]], tmp_pat
     """Without persisted requests, etcd would skip the checks of watches and of reads at a revision."""
     shutil.copytree(calm[0] / "history", tmp_path / "history")
     (tmp_path / "history" / "requests.json").write_text(json.dumps([""]))
-    with pytest.raises(Violation, match="a check was skipped"):
+    with pytest.raises(Violation, match="the log has no requests"):
         runs.check(tmp_path, LIGHT.check_seconds)
