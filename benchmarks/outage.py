@@ -60,7 +60,7 @@ def main() -> int:
     """Measure all cases and print a table, or JSON."""
     parser = argparse.ArgumentParser(prog="make outage", description=__doc__)
     parser.add_argument("--seconds", type=float, default=30.0, help="duration of the fault (30)")
-    parser.add_argument("--rate", type=int, default=30, help="puts per second (30)")
+    parser.add_argument("--rate", type=int, default=15, help="puts per second (15)")
     parser.add_argument("--leader", action="store_true", help="let the fault affect the leader instead of a follower")
     parser.add_argument("--json", action="store_true", help="print all results as JSON")
     options = parser.parse_args()
@@ -88,6 +88,10 @@ def main() -> int:
             except NotPermitted as error:
                 print(f"{name}: not measured: {error}", file=sys.stderr)
             else:
+                if len(puts.failures) > puts.count / 2:
+                    # The fault explains a third.
+                    print(f"{name}: most puts to {contender.name} failed: the machine is too busy", file=sys.stderr)
+                    return 1
                 figures.setdefault(name, {})[contender.name] = {"puts": puts.count, "failed": len(puts.failures)}
     if options.json:
         print(json.dumps({"machine": machine, "puts": figures}, indent=1))

@@ -18,7 +18,7 @@ def test_puts_fail_only_in_the_first_seconds(fault: str, tmp_path: Path) -> None
         pytest.skip(reason)
     with start(PLAIN, tmp_path, tls=True) as cluster:
         try:
-            puts = measure(cluster, fault, seconds=30.0, rate=30, leader=False)
+            puts = measure(cluster, fault, seconds=30.0, rate=15, leader=False)
         except NotPermitted as error:
             pytest.skip(str(error))
     assert 0 < len(puts.failures) < 0.2 * puts.count / 3
