@@ -90,6 +90,7 @@ def test_a_call_that_has_started_is_covered_by_the_goaway_and_answered() -> None
             await wire.ping()
             one.service.release.set()
             assert (await wire.end_of(started)).messages == [b"wait"]
+            await wire.ping()
             assert (one.service.calls, wire.answers[crossing].header_blocks) == (1, 0)
 
     asyncio.run(scenario())
