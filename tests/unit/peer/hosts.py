@@ -9,7 +9,7 @@ from typing import Any
 from raftkv.http import HttpServer, listen
 from raftkv.peer import PeerTransport, transport
 from raftkv.peer.addresses import AddressBook
-from raftkv.raft import AppendEntries, Entry, EntryKind, Message
+from raftkv.raft import AppendEntries, Entry, EntryKind, Heartbeat, Message
 from raftkv.rpc import App, Method
 
 CLUSTER = 0xC1
@@ -105,3 +105,20 @@ async def hosts(*member_ids: int) -> AsyncIterator[list[Host]]:
 
 def append(sender: int, to: int, number: int, size: int = 10) -> AppendEntries:
     return AppendEntries(sender, to, 1, number, 1, [Entry(1, number + 1, EntryKind.NORMAL, bytes(size))], 0)
+
+
+def heartbeat(sender: int, to: int, number: int = 0) -> Heartbeat:
+    return Heartbeat(sender, to, 1, number, b"")
+
+
+async def connect(a: Host, b: Host) -> None:
+    """Send heartbeats until one arrives, as Raft does, and then discard all received messages."""
+    while not b.received:
+        a.send(heartbeat(a.member_id, b.member_id))
+        b.arrived.clear()
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(b.arrived.wait(), 0.05)
+    # Once this last heartbeat arrives, all earlier ones have arrived as well.
+    a.send(heartbeat(a.member_id, b.member_id, 999_999))
+    await b.until(lambda: isinstance(b.received[-1], Heartbeat) and b.received[-1].commit == 999_999)
+    b.received.clear()

@@ -7,8 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftkv.peer import transport
-from tests.unit.peer.hosts import Host, hosts, run
-from tests.unit.peer.test_transport import connect
+from tests.unit.peer.hosts import Host, connect, hosts, run
 
 pytestmark = pytest.mark.plain_python("replaces the clock of the transport")
 

@@ -1,7 +1,6 @@
 """Transports of two or three members over real sockets, hosted by the server that members use."""
 
 import asyncio
-import contextlib
 import logging
 import socket
 from collections.abc import AsyncIterator
@@ -13,25 +12,8 @@ import pytest
 from raftkv.peer import PeerTransport, transport
 from raftkv.peer.addresses import AddressBook, Announcement
 from raftkv.peer.authentication import CLUSTER_ID, FROM, TO
-from raftkv.raft import AppendEntries, Heartbeat, HeartbeatResponse, Message, Propose, RequestVote
-from tests.unit.peer.hosts import CLUSTER, Host, append, hosts, run
-
-
-def heartbeat(sender: int, to: int, number: int = 0) -> Heartbeat:
-    return Heartbeat(sender, to, 1, number, b"")
-
-
-async def connect(a: Host, b: Host) -> None:
-    """Send heartbeats until one arrives, as Raft does, and then discard all received messages."""
-    while not b.received:
-        a.send(heartbeat(a.member_id, b.member_id))
-        b.arrived.clear()
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(b.arrived.wait(), 0.05)
-    # Once this last heartbeat arrives, all earlier ones have arrived as well.
-    a.send(heartbeat(a.member_id, b.member_id, 999_999))
-    await b.until(lambda: isinstance(b.received[-1], Heartbeat) and b.received[-1].commit == 999_999)
-    b.received.clear()
+from raftkv.raft import AppendEntries, HeartbeatResponse, Message, Propose, RequestVote
+from tests.unit.peer.hosts import CLUSTER, Host, append, connect, heartbeat, hosts, run
 
 
 def test_three_members_exchange_messages_in_order() -> None:

@@ -24,72 +24,42 @@ from raftkv.raft import (
     InstallSnapshot,
     Message,
     Propose,
-    ReadIndex,
     ReadState,
     Role,
     SnapshotMetadata,
 )
 from raftkv.replica.applier import Applier
-from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.consensus import Consensus
-from raftkv.replica.disk_monitor import DiskMonitor, WriteTimer
+from raftkv.replica.disk_monitor import WriteTimer
 from raftkv.replica.flush import Flusher
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.inbox import Inbox
 from raftkv.replica.installer import SnapshotInstaller
 from raftkv.replica.key_reader import KeyReader
-from raftkv.replica.leadership import Leadership
-from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.log_retention import LogRetention
 from raftkv.replica.log_writer import LogWriter
 from raftkv.replica.maintenance import Maintenance
-from raftkv.replica.proposals import Proposals
 from raftkv.replica.pump import Pump
 from raftkv.replica.quota import Quota
 from raftkv.replica.read_scheduler import ReadScheduler
-from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.snapshot_files import LoadedStore
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.ticker import Ticker
-from raftkv.replica.timings import SlowRequestLog, Timings
+from raftkv.replica.timings import Timings
 from raftkv.replica.wakeup import Wakeup
 from raftkv.replica.watches import Watches
 from raftkv.storage import Backend
 from raftkv.wal import Wal
 from raftkv.watch import Hub
-from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
+from tests.unit.replica.alone import apply, in_virtual_time, new_state, settle
+from tests.unit.replica.follower import HEARTBEAT, Follower
 from tests.unit.replica.threads import Thread
 
-HEARTBEAT = Heartbeat(2, 1, 1, 0, b"")
 SNAPSHOT = InstallSnapshot(2, 1, 1, SnapshotMetadata(index=1, term=1, conf_state=ConfState(voters=(1, 2, 3))))
 PUT = rpc_pb2.PutRequest(key=b"a")
-TIMEOUT_SECONDS = 5.0
-
-
-class Follower:
-    """What most parts need, for member 1 of three. Nothing subscribes to `wakeup`."""
-
-    def __init__(self) -> None:
-        loop, rng = asyncio.get_running_loop(), random.Random(1)
-        self.node, self.state = new_node(1, 2, 3), new_state(Store(Backend()))
-        self.lifecycle = Lifecycle(1)
-        self.wakeup, self.jobs = Wakeup(self.lifecycle), BackgroundJobs(self.lifecycle)
-        self.disk = DiskMonitor(election_ticks=10, tick_seconds=1.0)
-        self.slow = SlowRequestLog(float, 1.0)
-        self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS)
-        self.reads = LinearizableReads(self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS, self.wakeup.set)
-        self.leadership = Leadership(self.node, self.wakeup.set, timeout_seconds=TIMEOUT_SECONDS, election_ticks=10)
-
-    def start_round(self) -> list[bytes]:
-        """Start a round of reads under member 2, and return the contexts that are sent to it."""
-        self.node.step(HEARTBEAT)
-        self.reads.start_round()
-        ready = self.node.ready()
-        self.node.advance(ready)
-        return [sent.context for sent in ready.messages if isinstance(sent, ReadIndex)]
 
 
 def new_consensus(one: Follower) -> Consensus:

@@ -8,8 +8,8 @@ import pytest
 from raftkv.raft import Heartbeat, ReadIndex, ReadState
 from raftkv.replica import reads
 from tests.unit.replica.alone import in_virtual_time
+from tests.unit.replica.follower import Follower
 from tests.unit.replica.members import member_of_three
-from tests.unit.replica.test_driving_parts import Follower
 
 
 def test_a_late_response_confirms_its_own_round_but_not_the_next(
