@@ -153,9 +153,9 @@ class DataDir:
                 f"{self.path} contains another directory `{MEMBER}`, whose data would be ignored: move the data that "
                 f"you want to use to {os.path.join(self.root, MEMBER)}, and the rest out of {self.root}"
             )
-        if names and not {"wal", "store", "heard", "kept"} & names:
+        if not {"wal", "store"} & names and (others := names - {"heard", "kept"}):
             raise StartError(
-                f"{self.path} holds other files ({min(names)}), but neither a log nor a store: move it away, or "
+                f"{self.path} holds other files ({min(others)}), but neither a log nor a store: move it away, or "
                 "choose another --data-dir"
             )
 
