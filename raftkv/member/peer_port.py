@@ -1,0 +1,129 @@
+"""What a member serves to the other members: with a replica, before it has one, and without an ID."""
+
+from collections.abc import Mapping
+from functools import partial
+
+from raftkv import errors
+from raftkv.api.peer_calls import peer_methods, repair_methods
+from raftkv.gateway import (
+    Router,
+    peer_pages,
+)
+from raftkv.http import ServerLoad
+from raftkv.member import join, rejoin_check
+from raftkv.member.assembly import (
+    REJOIN,
+    answer_rejoin,
+    known_members,
+)
+from raftkv.member.identity import Identity
+from raftkv.member.known_peers import KnownPeers
+from raftkv.member.listeners import Listeners
+from raftkv.member.run import Run
+from raftkv.pb import peer_pb2
+from raftkv.peer import MESSAGES, SNAPSHOT, PeerAuthenticator, PeerTransport
+from raftkv.peer import snapshot as peer_snapshot
+from raftkv.peer.authentication import announcement
+from raftkv.replica.replica import Replica
+from raftkv.rpc import App, Context, Method, Multiplexer, Requests
+from raftkv.status import Code, StatusError
+
+PEER_MESSAGE_BYTES = 512 << 20
+"""Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
+Other requests on the peer port are read before the sender is known, and are small."""
+PEER_INFLIGHT_BYTES = 64 << 20
+"""Maximum bytes buffered for incomplete requests on the peer port."""
+PEER_STREAMS = 4096
+"""Maximum number of incomplete requests on the peer port; the streams of members do not count."""
+MAX_ANNOUNCED_URLS = 64
+"""Number of URLs after which a member without data ignores those of further callers."""
+
+
+class PeerPort:
+    """The peer port. Each `serve` lasts until the end of the run."""
+
+    def __init__(self, listeners: Listeners, run: Run) -> None:
+        self._listeners = listeners
+        self._run = run
+        self._replica: Replica | None = None
+        self._transport: PeerTransport | None = None
+        self.announced: set[str] = set()
+        """Peer URLs that other members have announced while this one had no ID."""
+
+    def attach(self, replica: Replica, transport: PeerTransport) -> None:
+        """Let a replica answer from now on, and stop serving before anything that the run has opened so far closes."""
+        self._replica, self._transport = replica, transport
+        self._run.closing.callback(self._detach)
+        self._run.closing.push_async_callback(self._listeners.stop)
+
+    def _detach(self) -> None:
+        self._replica = self._transport = None
+
+    async def serve(
+        self, identity: Identity, heard: KnownPeers | None, instead: Mapping[str, Method] | None = None
+    ) -> None:
+        """Serve the calls of other members. Until `attach`, only the methods in `instead` are answered, and
+        introductions if this member knows whom it has `heard`."""
+        cluster_id, member_id = identity.cluster_id, identity.member_id
+        authenticator = PeerAuthenticator(cluster_id, member_id)
+        methods = {
+            rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, heard)),
+            join.MEMBERS: Method.unary(partial(self._answer_members, identity)),
+            REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
+            MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
+            SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
+            **peer_methods(cluster_id, member_id, lambda: self._replica.api if self._replica else None),
+            **repair_methods(cluster_id, member_id, lambda: self._replica.parts.repairs if self._replica else None),
+            **(instead or {}),
+        }
+        pages = peer_pages(cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
+        await self._serve(methods, Router(pages))
+
+    async def serve_without_identity(self) -> None:
+        """Refuse other members, and note the URLs that they announce."""
+
+        async def refuse(batches: Requests, context: Context) -> bytes:
+            if len(self.announced) < MAX_ANNOUNCED_URLS:
+                self.announced.update(announcement(context).urls)
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no data")
+
+        await self._serve({MESSAGES: Method.client_stream(refuse)}, Router({}))
+
+    async def _serve(self, methods: Mapping[str, Method], pages: Router) -> None:
+        load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
+        self._run.closing.push_async_callback(self._listeners.stop)
+        await self._listeners.serve(Multiplexer(App(methods, load=load, urgent=methods), pages), load)
+
+    def _started(self) -> tuple[Replica, PeerTransport]:
+        if self._replica is None or self._transport is None:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not started yet")
+        return self._replica, self._transport
+
+    async def _receive(self, batches: Requests, context: Context) -> bytes:
+        return await self._started()[1].receive(batches, context)
+
+    async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
+        replica, transport = self._started()
+        sender = await transport.admit(context)
+        return await peer_snapshot.receive_snapshot(parts, sender, replica.node.id, replica.parts.incoming.begin)
+
+    async def _answer_members(self, identity: Identity, request: bytes, context: Context) -> bytes:
+        """Return the member list to a joining member."""
+        if self._replica is None:
+            raise errors.Stopped
+        return known_members(identity, self._replica).SerializeToString()
+
+    async def _answer_rejoin(self, identity: Identity, request: bytes, context: Context) -> bytes:
+        if self._replica is None:
+            raise errors.Stopped
+        return await answer_rejoin(identity, self._replica, request)
+
+    async def _answer_introduction(
+        self, authenticator: PeerAuthenticator, heard: KnownPeers | None, request: bytes, context: Context
+    ) -> bytes:
+        """Tell a member without data whether it has taken part before."""
+        sender = authenticator.sender(context)
+        if heard is None:
+            raise errors.Stopped
+        blank = self._replica is None or self._replica.blank
+        return peer_pb2.Acquaintance(blank=blank, took_part=not blank and sender in heard).SerializeToString()
