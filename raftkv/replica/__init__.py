@@ -44,6 +44,7 @@ The disk:
     flush               writes snapshots of the state to the store's files
     reclaimer           rewrites those files without compacted history
     log_retention       decides how much of the log stays
+    recovery            explains a wait for entries that this member may have lost
     compaction          removes compacted history, and compacts automatically
     snapshot_transfer   sends and receives the store; `snapshot_files` has the steps on disk
     installer           switches to a received store
