@@ -21,8 +21,8 @@ FILES = {
 """Every kind of file in `member/` (docs/formats.md), and the pattern of its paths."""
 FAULTS = ("flip", "zero", "stale", "truncate", "delete")
 BLOCK_BYTES = 4096
-_END_PROBABILITY = 0.25
-"""Share of faults that are aimed at the last bytes in use, where damage resembles a torn write."""
+_END_PROBABILITY = 0.3
+"""Share of faults that are aimed at the end of the newest file. In the log, damage there resembles a torn write."""
 _END_BYTES = 256
 _FILE_SECONDS = 30.0
 """Time to wait for a file to damage. A new member has no segment before its first flush."""
@@ -64,10 +64,13 @@ def damage_file(data: Path, file: str, fault: str, rng: random.Random, earlier: 
         # A running member may remove the file at any time.
         with contextlib.suppress(FileNotFoundError):
             if found := _read(data, file):
-                path = rng.choice(sorted(found))
+                at_end = rng.random() < _END_PROBABILITY
+                path = max(found) if at_end else rng.choice(sorted(found))
                 if fault == "stale":
                     return _make_stale(path, found[path], earlier or copy_files(data), rng)
-                return _damage(path, found[path], fault, rng)
+                used = found[path]
+                offset = rng.randrange(max(0, len(used) - _END_BYTES) if at_end else 0, len(used))
+                return _damage(path, used, offset, fault, rng)
         return None
 
     return until(attempt, f"{data} has a {file} to damage", _FILE_SECONDS)
@@ -90,9 +93,7 @@ def _read(data: Path, file: str) -> dict[Path, bytes]:
     return found
 
 
-def _damage(path: Path, used: bytes, fault: str, rng: random.Random) -> Damage | None:
-    first = max(0, len(used) - _END_BYTES) if rng.random() < _END_PROBABILITY else 0
-    offset = rng.randrange(first, len(used))
+def _damage(path: Path, used: bytes, offset: int, fault: str, rng: random.Random) -> Damage | None:
     if fault == "delete":
         path.unlink()
     elif fault == "truncate":

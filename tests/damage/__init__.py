@@ -1,0 +1,1 @@
+"""Random storage faults in real members, which must repair themselves."""
