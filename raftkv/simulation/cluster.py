@@ -157,10 +157,12 @@ class SimulatedCluster:
         return [one for one in self.in_service if not self.machines[one].is_sound() or marks.get(current[one])]
 
     def lacks_majority(self) -> bool:
-        """Return whether the voters that are not `unsound` are too few to repair the others."""
+        """Return whether too few voters are left to repair those that are `unsound`."""
         numbers = self.unsound()
-        unsound = [member for member, number in self.members.items() if number in numbers]
-        return self.repair_checks.lacks_majority(unsound, [one.replica.node.conf_state for one in self.serving()])
+        unsound = {member for member, number in self.members.items() if number in numbers}
+        checks, nodes = self.repair_checks, [process.replica.node for process in self.serving()]
+        damaged = unsound & {node.id for node in nodes if not checks.marks.get(node.id)}
+        return checks.lacks_majority(unsound - damaged, damaged, [node.conf_state for node in nodes])
 
     def leader(self) -> Process | None:
         """Return the member that considers itself leader in the highest term."""

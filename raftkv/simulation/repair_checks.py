@@ -145,8 +145,13 @@ class RepairChecks:
                 disk.lose(os.path.join(directory, name))
         return True
 
-    def lacks_majority(self, unsound: Collection[NodeId], conf_states: Collection[ConfState]) -> bool:
-        """Return whether the other voters are no majority, in the newest configuration or in one of these."""
-        return bool(unsound) and not all(
-            one.has_quorum({*one.voters} - {*unsound}) for one in (self.conf_state, *conf_states)
-        )
+    def lacks_majority(self, absent: set[NodeId], damaged: set[NodeId], conf_states: Collection[ConfState]) -> bool:
+        """Return whether no repair is possible, in the newest configuration or in one of these.
+
+        `absent` members have stopped for their damage, or differ. `damaged` ones still serve, and confirm hashes.
+        """
+        for conf_state in (self.conf_state, *conf_states) if absent or damaged else ():
+            present = {*conf_state.voters} - absent
+            if present <= damaged or not conf_state.has_quorum(present - {*sorted(present & damaged)[:1]}):
+                return True
+        return False

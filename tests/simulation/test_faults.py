@@ -6,6 +6,7 @@ from raftkv.simulation.faults import KINDS
 from raftkv.simulation.options import draw
 from raftkv.simulation.run import run
 from raftkv.simulation.staged import FAULTS, StagedFaults
+from tests.simulation.searching import sim
 
 STAGED = [kind for kind, method in FAULTS.items() if method in vars(StagedFaults).values()]
 
@@ -24,6 +25,6 @@ def test_every_check_passes_under_a_staged_fault(kind: str) -> None:
 
 
 def test_every_check_passes_under_all_faults_together() -> None:
-    for seed in range(8):
-        result = run(draw(seed, kinds=KINDS, faults=frozenset(KINDS), seconds=6.0))
-        assert result.violation == "", f"raftkv sim --seed {seed} --faults all --seconds 6"
+    """In a process of its own, which takes the unfinished transfers of killed members with it."""
+    done = sim("--seeds", "8", "--first", "0", "--faults", "all", "--seconds", "6", "--jobs", "1")
+    assert done.returncode == 0, done.stdout

@@ -55,7 +55,7 @@ QUICKLY_FOUND = [
     ("compares-only-keys", 20, "differing-state", ("I23",)),
     ("hashes-current-state", 20, "heard-damage", ("I35",)),
     ("hashes-compacted-history", 60, "heard-damage,purge,slow-network", ("I35",)),
-    ("does-not-scan", 40, "lasting-damage", ("I23",)),
+    ("does-not-scan", 40, "damaged-pair", ("I23",)),
     ("deletes-differing-stores", 20, "differing-state", ("I34",)),
     ("repairs-repeated-differences", 40, "differing-state", ("I34",)),
     ("forgets-heard-members", 20, "heard-damage", ("I37",)),
