@@ -162,7 +162,11 @@ class SimulatedCluster:
         unsound = {member for member, number in self.members.items() if number in numbers}
         checks, nodes = self.repair_checks, [process.replica.node for process in self.serving()]
         damaged = unsound & {node.id for node in nodes if not checks.marks.get(node.id)}
-        return checks.lacks_majority(unsound - damaged, damaged, [node.conf_state for node in nodes])
+        absent = unsound - damaged
+        if absent and self.leader() is None:
+            # Their votes count only if every voter grants its own, and a member in repair does not vote.
+            absent |= {node.id for node in nodes if node.recovering}
+        return checks.lacks_majority(absent, damaged, [node.conf_state for node in nodes])
 
     def leader(self) -> Process | None:
         """Return the member that considers itself leader in the highest term."""
