@@ -14,12 +14,14 @@ from raftkv.pb import peer_pb2
 from raftkv.replica.alarms import CORRUPT
 from raftkv.replica.corruption import Comparisons
 from raftkv.replica.repairs import Repairs
+from raftkv.replica.scan import Scanner
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.options import REPAIRS, Options
 from raftkv.simulation.repair_checks import MARK
 from raftkv.storage import MANIFEST, META
 from tests.simulation.calls import get, put
+from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim
 
 VALUE = b"v" * 50_000
@@ -92,6 +94,19 @@ def test_lasting_damage_is_repaired_and_every_check_passes() -> None:
     summary = json.loads(done.stdout)
     assert summary["repairs"] > summary["differences"] > 0
     assert summary["beyond_repair"] <= 2
+
+
+@replaces_methods
+def test_damage_that_nobody_reads_is_repaired_only_thanks_to_the_scan(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Scanner, "_read", Scanner._read)
+    MUTANTS["does-not-scan"]()
+    flip_value(cluster.machines[0])
+    cluster.run_for(10.0)
+    assert (cluster.unsound(), cluster.stops) == ([0], 0)
+    monkeypatch.undo()
+    await_repairs(cluster, 1)
 
 
 def test_a_damaged_member_stays_until_the_others_are_a_majority(cluster: SimulatedCluster) -> None:
