@@ -183,7 +183,7 @@ async def _run(config: Config) -> int:
     from raftkv.member import Member
 
     asked = _stop_event()
-    member = Member(config, on_repair=_collect_garbage)
+    member = Member(config, collect_garbage=_collect_garbage)
     starting = asyncio.ensure_future(member.start())
     await _first(starting, asked)
     if not starting.done():
@@ -241,7 +241,7 @@ def _tune_interpreter() -> None:
 
 
 def _collect_garbage() -> None:
-    """Free a replica that has ended. `_tune_interpreter` has exempted its objects from other collections."""
+    """Free what a replica or a repair has left. `_tune_interpreter` has exempted it from other collections."""
     gc.unfreeze()
     gc.collect()
 

@@ -63,12 +63,12 @@ class Member:
         config: Config,
         *,
         clock: Callable[[], float] = time.monotonic,
-        on_repair: Callable[[], None] = lambda: None,
+        collect_garbage: Callable[[], None] = lambda: None,
     ) -> None:
-        """Describe a member. `clock` returns monotonic seconds, for leases and rate limits. `on_repair` is called
-        before a repair, when the previous replica has become garbage."""
+        """Describe a member. `clock` returns monotonic seconds, for leases and rate limits. `collect_garbage` is called
+        when a replica or a repair has ended."""
         self.config = config
-        self._on_repair = on_repair
+        self._collect_garbage = collect_garbage
         self._clock = clock
         self._disk = OsDisk()
         self._exit = contextlib.AsyncExitStack()
@@ -195,7 +195,7 @@ class Member:
         self._client_port.forget_replica()
         await self._run.end()
         self._replica = None
-        self._on_repair()
+        self._collect_garbage()
         if isinstance(error, StateDiffers):
             keep = partial(keep_differing_store, self._disk, self._data_dir, str(error))
             logger.warning("the store that differed is kept in %s", await completed(asyncio.to_thread(keep)))
@@ -223,6 +223,7 @@ class Member:
             if damage is not None:
                 await self._repair(damage)
                 await self._run.end()
+                self._collect_garbage()
             try:
                 await self._run_replica()
             except DamagedStore as refusal:
