@@ -41,7 +41,7 @@ from raftkv.member.repair_status import RepairStatus
 from raftkv.member.run import Run, completed
 from raftkv.peer.connection import Dialer
 from raftkv.raft import LostEntries
-from raftkv.replica.background import WorkerThread, in_thread
+from raftkv.replica.background import WorkerThread
 from raftkv.replica.compaction import AutoCompactor
 from raftkv.replica.failures import Replaced, StateDiffers
 from raftkv.replica.replica import Replica
@@ -254,9 +254,8 @@ class Member:
         self._count_kept()
         wal.repair()
         thread = self._run.thread("repair")
-        # It may still be writing the log, or removing files.
-        self._run.closing.push_async_callback(in_thread, thread, lambda: None)
         repair = StoreRepair(damage, disk, data_dir, wal, contents, urls=urls, call=self._run.caller(), thread=thread)
+        self._run.closing.push_async_callback(repair.close)
         await self._peer_port.serve(self.identity, None, repair.methods)
         await self._client_port.serve_without_replica()
         if await repair.run():

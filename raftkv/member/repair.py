@@ -109,6 +109,9 @@ class StoreRepair:
         self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
         self._kept = Kept(disk, data_dir.path)
         self._request: _Request | None = None
+        self._idle = asyncio.Event()
+        """Set unless a store is being received or installed."""
+        self._idle.set()
         self._replaced = False
         self._failure: Exception | None = None
         """An error after the log may have recorded the new store. Only a new start can tell how far that got."""
@@ -147,6 +150,11 @@ class StoreRepair:
         )
         return False
 
+    async def close(self) -> None:
+        """Wait until nothing changes the log or the store any more. The peer port must have been stopped."""
+        await self._idle.wait()
+        await in_thread(self._thread, lambda: None)
+
     def _check_history(self) -> None:
         if self._kept.unfinished(DIFFERED):
             keep_differing_store(self._disk, self._data_dir, "it differed from a majority")
@@ -169,7 +177,7 @@ class StoreRepair:
             logger.info("repairing the store from member %x, at index %d", source, request.confirmed.index)
             async with asyncio.timeout(SILENCE_SECONDS):
                 await request.began.wait()
-            await request.ended.wait()
+            await self._idle.wait()
         except StatusError as error:
             if error.message == REMOVED:
                 # With --auto-rejoin, the leader decides whether it was replaced, and so may return.
@@ -200,7 +208,7 @@ class StoreRepair:
 
     def _begin(self, request: "_Request", message: InstallSnapshot) -> IncomingSnapshot:
         confirmed = request.confirmed
-        wanted = request is self._request and not request.began.is_set()
+        wanted = request is self._request and not request.began.is_set() and self._idle.is_set()
         if not wanted or confirmed is None or confirmed.index != message.metadata.index:
             raise StatusError(Code.UNAVAILABLE, "raftkv: no majority has confirmed this store")
         directory = self._data_dir.store
@@ -208,9 +216,10 @@ class StoreRepair:
         # The thread does this before its first write. A crash may have left files of that generation.
         self._thread(partial(self._prepare, receiver), lambda error: None)
         request.began.set()
+        self._idle.clear()
         install = partial(self._install, confirmed.hash)
         return IncomingSnapshot(
-            receiver, TransferTimings(), install=install, thread=self._thread, on_end=request.ended.set
+            receiver, TransferTimings(), install=install, thread=self._thread, on_end=self._idle.set
         )
 
     def _prepare(self, receiver: SnapshotReceiver) -> None:
@@ -272,7 +281,6 @@ class _Request:
         self.answered = asyncio.Event()
         """Set when `confirmed` is known, or will never be. The store may arrive earlier."""
         self.began = asyncio.Event()
-        self.ended = asyncio.Event()
 
 
 async def _without_silence(parts: Requests) -> AsyncIterator[bytes]:

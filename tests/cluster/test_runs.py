@@ -2,8 +2,11 @@
 
 import asyncio
 import gc
+import os
+import threading
 import weakref
 from collections.abc import Callable, Iterator
+from contextlib import closing
 
 import pytest
 
@@ -11,7 +14,9 @@ from raftkv.config import Config
 from raftkv.config.flags import parse
 from raftkv.member import Member
 from raftkv.member.repair import StoreRepair
-from raftkv.storage import MANIFEST, StoreDamaged
+from raftkv.observe import failpoints
+from raftkv.storage import MANIFEST, RECEIVED, StoreDamaged
+from tests.cluster.store_files import store_of
 from tests.support.processes import Process, cluster
 
 pytestmark = pytest.mark.plain_python("looks at the objects of a member")
@@ -64,3 +69,30 @@ def test_nothing_of_a_replica_or_its_repair_stays_in_memory(stopped: Process) ->
         asyncio.run(run())
     finally:
         gc.enable()
+
+
+def test_a_stop_waits_for_a_store_that_has_arrived(stopped: Process, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise its task would wait forever for a thread that has ended, or write to a log that is closed."""
+    arrived, released = threading.Event(), threading.Event()
+
+    def hold(name: str) -> None:
+        if name == "snapshot-aside":
+            arrived.set()
+            released.wait(SECONDS)
+
+    async def run() -> None:
+        member = Member(config_of(stopped))
+        await member.start()
+        monkeypatch.setattr(failpoints, "on_reached", hold)
+        damage(member)
+        await until(arrived.is_set)
+        stopping = asyncio.ensure_future(member.stop())
+        await asyncio.wait([stopping], timeout=1.0)
+        released.set()
+        await stopping
+        assert RECEIVED not in os.listdir(store_of(stopped))
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    # `asyncio.run` would wait forever for a task that is left.
+    with closing(asyncio.new_event_loop()) as loop:
+        loop.run_until_complete(run())
