@@ -233,6 +233,11 @@ class Member:
                 self._repairs.returned()
                 return
 
+    @property
+    def _forcing(self) -> bool:
+        """Whether --force-new-cluster applies. After the first replica, the cluster may have grown again."""
+        return self.config.force_new_cluster and self._supervisor is None
+
     def _count_kept(self) -> None:
         self._repairs.count(Kept(self._disk, self._data_dir.path))
 
@@ -247,7 +252,7 @@ class Member:
             raise DataLost(f"{damage.problem}, and the log is missing", str(DamagedStore(damage)))
         wal, contents = self._launcher.open_log()
         urls = known_peers(disk, config, data_dir, contents)
-        if urls is None or config.force_new_cluster:
+        if urls is None or self._forcing:
             raise DamagedStore(damage)
         logger.warning("%s; fetching a store from another member", damage.problem)
         self._repairs.left(damage.problem)
@@ -333,8 +338,7 @@ class Member:
         if self._may_rejoin and not self._data_dir.has_log():
             await self._check_first_start()
             also_check = self._rejoiner().check_first_start
-        force = config.force_new_cluster and self._supervisor is None
-        replica = self._replica = await self._launcher.launch(force=force, also_check=also_check)
+        replica = self._replica = await self._launcher.launch(force=self._forcing, also_check=also_check)
         self._run.task(self._publish(replica))
         self._watch_for_removal(replica)
         api = replica.api

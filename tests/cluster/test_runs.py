@@ -7,14 +7,18 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
+from raftkv.client import rpcs
 from raftkv.config import Config
 from raftkv.config.flags import parse
 from raftkv.member import Member
 from raftkv.member.repair import StoreRepair
 from raftkv.observe import failpoints
+from raftkv.pb import rpc_pb2
 from raftkv.storage import MANIFEST, RECEIVED, StoreDamaged
 from tests.cluster.store_files import store_of
 from tests.support.processes import Process, cluster
@@ -96,3 +100,31 @@ def test_a_stop_waits_for_a_store_that_has_arrived(stopped: Process, monkeypatch
     # `asyncio.run` would wait forever for a task that is left.
     with closing(asyncio.new_event_loop()) as loop:
         loop.run_until_complete(run())
+
+
+def test_force_new_cluster_does_not_prevent_later_repairs(tmp_path: Path) -> None:
+    """If the member exited instead, a restart with the same flags would split it from the members added since."""
+
+    async def run(config: Config) -> None:
+        member = Member(replace(config, force_new_cluster=True))
+        await member.start()
+        failed = asyncio.ensure_future(member.wait_failed())
+        try:
+            await member.wait_ready()
+            await asyncio.to_thread(add_learner)
+            damage(member)
+            await until(lambda: member.repairing)
+            await until(lambda: failed.done() or any(one.name == "repair" for one in threading.enumerate()))
+            assert not failed.done()
+        finally:
+            failed.cancel()
+            await member.stop()
+
+    def add_learner() -> None:
+        with only.client() as client:
+            client.call(rpcs.MEMBER_ADD, rpc_pb2.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True))
+
+    with cluster(tmp_path, 1) as members:
+        only, learner = members.members[0], members.new_member("learner")
+        only.stop()
+        asyncio.run(run(config_of(only)))
