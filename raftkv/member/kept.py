@@ -41,8 +41,10 @@ class Kept:
         return [path for _, found, path in self._found() if found == kind]
 
     def unfinished(self, kind: str) -> str | None:
-        """Return the newest directory of a kind, if a crash has interrupted `keep` there."""
-        return next((path for path in self.directories(kind)[-1:] if REASON not in self._disk.list(path)), None)
+        """Return the newest directory, if it is of this kind and a crash has interrupted `keep` there."""
+        # An older one may lack its reason because its removal was interrupted.
+        newest = [path for _, found, path in self._found()[-1:] if found == kind]
+        return next((path for path in newest if REASON not in self._disk.list(path)), None)
 
     def keep(self, kind: str, paths: Iterable[str], reason: str) -> str:
         """Durably move files, one after the other, to a new or `unfinished` directory. Return its path."""

@@ -2,7 +2,7 @@
 
 import contextlib
 
-from raftkv.member.kept import DAMAGED, DIFFERED, LIMIT, REASON, Kept
+from raftkv.member.kept import DAMAGED, DIFFERED, LIMIT, LOST, REASON, Kept
 from raftkv.simulation.disk import FaultyDisk, PowerCut
 
 
@@ -43,3 +43,18 @@ def test_an_interrupted_move_loses_nothing_and_continues_in_the_same_directory()
         (directory,) = kept.directories(DIFFERED)
         assert [disk.read(path.replace("/m/store", directory)).decode() for path in paths] == paths
     assert interrupted
+
+
+def test_a_directory_that_is_half_removed_does_not_count_as_an_interrupted_move() -> None:
+    """A member would take its data for lost."""
+    for seed in range(120):
+        disk = FaultyDisk(seed)
+        kept = Kept(disk, "/m")
+        for kind in (LOST, *[DAMAGED] * (LIMIT - 1)):
+            kept.keep(kind, store(disk, "manifest", "z.wal"), "reason")
+        paths = store(disk, "manifest")
+        disk.cut_power(after=seed % 20)
+        with contextlib.suppress(PowerCut):
+            kept.keep(DAMAGED, paths, "damaged")
+        disk.crash()
+        assert kept.unfinished(LOST) is None
