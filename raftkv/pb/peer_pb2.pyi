@@ -213,16 +213,20 @@ class Entry(_message.Message):
     def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., kind: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class RequestVote(_message.Message):
-    __slots__ = ("last_log_index", "last_log_term", "pre_vote", "transfer")
+    __slots__ = ("last_log_index", "last_log_term", "pre_vote", "transfer", "commit", "commit_term")
     LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_TERM_FIELD_NUMBER: _ClassVar[int]
     PRE_VOTE_FIELD_NUMBER: _ClassVar[int]
     TRANSFER_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_TERM_FIELD_NUMBER: _ClassVar[int]
     last_log_index: int
     last_log_term: int
     pre_vote: bool
     transfer: bool
-    def __init__(self, last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., transfer: bool = ...) -> None: ...
+    commit: int
+    commit_term: int
+    def __init__(self, last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., transfer: bool = ..., commit: _Optional[int] = ..., commit_term: _Optional[int] = ...) -> None: ...
 
 class RequestVoteResponse(_message.Message):
     __slots__ = ("granted", "pre_vote", "recovering")

@@ -74,7 +74,7 @@ class RequestVote:
     """Request a vote (section 3.4), or with `pre_vote` ask whether it would be granted (section 9.6).
 
     With `transfer`, the leader requested this election, so voters must not refuse because they have recently heard from
-    it (section 4.2.3).
+    it (section 4.2.3). `commit` and `commit_term` identify the last entry that the sender knows to be committed.
     """
 
     sender: NodeId
@@ -84,6 +84,8 @@ class RequestVote:
     last_log_term: int
     pre_vote: bool
     transfer: bool
+    commit: int = 0
+    commit_term: int = 0
 
 
 @dataclass(slots=True)

@@ -522,10 +522,23 @@ class RaftNode:
 
     def _request_votes(self, term: int, *, pre_vote: bool, transfer: bool) -> None:
         out = self._out.messages if pre_vote else self._out.messages_after_persist
-        log = self.log
         for peer in self.conf_state.voters:
             if peer != self.id:
-                out.append(RequestVote(self.id, peer, term, log.last_index, log.last_term, pre_vote, transfer))
+                out.append(self._vote_request(peer, term, pre_vote=pre_vote, transfer=transfer))
+
+    def _vote_request(self, peer: NodeId, term: int, *, pre_vote: bool, transfer: bool) -> RequestVote:
+        log = self.log
+        return RequestVote(
+            self.id,
+            peer,
+            term,
+            log.last_index,
+            log.last_term,
+            pre_vote,
+            transfer,
+            log.commit,
+            log.term(log.commit) or 0,
+        )
 
     def _count_vote(self, voter: NodeId, *, granted: bool, recovering: bool) -> None:
         votes = self._votes
@@ -567,7 +580,7 @@ class RaftNode:
 
     def _gives_way(self, rival: RequestVote) -> bool:
         """Return whether the order of succession allows a pre-vote, and end our own campaign if it does."""
-        succession, log = self._succession, self.log
+        succession = self._succession
         if succession is None or rival.term != self.term + 1:
             return True
         precedes = succession.precedes(rival)
@@ -576,8 +589,7 @@ class RaftNode:
                 self._become_follower(self.term, NOBODY)
             elif rival.sender not in self._votes:
                 # The rival may have ignored our request, because it still trusted the leader then.
-                again = RequestVote(self.id, rival.sender, rival.term, log.last_index, log.last_term, True, False)
-                self._out.messages.append(again)
+                self._out.messages.append(self._vote_request(rival.sender, rival.term, pre_vote=True, transfer=False))
         return not precedes
 
     def _in_lease(self) -> bool:
@@ -611,7 +623,21 @@ class RaftNode:
         elif isinstance(message, RequestVote) and message.pre_vote:
             self._answer_vote(message, self.term, granted=False)
 
+    def _learn_of_conf_change(self, message: RequestVote) -> None:
+        """Adopt a candidate's commit index if that commits a membership change in our log.
+
+        If an election needs our vote and our log is the most recent, only we can win. Without a leader, nobody else
+        would tell us that we have been promoted, or that a voter whose vote we wait for has been removed.
+        """
+        log = self.log
+        waiting = self.role is Role.FOLLOWER or self.role is Role.PRE_CANDIDATE
+        if not waiting or message.commit <= log.commit or log.term(message.commit) != message.commit_term:
+            return
+        if any(entry.kind is EntryKind.CONF_CHANGE for entry in log.slice(log.commit + 1, message.commit + 1)):
+            log.commit_to(message.commit)
+
     def _handle_request_vote(self, message: RequestVote) -> None:
+        self._learn_of_conf_change(message)
         free = self.voted_for == message.sender or (self.voted_for == NOBODY and self.leader == NOBODY)
         may_vote = free or (message.pre_vote and message.term > self.term)
         granted = may_vote and self.log.is_up_to_date(message.last_log_index, message.last_log_term)

@@ -79,7 +79,7 @@ def test_invalid_batches_are_refused() -> None:
 def _one_of_each() -> list[Message]:
     conf_state = ConfState(voters=(1,))
     return [
-        RequestVote(1, 2, 3, 4, 5, False, False),
+        RequestVote(1, 2, 3, 4, 5, False, False, commit=2, commit_term=1),
         RequestVoteResponse(1, 2, 3, False, False),
         AppendEntries(1, 2, 3, 0, 0, [], 0),
         AppendEntries(1, 2, 3, 7, 2, [], 7, silent=True),

@@ -97,3 +97,36 @@ def test_leadership_is_transferred_to_a_recovering_node_that_needs_its_own_vote(
 def test_a_node_that_has_forgotten_a_loss_stops() -> None:
     with pytest.raises(LostEntries, match="reported 1 losses"):
         written().nodes[2].step(Heartbeat(1, 2, 1, 0, b"", losses=1))
+
+
+@pytest.mark.parametrize("change", [b"+3", b"-3"], ids=["promotion", "removal"])
+def test_the_only_electable_member_learns_of_a_committed_change_from_vote_requests(change: bytes) -> None:
+    """The power fails after leader 1 has committed a change, and tears its write of the next entry. Only one member has
+    that entry, so it must lead, but it takes itself for a learner or waits for a removed voter."""
+    promotes = change == b"+3"
+    group, ahead = (Group(2, spare=1), 3) if promotes else (Group(3), 2)
+    group.elect(1)
+    leader = group.nodes[1]
+    if promotes:
+        leader.propose_conf_change(b"~3")
+        group.take(1)
+        group.settle()
+        group.tick(1)
+        group.settle()
+    leader.propose_conf_change(change)
+    index = leader.log.last_index
+    leader.propose([b"torn"])
+    group.take(1)
+    group.settle(lambda message: getattr(message, "index", 0) > index or getattr(message, "commit", 0) >= index)
+    for node in group.nodes:
+        if node == ahead:
+            group.crash(node)
+        else:
+            lose(group, node, index)
+    assert group.nodes[ahead].log.commit < index <= group.nodes[1].log.commit
+    running = group.members()
+    for _ in range(100):
+        for node in running:
+            group.tick(node)
+        group.settle(lambda message: message.to not in running)
+    assert group.nodes[ahead].role is Role.LEADER
