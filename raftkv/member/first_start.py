@@ -157,7 +157,11 @@ def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) 
     if index < first - 1:
         problem = f"contains entries up to {index}, but the log begins after {first - 1}"
         raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), problem))
-    if _log_leads_to(contents, index, term) or (contents.recovering and term <= contents.hard_state[0]):
+    if _log_leads_to(contents, index, term):
+        return
+    own_term, _, commit = contents.hard_state
+    contradicts = index <= commit and any(entry[1] == index and entry[0] != term for entry in contents.entries)
+    if contents.recovering and term <= own_term and not contradicts:
         return
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
     problem = f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs"
@@ -184,8 +188,10 @@ def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
     index, term = applied_position(store.backend)
     if not contents.recovering or _log_leads_to(contents, index, term):
         return
-    # One leader wrote all entries of a term, so a successor of the same term matches as well.
-    matches = any(entry[0] == term and entry[1] in (index, index + 1) for entry in contents.entries)
+    # One leader wrote all entries of a term, so a successor of the same term matches as well, as does a committed one.
+    matches = contents.hard_state[2] > index or any(
+        entry[0] == term and entry[1] in (index, index + 1) for entry in contents.entries
+    )
     contents.entries = [entry for entry in contents.entries if matches and entry[1] > index]
     contents.snapshot = index, term, encode_conf_state(stored_conf_state(store.backend))
     try:

@@ -1,0 +1,55 @@
+"""A log that has lost its end continues from the store."""
+
+import contextlib
+from pathlib import Path
+
+import pytest
+
+from raftkv.disk import OsDisk
+from raftkv.member.data_dir import DataDir
+from raftkv.member.first_start import check_store_follows, continue_from_store
+from raftkv.member.identity import DataLost, Identity
+from raftkv.mvcc import Store
+from raftkv.raft import Entry, EntryKind
+from raftkv.replica.state import set_applied_position
+from raftkv.storage import Backend
+from raftkv.wal import Wal, WalContents
+
+SEGMENT_BYTES = 4096
+
+
+def test_committed_entries_stay_if_the_store_ends_with_a_removed_segment_and_with_its_term(tmp_path: Path) -> None:
+    disk, directory = OsDisk(), str(tmp_path / "wal")
+    with contextlib.closing(Wal.create(disk, directory, b"member", SEGMENT_BYTES)) as wal:
+        for index in (1, 2):
+            wal.write([wal.encode((index, 0, index), [Entry(index, index, EntryKind.NORMAL, b"x" * 3000)])])
+        (last,) = sorted(Path(directory).glob("*.wal"))[1:]
+        without_snapshot = last.read_bytes()
+        wal.write([wal.encode(None, (), snapshot=(1, 1, b""))])
+        for file in wal.release(1):
+            file.close()
+    last.write_bytes(without_snapshot)
+    with contextlib.closing(Backend(str(tmp_path / "store"))) as backend:
+        store = Store(backend)
+        set_applied_position(store, 1, 1)
+        for _ in range(2):
+            wal, contents = Wal.open(disk, directory, SEGMENT_BYTES)
+            with contextlib.closing(wal):
+                wal.repair()
+                continue_from_store(wal, contents, store)
+            assert contents.recovering
+            assert (contents.snapshot[:2], [entry[:2] for entry in contents.entries]) == ((1, 1), [(2, 2)])
+
+
+def test_a_recovery_does_not_excuse_a_store_that_contradicts_a_committed_entry(tmp_path: Path) -> None:
+    entries = [(1, index, 0, b"") for index in (1, 2, 3)]
+    contents = WalContents(
+        Identity(cluster_id=1, member_id=2, cluster_token="token").encode(), (2, 0, 1), entries, recovering=True
+    )
+    with contextlib.closing(Backend(str(tmp_path))) as backend:
+        store = Store(backend)
+        set_applied_position(store, 2, 2)
+        check_store_follows(DataDir(str(tmp_path)), store, contents)
+        contents.hard_state = (2, 0, 2)
+        with pytest.raises(DataLost, match="contains entry 2 of term 2"):
+            check_store_follows(DataDir(str(tmp_path)), store, contents)
