@@ -52,7 +52,7 @@ def note_heard(disk: Disk, directory: str, members: Iterable[NodeId]) -> None:
 
 
 def _added(contents: WalContents) -> set[NodeId]:
-    """Return the members that the entries of a log name."""
+    """Return the members that are added by the entries of a log."""
     changes = [
         log_pb2.ConfChange.FromString(entry[3]) for entry in contents.entries if entry[2] == EntryKind.CONF_CHANGE
     ]

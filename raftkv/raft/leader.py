@@ -290,7 +290,7 @@ class Leader:
         recovers = progress.match < progress.recovery_index <= message.index
         progress.accepted(message.index)
         if recovers:
-            # Not with the next tick: a transferee needs its own vote.
+            # Tell it at once: if leadership is being transferred to it, it may need its own vote.
             self._send_heartbeats((message.sender,), b"")
         has_snapshot = progress.state is ProgressState.SNAPSHOT and progress.match >= log.snapshot_index
         if progress.state is ProgressState.PROBE or has_snapshot:

@@ -90,7 +90,7 @@ class RequestVote:
 
 @dataclass(slots=True)
 class RequestVoteResponse:
-    """Grant or refuse a vote. That of a `recovering` voter counts only if every voter grants its own."""
+    """Grant or refuse a vote. The vote of a `recovering` member counts only if all voters grant theirs."""
 
     sender: NodeId
     to: NodeId

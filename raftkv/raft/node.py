@@ -130,7 +130,7 @@ class RaftNode:
         self._leading: Leader | None = None
         self._votes: dict[NodeId, bool] = {}
         self._recovering_voters: set[NodeId] = set()
-        """Those in `_votes` that were recovering when they voted."""
+        """Members in `_votes` that were recovering when they voted."""
         self._succession: Succession | None = None
         self._election_elapsed = 0
         self._randomized_timeout = 0
