@@ -60,13 +60,18 @@ def is_local(path: str) -> bool | Callable[[bytes], bool]:
     return _BY_MESSAGE.get(path) or path in _LOCAL or not path.startswith(_NEED_QUORUM)
 
 
+def is_leader_stream(path: str, headers: Headers) -> bool:
+    """Return whether a call is a long-lived stream that requires a leader."""
+    return path in _STREAMS and headers.get(b"hasleader") == b"true"
+
+
 def served_when_cut_off(path: str, headers: Headers) -> bool | Callable[[bytes], bool]:
     """Return `CallScreen.serves` for a member without a leader.
 
     A stream that requires a leader is served, so that it ends with `no leader`. That is how a client whose streams were
     ended learns that no other member is better off.
     """
-    return (path in _STREAMS and headers.get(b"hasleader") == b"true") or is_local(path)
+    return is_leader_stream(path, headers) or is_local(path)
 
 
 def served_without_replica(path: str, headers: Headers) -> bool:

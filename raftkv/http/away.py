@@ -29,9 +29,11 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Away:
-    """The order to send clients away."""
+    """How a server sends its clients away."""
 
     reason: str
     """The debug data of GOAWAY frames, which some clients show."""
     screen: Callable[[Stream, bool], Verdict]
     """Called before a request starts, with whether its client fails over by itself. Such a client gets no GOAWAY."""
+    refuse: Callable[[Stream], None]
+    """Called for each request that a GOAWAY is about to exclude. It may respond with an error, without a task."""

@@ -454,6 +454,8 @@ class Connection(StreamOwner):
                 self._new_requests = waiting
                 return
             else:
+                for stream in waiting:
+                    away.refuse(stream)
                 self._go_away(waiting, away.reason)
                 return
 

@@ -2,14 +2,16 @@
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from raftkv import errors
-from raftkv.api.away import KEEP_ALIVE, WATCH, is_local, served_when_cut_off, served_when_stalled
+from raftkv.api.away import KEEP_ALIVE, WATCH, is_leader_stream, is_local, served_when_cut_off, served_when_stalled
 from raftkv.gateway.metrics import counter, gauge
 from raftkv.http.away import Away
 from raftkv.replica.availability import Outage
+from raftkv.replica.leadership import Leadership
 from raftkv.rpc import App
-from raftkv.rpc.away import CallScreen, Serves
+from raftkv.rpc.away import CallScreen, Headers, Refuses, Serves, refuse
 from raftkv.sent_away import SENT_AWAY
 from raftkv.status import Code, StatusError
 
@@ -20,19 +22,19 @@ class ClientDiversion:
     """Switches the client port between serving its clients and sending them away. It outlives a replica."""
 
     def __init__(self, send_away: Callable[[Away | None], None]) -> None:
-        """`send_away` passes the order to the servers of the client port."""
+        """`send_away` switches the servers of the client port."""
         self._send_away = send_away
         self._active = False
         self._calls = 0
 
-    def follow(self, app: App, outage: Outage | None) -> None:
+    def follow(self, app: App, leadership: Leadership, outage: Outage | None) -> None:
         """React to the beginning or the end of an outage of the replica that `app` serves."""
         ended = [WATCH, KEEP_ALIVE]
         if outage is None:
             self.end()
             return
         if outage is Outage.CUT_OFF:
-            self.begin(outage.value, served_when_cut_off, errors.NoLeader)
+            self.begin(outage.value, served_when_cut_off, errors.NoLeader, partial(_without_leader, leadership))
         elif outage is Outage.STALLED:
             self.begin(outage.value, served_when_stalled)
             ended.remove(KEEP_ALIVE)
@@ -41,14 +43,20 @@ class ClientDiversion:
         # etcd's client resumes a watch elsewhere after this error, but gives it up after `no leader`.
         app.end_streams(ended, errors.LeaderChanged)
 
-    def begin(self, reason: str, serves: Serves, refusal: Callable[[], StatusError] | None = None) -> None:
+    def begin(
+        self,
+        reason: str,
+        serves: Serves,
+        refusal: Callable[[], StatusError] | None = None,
+        refuses: Refuses = lambda *_: None,
+    ) -> None:
         """Send clients away, except for the calls that `serves` selects. `refusal` is for raftkv's own client."""
         if not self._active:
             logger.warning("sending clients to the other members, because %s", reason)
         self._active = True
         text = f"{SENT_AWAY}, because {reason}"
         screen = CallScreen(serves, refusal or (lambda: StatusError(Code.UNAVAILABLE, text)), self._count)
-        self._send_away(Away(text, screen))
+        self._send_away(Away(text, screen, partial(refuse, refuses)))
 
     def end(self) -> None:
         """Serve all clients again. Safe to call twice."""
@@ -67,3 +75,8 @@ class ClientDiversion:
             counter("raftkv_calls_sent_away_total", "Calls that were sent to the other members.", self._calls),
         )
         return "".join(own).encode()
+
+
+def _without_leader(leadership: Leadership, path: str, headers: Headers) -> StatusError | None:
+    # A busy client opens its streams after other calls, so a GOAWAY would exclude them on every connection.
+    return leadership.stream_error() if is_leader_stream(path, headers) else None

@@ -101,7 +101,7 @@ class ClientPort:
         self._run.closing.push_async_callback(self._listeners.stop)
         await self._listeners.serve(Multiplexer(app, http), load, ping_seconds=config.grpc_keepalive_min_time_seconds)
         self._diversion.end()
-        replica.parts.availability.subscribe(partial(self._diversion.follow, app))
+        replica.parts.availability.subscribe(partial(self._diversion.follow, app, replica.api.leadership))
         replica.lifecycle.subscribe(partial(self._leave_for_repair, replica))
 
     def _leave_for_repair(self, replica: Replica) -> None:

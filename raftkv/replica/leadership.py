@@ -95,16 +95,22 @@ class Leadership:
         self._leaderless_ticks += 1
         if self._leaderless_ticks < self._max_leaderless_ticks:
             return
-        # etcd's client gives a watch up after NoLeader, and resumes it after Timeout. A member of etcd does not accept
-        # connections before its first leader, so there the client resumes too.
-        error = errors.NoLeader if self.changes else errors.Timeout
         ends = list(self.calls)
         self.calls.clear()
         for end in ends:
-            end(error())
+            end(self._leaderless_error())
         for future, patient in self._waiters.items():
             if not patient and not future.done():
-                future.set_exception(error())
+                future.set_exception(self._leaderless_error())
+
+    def stream_error(self) -> errors.EtcdError | None:
+        """Return the error for a new stream that requires a leader; None if it may still wait for one."""
+        return self._leaderless_error() if self._leaderless_ticks >= self._max_leaderless_ticks else None
+
+    def _leaderless_error(self) -> errors.EtcdError:
+        # etcd's client gives a watch up after NoLeader, and resumes it after Timeout. A member of etcd does not accept
+        # connections before its first leader, so there the client resumes too.
+        return errors.NoLeader() if self.changes else errors.Timeout()
 
     def timeout_error(self) -> errors.EtcdError:
         """Return the error for a proposal whose time is up."""

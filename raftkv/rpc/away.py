@@ -4,15 +4,18 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from raftkv.http.away import MAX_UNDECIDED_BYTES, Verdict
+from raftkv.http.frames import header_block
 from raftkv.http.stream import Stream
 from raftkv.rpc.app import is_grpc
-from raftkv.rpc.framing import PREFIX_BYTES, Deframer
-from raftkv.rpc.responses import send_status
+from raftkv.rpc.framing import PREFIX_BYTES, Deframer, percent_encode
+from raftkv.rpc.responses import HEADERS, send_status
 from raftkv.status import StatusError
 
 Headers = Mapping[bytes, bytes]
 Serves = Callable[[str, Headers], bool | Callable[[bytes], bool]]
 """Returns for the path and headers of a call whether it is served, or a function that tells from its message."""
+Refuses = Callable[[str, Headers], StatusError | None]
+"""Returns for the path and headers of a call the status that it gets instead of a GOAWAY; None: there is none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +43,13 @@ class CallScreen:
             return Verdict.EXCLUDE
         request.run(send_status(request.send, self.refusal(), started=False))
         return Verdict.ANSWERED
+
+
+def refuse(refuses: Refuses, request: Stream) -> None:
+    """End a call that has not started, if `refuses` has a status for it. This is an `Away.refuse`."""
+    if error := refuses(request.scope["path"], dict(request.scope["headers"])):
+        status = ((b"grpc-status", b"%d" % error.code), (b"grpc-message", percent_encode(error.message)))
+        request.try_respond(header_block(((b":status", b"200"), *HEADERS)), b"", header_block(status))
 
 
 def _message(body: bytes, encoding: bytes) -> bytes | None:

@@ -3,10 +3,13 @@
 import contextlib
 import http.client
 import json
+import socket
 from collections.abc import Iterator
 
 import grpc
 import pytest
+from h2.connection import H2Connection
+from h2.events import ConnectionTerminated, TrailersReceived
 
 from raftkv import errors
 from raftkv.client import Client, Refused, rpcs
@@ -56,6 +59,25 @@ def end_of(stream: Stream) -> tuple[grpc.StatusCode, str]:
     return caught.value.code(), caught.value.details()
 
 
+def watch_after_put(member: MemberProcess) -> dict[int, bytes]:
+    """Send a put and a watch that requires a leader together. Return the statuses that precede the GOAWAY."""
+    client, statuses = H2Connection(), {}
+    client.initiate_connection()
+    for stream, path in ((1, PUT), (3, "/etcdserverpb.Watch/Watch")):
+        start = [(":method", "POST"), (":scheme", "http"), (":authority", "member"), (":path", path)]
+        client.send_headers(stream, [*start, ("content-type", "application/grpc"), *WITH_LEADER])
+    host, _, port = member.direct_endpoint.rpartition(":")
+    with socket.create_connection((host, int(port)), SECONDS) as connection:
+        connection.sendall(client.data_to_send())
+        while data := connection.recv(65536):
+            for event in client.receive_data(data):
+                if isinstance(event, TrailersReceived):
+                    statuses[event.stream_id] = dict(event.headers)[b"grpc-message"]
+                elif isinstance(event, ConnectionTerminated):
+                    return statuses
+    raise AssertionError("the member sent no GOAWAY")
+
+
 def check_local_calls(member: MemberProcess, channel: grpc.Channel) -> None:
     """Check that status, serializable reads and backups work for a plain gRPC client, and for raftctl."""
     status = channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", timeout=SECONDS)
@@ -92,6 +114,7 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
             assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
             assert f"{USE_ANOTHER} is cut off" in caught.value.details()
             assert "\nraftkv_calls_sent_away_total 2" in page(member, "/metrics")[1]
+            assert watch_after_put(member) == {3: errors.NoLeader.TEXT.encode()}
             with member.client() as client, pytest.raises(errors.NoLeader):
                 client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
             with Client(

@@ -5,6 +5,7 @@ import contextlib
 import gzip
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 from h2.errors import ErrorCodes
@@ -13,7 +14,7 @@ from h2.settings import SettingCodes
 from raftkv.http import HttpServer, connection, listen
 from raftkv.http.away import MAX_UNDECIDED, Away
 from raftkv.rpc import App
-from raftkv.rpc.away import CallScreen, Headers
+from raftkv.rpc.away import CallScreen, Headers, refuse
 from raftkv.sent_away import FAILOVER_HEADER_BYTES
 from raftkv.status import Code, StatusError
 from tests.unit.rpc.service import Service
@@ -34,6 +35,10 @@ def serves(path: str, headers: Headers) -> bool | Callable[[bytes], bool]:
     return (lambda request: request == b"local") if path == ECHO else False
 
 
+def refuses(path: str, headers: Headers) -> StatusError | None:
+    return StatusError(Code.UNAVAILABLE, "no leader") if path == TALK else None
+
+
 @dataclass
 class Site:
     service: Service
@@ -45,7 +50,8 @@ class Site:
         def count() -> None:
             self.turned_away += 1
 
-        self.server.send_away(Away("why", CallScreen(serves, lambda: StatusError(Code.UNAVAILABLE, "go"), count)))
+        screen = CallScreen(serves, lambda: StatusError(Code.UNAVAILABLE, "go"), count)
+        self.server.send_away(Away("why", screen, partial(refuse, refuses)))
 
 
 @contextlib.asynccontextmanager
@@ -159,6 +165,18 @@ def test_goaway_excludes_the_first_call_that_is_not_served_and_all_later_ones() 
             await wire.ping()
             assert [wire.answers[stream].header_blocks for stream in (write, later)] == [0, 0]
             assert (one.service.calls, one.turned_away) == (1, 1)
+
+    asyncio.run(scenario())
+
+
+def test_a_call_after_the_excluded_one_can_get_a_status_before_the_goaway() -> None:
+    async def scenario() -> None:
+        async with site(away=True) as (one, wire):
+            write, stream = await wire.open(ECHO), await wire.open(TALK)
+            await wire.data(write, message(b"write"), end=True)
+            assert await last_stream(wire) == 0
+            assert wire.answers[stream].status == (Code.UNAVAILABLE, "no leader")
+            assert (one.service.calls, wire.answers[write].header_blocks) == (0, 0)
 
     asyncio.run(scenario())
 
