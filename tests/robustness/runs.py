@@ -207,9 +207,7 @@ def check_coverage(summary: Summary, phases: Sequence[Phase]) -> None:
     if all(all(phase.working.values()) for phase in phases):
         raise Inconclusive("the run had no fault")
     for phase in phases:
-        within = [
-            one["member"] for one in summary.writes if phase.began < one["called"] < one["returned"] < phase.ended
-        ]
+        within = [one["member"] for one in summary.writes if phase.contains(one)]
         for member, working in phase.working.items():
             count = within.count(member)
             found = f"member {member:x} acknowledged {count} writes {phase.name}"
