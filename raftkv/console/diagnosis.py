@@ -1,4 +1,4 @@
-"""The calls behind the pages Doctor and Space."""
+"""The calls behind the Doctor and Space pages."""
 
 import contextlib
 import dataclasses

@@ -43,15 +43,18 @@ def quorum(facts: Facts) -> Iterator[Finding]:
     """Report a cluster that cannot commit writes."""
     if has_quorum(facts):
         return
-    running = [one.name for one in voters(facts) if one.seen.responds]
-    evidence = ["No member served a linearizable read."]
     if facts.unlisted:
-        evidence.append(f"The member list is not available ({facts.unlisted}), so only the given endpoints were asked.")
-    else:
-        total = len(voters(facts))
-        evidence.append(
-            f"A quorum is {total // 2 + 1} of {plural(total, 'voter')}; running: {listed(running or ['none'])}."
-        )
+        # The others may be healthy, so a restore must not be suggested.
+        summary = "No given endpoint serves writes or linearizable reads. The cluster may have lost its quorum."
+        evidence = [f"The member list is not available ({facts.unlisted}), so only the given endpoints were asked."]
+        advice = "Delete no data. Ask all members, and bring back those that are down or cut off."
+        yield Finding("critical", "no-quorum", [], summary, evidence, advice, ["raftctl doctor --endpoints ENDPOINTS"])
+        return
+    running, total = [one.name for one in voters(facts) if one.seen.responds], len(voters(facts))
+    evidence = [
+        "No member served a linearizable read.",
+        f"A quorum is {total // 2 + 1} of {plural(total, 'voter')}; running: {listed(running or ['none'])}.",
+    ]
     indexes = {one.seen.endpoint: one.seen.status.raft_applied_index for one in facts.members if one.seen.status}
     newest = max(indexes, key=indexes.__getitem__, default="ENDPOINT")
     yield Finding(
@@ -88,6 +91,14 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
             yield Finding("warning", "unreachable", [name], summary, evidence, advice, [command])
             continue
         leader = facts.leader
+        if leader is None and any(_only_hidden(facts, other) for other in facts.members):
+            # Followers send Raft messages only to the leader, so the members that were reached cannot tell.
+            evidence.append("The leader was not reached either, and only it knows whether a follower works.")
+            advice = "Ask the leader, or run this command where all client URLs can be reached."
+            summary = f"{name} cannot be reached from here, and may or may not be running."
+            command = "raftctl member list -w table"
+            yield Finding("warning", "unreachable", [name], summary, evidence, advice, [command])
+            continue
         if leader and leader.seen.before and not facts.listeners(one):
             evidence.append(f"The leader, {leader.name}, received nothing from it for {facts.seconds:g} s.")
         if seen.error == NO_RESPONSE:

@@ -42,7 +42,7 @@ def blind_spots(facts: Facts) -> Iterator[Finding]:
     for one in facts.members:
         if one.seen.serves and not one.seen.status:
             summary = f"The size, alarms and progress of {one.name} were not examined."
-            advice, commands = "Older versions of etcd tell them only to root.", ["raftctl doctor --user root"]
+            advice, commands = "Older versions of etcd report them only to root.", ["raftctl doctor --user root"]
             yield Finding("note", "no-status", [one.name], summary, [f"Status: {one.seen.error}."], advice, commands)
 
 
@@ -78,14 +78,14 @@ def judge(facts: Facts) -> Report:
     tolerated = None
     summary = f"Found {plural(len(problems), 'problem')}." if problems else "Found no problem."
     if not availability.has_quorum(facts):
-        summary += " The cluster has no quorum."
+        summary += " No given endpoint has a quorum." if facts.unlisted else " The cluster has no quorum."
     elif not facts.unlisted:
         # A recovering member cannot help to replace a leader that has failed.
         electors = sum(availability.works(facts, one) and not one.seen.recovering for one in voters)
         # A read has proved that there is a quorum, even if fewer voters are known to work.
         tolerated = max(0, electors - (len(voters) // 2 + 1))
         more = "more " if working < len(voters) else ""
-        failures = plural(tolerated, f"{more}failure") if tolerated else f"no {more}failure"
+        failures = plural(tolerated, f"{more}failure") if tolerated else f"no {more}failures"
         verb = "works" if working == 1 else "work"
         summary += f" {working} of {plural(len(voters), 'voter')} {verb}, and the cluster tolerates {failures}."
     return Report(

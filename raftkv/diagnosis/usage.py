@@ -26,7 +26,7 @@ class Usage:
     size: int = 0
     """Bytes of the current keys and values."""
     history: int = 0
-    """Bytes of earlier versions and deleted keys, which a compaction would free. Only snapshots tell."""
+    """Bytes of earlier versions and deleted keys, which a compaction would free. Known only for snapshots."""
     children: list["Usage"] = field(default_factory=list)
     """The largest entries one level down, the largest first."""
     omitted: int = 0

@@ -150,6 +150,27 @@ def test_a_member_behind_a_firewall_still_counts(world: World) -> None:
     assert judge(world.facts()).tolerated_failures == 1
 
 
+def test_a_follower_that_only_the_hidden_leader_could_hear_is_not_called_down(world: World) -> None:
+    """This is the view through a tunnel to one follower."""
+    world.hide(1)
+    world.kill(3)
+    assert world.found() == ["warning unreachable m1", "warning unreachable m3"]
+    assert "remove" not in str(world.findings())
+    assert judge(world.facts()).tolerated_failures == 0
+
+
+def test_one_endpoint_without_a_member_list_does_not_prove_a_lost_quorum() -> None:
+    """A member that is being repaired has no member list, while the others may be healthy."""
+    world = World(1)
+    world.hide(1, "raftkv: this member is being repaired")
+    world.metric(1, "raftkv_repair_in_progress", 1)
+    world.others["unlisted"] = "raftkv: use another member"
+    assert world.found() == ["critical no-quorum", "critical repairing m1"]
+    report = str(judge(world.facts()))
+    assert "The cluster has no quorum" not in report
+    assert "restore" not in report
+
+
 def test_a_member_that_dies_during_the_observation_does_not_count(world: World) -> None:
     facts = world.facts()
     world.seen[3].error, world.seen[3].after = "connection refused", Metrics()
