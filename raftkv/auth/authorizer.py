@@ -57,7 +57,7 @@ class Authorizer:
             yield from self._lease(self._auth.permissions(caller), proposal.lease_revoke.ID)
         elif name == "lease_grant" or (name == "alarm" and proposal.alarm.action == rpc_pb2.AlarmRequest.GET):
             self._auth.check_user(caller)
-        elif name in ("alarm", "compaction") or name.startswith(("auth_", "user_", "role_")):
+        elif name in ("alarm", "compaction", "state_check") or name.startswith(("auth_", "user_", "role_")):
             self._auth.check_root(caller)
         else:
             # Refuse operations that were added without a rule.
