@@ -12,7 +12,6 @@ import itertools
 import logging
 import time
 from collections.abc import Callable, Iterable
-from functools import partial
 
 from raftkv.api.audit_log import AuditLog, RotatingFile
 from raftkv.api.rate_limits import check_rate_limits
@@ -192,19 +191,24 @@ class Member:
         error.__traceback__ = None
         problem = "its store differed from the others" if isinstance(error, StateDiffers) else str(error)
         self._repairs.left(error.problem if isinstance(error, StoreDamaged) else problem)
-        self._client_port.forget_replica()
-        await self._run.end()
-        self._replica = None
-        self._collect_garbage()
+        # Also during a stop: the next start must not serve a store that has differed.
+        await completed(self._end_replica(error))
         if isinstance(error, StateDiffers):
-            keep = partial(keep_differing_store, self._disk, self._data_dir, str(error))
-            logger.warning("the store that differed is kept in %s", await completed(asyncio.to_thread(keep)))
             await self._begin_replica()
         elif isinstance(error, StoreDamaged):
             await self._begin_replica(error)
         else:
             await self._rejoin(DataLost(f"member {self.identity.member_id:x}: {error}", former=self.identity))
             await self._begin_replica()
+
+    async def _end_replica(self, error: BaseException) -> None:
+        self._client_port.forget_replica()
+        await self._run.end()
+        self._replica = None
+        if isinstance(error, StateDiffers):
+            kept = await asyncio.to_thread(keep_differing_store, self._disk, self._data_dir, str(error))
+            logger.warning("the store that differed is kept in %s", kept)
+        self._collect_garbage()
 
     async def _begin_replica(self, damage: StoreDamaged | None = None) -> None:
         """Start a replica, after as many repairs and rejoins as it takes."""

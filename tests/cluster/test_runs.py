@@ -19,6 +19,7 @@ from raftkv.member import Member
 from raftkv.member.repair import StoreRepair
 from raftkv.observe import failpoints
 from raftkv.pb import rpc_pb2
+from raftkv.replica.failures import StateDiffers
 from raftkv.storage import MANIFEST, RECEIVED, StoreDamaged
 from tests.cluster.store_files import store_of
 from tests.support.processes import Process, cluster
@@ -100,6 +101,20 @@ def test_a_stop_waits_for_a_store_that_has_arrived(stopped: Process, monkeypatch
     # `asyncio.run` would wait forever for a task that is left.
     with closing(asyncio.new_event_loop()) as loop:
         loop.run_until_complete(run())
+
+
+def test_a_stop_does_not_leave_a_store_that_differs_in_place(stopped: Process) -> None:
+    async def run() -> None:
+        member = Member(config_of(stopped))
+        await member.start()
+        member.replica.lifecycle.fail(StateDiffers("it differs"))
+        while not member.repairing:
+            await asyncio.sleep(0)
+        await member.stop()
+
+    asyncio.run(run())
+    assert os.listdir(store_of(stopped)) == []
+    assert list(stopped.data.glob(f"member/kept/*-differed/{MANIFEST}"))
 
 
 def test_force_new_cluster_does_not_prevent_later_repairs(tmp_path: Path) -> None:
