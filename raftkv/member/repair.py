@@ -144,8 +144,8 @@ class StoreRepair:
             await asyncio.sleep(pause)
             pause = min(2 * pause, longest)
         logger.error(
-            "cannot repair the store yet, and nothing was deleted: %s. A majority of the voters must be running "
-            "without this member. Start those that are down, or %s",
+            "cannot repair the store yet, and nothing was deleted: %s. A repair needs room for a second store, and a "
+            "running majority of the voters without this member. Free space, start those that are down, or %s",
             *(problem, replacement(self._identity.member_id)),
         )
         return False
