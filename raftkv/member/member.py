@@ -35,7 +35,7 @@ from raftkv.member.kept import Kept
 from raftkv.member.launcher import Launcher, make_tokens
 from raftkv.member.listeners import Listeners
 from raftkv.member.peer_port import PeerPort
-from raftkv.member.repair import StoreRepair, calls_for_repair, keep_differing_store, known_peers
+from raftkv.member.repair import StoreRepair, calls_for_repair, keep_differing_store, other_urls
 from raftkv.member.repair_status import RepairStatus
 from raftkv.member.run import Run, completed
 from raftkv.peer.connection import Dialer
@@ -255,7 +255,7 @@ class Member:
         if not data_dir.has_log():
             raise DataLost(f"{damage.problem}, and the log is missing", str(DamagedStore(damage)))
         wal, contents = self._launcher.open_log()
-        urls = known_peers(disk, config, data_dir, contents)
+        urls = other_urls(disk, config, data_dir, contents)
         if urls is None or self._forcing:
             raise DamagedStore(damage)
         logger.warning("%s; fetching a store from another member", damage.problem)

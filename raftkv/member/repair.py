@@ -68,7 +68,7 @@ def keep_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
     return Kept(disk, data_dir.path).keep(DIFFERED, (os.path.join(data_dir.store, name) for name in names), reason)
 
 
-def known_peers(disk: Disk, config: Config, data_dir: DataDir, contents: WalContents) -> list[str] | None:
+def other_urls(disk: Disk, config: Config, data_dir: DataDir, contents: WalContents) -> list[str] | None:
     """Return the peer URLs of other members as far as flags and files tell; None for a cluster of one. Blocks."""
     member_id = Identity.decode(contents.identity).member_id
     urls = [url for name, listed in config.initial_cluster if name != config.name for url in listed]
@@ -97,7 +97,7 @@ class StoreRepair:
         call: CallUrl,
         thread: Blocking,
     ) -> None:
-        """`wal` is open for writing, and held `contents` then. `urls` are from `known_peers`."""
+        """`wal` is open for writing, and held `contents` then. `urls` are from `other_urls`."""
         self._damage = damage
         self._disk = disk
         self._data_dir = data_dir

@@ -46,7 +46,7 @@ from raftkv.member.identity import DataLost, Identity, first_members
 from raftkv.member.join import MEMBERS, check_not_removed, joined_identity
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.rejoin import Rejoiner, StaysOut, check_not_interrupted, start_anew
-from raftkv.member.repair import StoreRepair, keep_differing_store, known_peers
+from raftkv.member.repair import StoreRepair, keep_differing_store, other_urls
 from raftkv.mvcc import Store
 from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
@@ -554,7 +554,7 @@ class Process:
         if not any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
             raise DataLost(f"{damage.problem}, and the log is missing")
         wal, contents = open_log(disk, data_dir, machine.options.segment_bytes)
-        urls = known_peers(disk, machine.config, data_dir, contents)
+        urls = other_urls(disk, machine.config, data_dir, contents)
         if urls is None:
             raise DamagedStore(damage)
         wal.repair()
