@@ -2,7 +2,7 @@
 
 This member has no replica meanwhile, so the same steps serve a store that cannot be opened at all:
 
-1. Another voter sends its store as of a new check in the log, and names the hash that a majority has there.
+1. Another member sends its store as of a new check in the log, and names the hash that a majority has there.
 2. The store is written beside the old one, and its hash is computed here.
 3. The log records it like any snapshot. Term and vote stay, unless the store is from a later term.
 4. The damaged files are kept (`raftkv.member.kept`), and the new manifest is renamed into place.
@@ -133,9 +133,9 @@ class StoreRepair:
         deadline, (pause, longest) = clock() + PATIENCE_SECONDS, PAUSE_SECONDS
         problem = "no other member responds"
         while clock() < deadline:
-            voters = [(url, member.ID) for url, member in await self._contacts.find() if not member.isLearner]
+            sources = [(url, member.ID) for url, member in await self._contacts.find()]
             # Only the leader can keep the entries that follow its store until this member has returned.
-            for as_leader, (url, source) in [(first, voter) for first in (True, False) for voter in voters]:
+            for as_leader, (url, source) in [(first, one) for first in (True, False) for one in sources]:
                 problem = await self._fetch(url, source, as_leader=as_leader) or problem
                 if self._failure is not None:
                     raise self._failure
