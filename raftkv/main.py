@@ -43,7 +43,7 @@ Usage: raftkv wal dump DIR
 
   dump         Print its log, a line per record.
   accept-loss  Let a recovering member vote normally, although it may have lost the end of its log. Use this
-               only if a voter is gone for good: acknowledged writes that no remaining member holds are lost."""
+               only if a voter is gone for good: acknowledged writes that the new leader lacks are lost."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -137,7 +137,7 @@ def _accept_loss(directory: str) -> int:
         return _print(f"The member in {directory} is not recovering. Nothing was changed.")
     return _print(
         f"The member in {directory} votes normally from its next start. Acknowledged writes after entry {last} are "
-        "lost, unless a remaining member holds them. Remove the missing voter, and never start it again."
+        "lost, unless the new leader holds them. Remove the missing voter, and never start it again."
     )
 
 

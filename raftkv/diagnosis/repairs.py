@@ -43,7 +43,7 @@ def shortened_logs(facts: Facts) -> Iterator[Finding]:
         else:
             advice = (
                 f"Bring back {listed(silent)}. Only if that is impossible, stop {one.name} and accept the loss on its "
-                "machine. Acknowledged writes that no remaining member holds are then gone."
+                "machine. Acknowledged writes that the new leader lacks are then gone."
             )
             commands = ["raftkv wal accept-loss DATA_DIR"]
             yield Finding("critical", "recovering", [one.name], summary, evidence, advice, commands)

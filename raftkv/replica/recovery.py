@@ -51,7 +51,7 @@ class RecoveryLog:
             logger.warning(
                 "member %x is still recovering, and there is no leader: start all voters (%s). If one is gone for "
                 "good, stop this member, run `raftkv wal accept-loss DATA_DIR`, and start it again. Acknowledged "
-                "writes after entry %d are then lost, unless a remaining member holds them",
+                "writes after entry %d are then lost, unless the new leader holds them",
                 node.id,
                 ", ".join(f"{voter:x}" for voter in node.conf_state.voters),
                 node.log.last_index,

@@ -93,7 +93,7 @@ def test_a_write_on_two_members_survives_damage_to_one(cluster: Cluster, tmp_pat
     else:
         assert "is in use" in accept_loss(damaged).stderr
         cluster.kill(damaged)
-        assert "are lost, unless a remaining member holds them" in accept_loss(damaged).stdout
+        assert "are lost, unless the new leader holds them" in accept_loss(damaged).stdout
         assert "is not recovering" in accept_loss(damaged).stdout
         cluster.restart(damaged)
         assert get(damaged) is None
