@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable, Collection
 from itertools import count
 from typing import NamedTuple
 
+from google.protobuf.message import DecodeError
+
 from raftkv.pb import peer_pb2
 from raftkv.raft import NodeId, Role
 from raftkv.replica.alarms import CORRUPT, Alarms, raise_alarm
@@ -83,8 +85,8 @@ class Comparisons:
         found = await self._hashes.at(index)
         return peer_pb2.StateHash(version=found.version, digest=found.digest, damaged=self._is_damaged())
 
-    async def compare(self, index: int) -> Comparison:
-        """Collect the hashes at a check, and stop this member if it differs from a majority.
+    async def compare(self, index: int, enough: Callable[[Comparison], object] = Comparison.majority) -> Comparison:
+        """Collect the hashes at a check until they are `enough`, and stop this member if it differs from a majority.
 
         Raises:
             StatusError: this member has no hash there.
@@ -92,16 +94,27 @@ class Comparisons:
         own_id, conf_state = self._node.id, self._node.conf_state
         request = peer_pb2.StateHashRequest(index=index).SerializeToString()
         others = [member for member in conf_state.members() if member != own_id]
-        asking = {member: asyncio.ensure_future(self._ask(member, request)) for member in others}
+        answers: asyncio.Queue[tuple[NodeId, peer_pb2.StateHash | None]] = asyncio.Queue()
+
+        async def ask(member: NodeId) -> None:
+            answers.put_nowait((member, await self._ask(member, request)))
+
+        asking = [asyncio.ensure_future(ask(member)) for member in others]
         try:
             own = await self.answer(index)
-            answers = {own_id: own, **{member: await answer for member, answer in asking.items()}}
+            damaged = [own_id] if own.damaged else []
+            comparison = Comparison(index, conf_state.voters, {own_id: own.digest}, damaged)
+            for _ in others:
+                if enough(comparison):
+                    break
+                member, answer = await answers.get()
+                if answer is not None and answer.version == own.version:
+                    comparison.digests[member] = answer.digest
+                    if answer.damaged:
+                        damaged.append(member)
         finally:
-            for answer in asking.values():
-                answer.cancel()
-        valid = {member: one for member, one in answers.items() if one is not None and one.version == own.version}
-        digests = {member: one.digest for member, one in valid.items()}
-        comparison = Comparison(index, conf_state.voters, digests, [one for one in valid if valid[one].damaged])
+            for task in asking:
+                task.cancel()
         if comparison.majority() not in (None, own.digest):
             self._fail(StateDiffers(f"its state at index {index} differs from that of a majority"))
         return comparison
@@ -109,7 +122,7 @@ class Comparisons:
     async def _ask(self, member: NodeId, request: bytes) -> peer_pb2.StateHash | None:
         try:
             return peer_pb2.StateHash.FromString(await self._call_peer(member, PEER_HASH_STATE, request, CALL_SECONDS))
-        except (ConnectionError, StatusError) as error:
+        except (ConnectionError, StatusError, DecodeError) as error:
             logger.debug("no hash from member %x: %s", member, error)
             return None
 

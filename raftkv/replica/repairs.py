@@ -6,6 +6,7 @@ The member that has left fetches a store without a replica (`raftkv.member.repai
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from raftkv import errors
 from raftkv.pb import peer_pb2
@@ -97,12 +98,12 @@ class Repairs:
         if not voters.has_quorum({*voters.voters} - {self._node.id}):
             return False
         try:
-            index = await self._hashes.check()
-            self._leaving = may_leave(self._node.id, await self._comparisons.compare(index))
+            index, enough = await self._hashes.check(), partial(may_leave, self._node.id)
+            self._leaving = enough(await self._comparisons.compare(index, enough))
             # Another member may have found damage since it answered, and may have counted on this one. Of two members
             # that both stop answering and then ask again, at least one misses the other.
             if self._leaving:
-                self._leaving = may_leave(self._node.id, await self._comparisons.compare(index))
+                self._leaving = enough(await self._comparisons.compare(index, enough))
         except StatusError as error:
             logger.debug("not compared with the others: %s", error)
             self._leaving = False
@@ -136,7 +137,7 @@ class Repairs:
                 self._outgoing.send(InstallSnapshot(self._node.id, to, self._node.term, metadata))
                 # The transfer takes the last flush in its first step.
                 await asyncio.sleep(0)
-        found = await self._comparisons.compare(metadata.index)
+        found = await self._comparisons.compare(metadata.index, lambda found: found.majority(without={to}))
         own = await self._comparisons.answer(metadata.index)
         if found.majority(without={to}) != own.digest:
             raise StatusError(Code.UNAVAILABLE, "raftkv: no majority of the voters confirms this member's store")

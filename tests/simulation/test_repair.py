@@ -144,8 +144,8 @@ def test_a_member_asks_again_before_it_leaves(quiet: SimulatedCluster, monkeypat
     comparisons = running(high).replica.parts.comparisons
     compare, leaving = comparisons.compare, running(high)._leaving
 
-    async def slow_compare(index: int) -> Any:
-        found = await compare(index)
+    async def slow_compare(*arguments: Any) -> Any:
+        found = await compare(*arguments)
         if asyncio.current_task() is leaving and not low.needs_repair and not quiet.repair_checks.repairs:
             report_damage(low)
             while low.process is not None:

@@ -1,14 +1,19 @@
 """What follows from the hashes of the members: who is right, and who may leave for a repair."""
 
+import asyncio
+from unittest.mock import Mock
+
 import pytest
 
 from raftkv.mvcc import Store
-from raftkv.pb import rpc_pb2
-from raftkv.replica.changes import hash_state
-from raftkv.replica.corruption import Comparison
+from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.raft import ConfState
+from raftkv.replica.changes import StateHash, hash_state
+from raftkv.replica.corruption import Comparison, Comparisons
 from raftkv.replica.membership import Membership
 from raftkv.replica.repairs import may_leave
 from raftkv.storage import AUTH, LEASES, META, Backend
+from tests.unit.replica.alone import in_virtual_time
 
 
 def compared(digests: str, voters: int = 3) -> Comparison:
@@ -65,6 +70,29 @@ def test_the_member_that_is_repaired_does_not_confirm_its_new_store() -> None:
 def test_damaged_members_leave_a_majority_and_a_source(digests: str, voters: int, leaving: list[int]) -> None:
     found = compared(digests, voters)
     assert [member for member in found.damaged if may_leave(member, found)] == leaving
+
+
+@pytest.mark.parametrize(("own", "differs"), [(b"a", False), (b"b", True)])
+@in_virtual_time
+async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(own: bytes, differs: bool) -> None:
+    async def call_peer(member: int, path: str, request: bytes, seconds: float) -> bytes:
+        await asyncio.sleep(seconds if member == 2 else 0.1)
+        return peer_pb2.StateHash(version=1, digest=b"a").SerializeToString()
+
+    failures: list[Exception] = []
+    comparisons = Comparisons(
+        Mock(id=1, conf_state=ConfState(voters=(1, 2, 3, 4, 5))),
+        Mock(),
+        Mock(at=lambda index: asyncio.sleep(0, StateHash(index, 1, own))),
+        is_damaged=bool,
+        wait_for_leader=Mock(),
+        call_peer=call_peer,
+        propose=Mock(),
+        fail=failures.append,
+    )
+    async with asyncio.timeout(1):
+        assert (await comparisons.compare(7)).majority() == b"a"
+    assert bool(failures) == differs
 
 
 def founded(*members: tuple[int, list[str]], introduced: bool = False) -> Store:
