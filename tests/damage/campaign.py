@@ -3,6 +3,7 @@
 The test never repairs anything. It only starts the processes that it has stopped itself.
 """
 
+import os
 import random
 import re
 import shutil
@@ -41,6 +42,8 @@ OUTCOMES = ("harmless", *reversed(SIGNS))
 LEAVING = ("fetching a store", SIGNS["rejoined"])
 WRITES = 3
 """Writes that the others must acknowledge whenever the victim is down or away."""
+STALL_SECONDS = 1.0
+"""Delay of a thread or an fsync of the test from which the machine itself may have caused an election."""
 COLD_KEYS = 200
 """Keys that no client reads until the end, so that only a scan finds damage in them."""
 
@@ -61,6 +64,8 @@ class Result(NamedTuple):
     seconds: float
     """Time until all members were healthy again."""
     slowest_write_seconds: float
+    excused: bool
+    """Whether there was a longer outage, but the whole machine stalled."""
 
 
 class DamagedCluster(Cluster):
@@ -118,20 +123,23 @@ class Trial:
         self._term = cluster.term()
         self._failures: list[ClientError] = []
         self._write_seconds: list[float] = []
-        self._held = False
+        self._held = self._stalled = False
         self._ended = threading.Event()
 
     def run(self) -> Result:
         cluster, began = self._cluster, time.monotonic()
         with cluster.client(self._victim) as client:
             writer = threading.Thread(target=self._write, args=(client,))
+            watchdog = threading.Thread(target=self._notice_stalls)
             writer.start()
+            watchdog.start()
             try:
                 self._damage()
                 self._await_health()
             finally:
                 self._ended.set()
                 writer.join()
+                watchdog.join()
         return self._judge(cluster.term() - self._term, time.monotonic() - began)
 
     def _await_health(self) -> None:
@@ -200,6 +208,15 @@ class Trial:
             except ClientError as error:
                 self._failures.append(error)
 
+    def _notice_stalls(self) -> None:
+        with (self._cluster.directory / "watchdog").open("wb", buffering=0) as file:
+            while not self._ended.is_set():
+                began = time.monotonic()
+                self._ended.wait(0.1)
+                file.write(b".")
+                os.fsync(file.fileno())
+                self._stalled |= time.monotonic() - began > STALL_SECONDS
+
     def _hold_once_away(self) -> None:
         """Freeze the victim when it has left for a repair or a rejoin. The others must not need it to return."""
         victim = self._victim
@@ -214,12 +231,11 @@ class Trial:
         return next((outcome for outcome, sign in SIGNS.items() if sign in logged), "harmless")
 
     def _judge(self, elections: int, seconds: float) -> Result:
-        if elections > (self._fault.role == "leader"):
-            raise Violation(f"the term rose by {elections}")
         # The writes follow each other, so an election can interrupt only one.
-        if len(self._failures) > elections:
-            raise Violation(f"writes through the healthy members failed: {self._failures}")
-        return Result(self._fault, self._outcome(), elections, seconds, max(self._write_seconds))
+        outage = elections > (self._fault.role == "leader") or len(self._failures) > elections
+        if outage and not self._stalled:
+            raise Violation(f"the term rose by {elections}, and writes through the others got {self._failures}")
+        return Result(self._fault, self._outcome(), elections, seconds, max(self._write_seconds), outage)
 
 
 def run(directory: Path, seed: str, faults: Sequence[Fault]) -> tuple[list[Result], WorkloadSummary]:

@@ -56,7 +56,9 @@ def inject(directory: Path, seed: str, number: int, *, parallel: int) -> set[str
             print(error or one.result()[1], flush=True)
     for one in runs:
         one.result()
-    print(report(results))
+    excused = [one.fault for one in results if one.excused]
+    print(report(results), f"outages during a stall of the machine: {excused or 'none'}", sep="\n")
+    assert len(excused) <= number // 10, "this machine is too busy to show that there is no outage"
     return {one.outcome for one in results}
 
 
