@@ -169,7 +169,7 @@ def test_help_and_version(tmp_path: Path) -> None:
     text = run(tmp_path, "--help").stdout
     assert text.startswith("Usage: raftkv")
     assert "--initial-cluster-token" in text
-    assert "Print a stopped member's log" in run(tmp_path, "wal", "dump", "--help").stdout
+    assert "Print its log" in run(tmp_path, "wal", "dump", "--help").stdout
 
 
 # Ports and data directories
