@@ -157,6 +157,8 @@ _REFUSED_BY_MEMBER = (
     "raftkv: too many streams are open",
     "raftkv: too many bytes of requests and responses are in flight",
     "raftkv: the audit log cannot be written",
+    # Only reads fail like this. A member that needs a damaged value for a write stops instead.
+    "raftkv: the store is damaged",
 )
 _DEFINITE_MESSAGES = (
     *_REFUSED_BY_MEMBER,

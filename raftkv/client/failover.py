@@ -9,7 +9,7 @@ Each call uses one `Attempts`. The rules:
    the member may be frozen. The next attempt gets the remaining time, because the read may simply be slow.
 4. A write is sent again only if it was certainly not proposed: the member has no leader, sends its clients away, is a
    learner or is overloaded. In the first two cases, attempts continue until the call's time is up, since an election
-   takes about a second.
+   takes about a second. A read that meets a damaged store also moves on.
 5. The next call begins at another endpoint if this one could not be reached, did not respond or refused in that way.
 """
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import Alarm, ClientError, Key, Put, rpcs
+from raftkv.client import Alarm, Client, ClientError, Key, Put, rpcs
 from raftkv.mvcc import Importer
 from raftkv.mvcc.encoding import decode_kv
 from raftkv.pb import rpc_pb2
@@ -19,7 +19,7 @@ from raftkv.storage import AUTH, LEASES, MANIFEST, META, Backend
 from raftkv.testing import until
 from tests.cluster.store_files import contents, flip_bit, segments, store_of
 from tests.support.membership import FAST, add
-from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, wait_log
+from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, wait_log
 from tests.support.restoring import raftctl
 
 VALUE = b"the value that is damaged on disk"
@@ -163,6 +163,21 @@ def test_two_damaged_members_are_repaired_one_after_the_other(tmp_path: Path) ->
         for victim in victims:
             check_returned(members, victim)
         assert leader.status().raft_term == term
+
+
+def test_the_client_reads_and_watches_elsewhere_if_a_value_is_damaged(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as members:
+        fill(members)
+        leader = members.leader()
+        victim, down = members.serving_members(leader)
+        # Without this member, the victim cannot leave for a repair.
+        down.kill()
+        damage_value(victim)
+        with Client([victim.endpoint, leader.endpoint], timeout=CALL_SECONDS) as client:
+            assert [item.value for item in client.range(prefix="bad").items] == [VALUE]
+        assert "the store is damaged" in victim.log()
+        with Client([victim.endpoint, leader.endpoint]) as client, client.watch("bad", start_revision=1) as watch:
+            assert [event.item and event.item.value for event in watch.next_batch().events] == [VALUE]
 
 
 def test_without_a_healthy_majority_nothing_is_deleted(tmp_path: Path) -> None:

@@ -142,7 +142,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
         self._current = _StreamState()
         self._wanting_progress: set[Watcher] = set()
         self._exhausted: set[str] = set()
-        """Endpoints that have refused a watcher for lack of memory since all were last created."""
+        """Endpoints that have refused a watcher for lack of memory, or for damage, since all were last created."""
         self._ids = itertools.count(FIRST_ID)
         self._isolating = False
         """Whether a request has ended the stream, and it is not known yet which one."""
@@ -352,7 +352,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
             self._fail(watcher, error)
 
     def _another_member_may_help(self, watcher: Watcher, error: ClientError) -> bool:
-        if error.code is not Code.RESOURCE_EXHAUSTED or self._target in self._exhausted:
+        if error.code not in (Code.RESOURCE_EXHAUSTED, Code.DATA_LOSS) or self._target in self._exhausted:
             return False
         self._exhausted.add(self._target)
         targets = self.connections.rotation.targets

@@ -96,6 +96,10 @@ class Recorder(Recording):
 
     def drained(self, revision: int) -> bool:
         """Return whether all watchers have received everything up to a revision, after requesting their progress."""
+        for task in self._watching:
+            if task.done():
+                # A watcher never ends without an error.
+                task.result()
         self._on_loop(self._ask_progress())
         return all(watcher.received.reached >= revision for watcher in self._watchers)
 
