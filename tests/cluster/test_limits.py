@@ -265,7 +265,8 @@ PEER_CALLS = [
     "Rejoin",
     "LeaseRenew",
     "LeaseTimeToLive",
-    "HashKV",
+    "HashState",
+    "SendStore",
     "Messages",
     "Snapshot",
 ]
