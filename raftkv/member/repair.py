@@ -31,11 +31,11 @@ from raftkv.pb import peer_pb2
 from raftkv.peer import MESSAGES, SNAPSHOT
 from raftkv.peer.authentication import REMOVED, call_metadata
 from raftkv.peer.snapshot import receive_snapshot
-from raftkv.raft import EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
+from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
 from raftkv.replica.background import Blocking, in_thread
 from raftkv.replica.changes import hash_state
 from raftkv.replica.corruption import CALL_SECONDS
-from raftkv.replica.failures import StateDiffers, replacement
+from raftkv.replica.failures import StateDiffers, explain, replacement
 from raftkv.replica.membership import Membership, decode_conf_state, encode_conf_state, stored_members
 from raftkv.replica.repairs import PEER_SEND_STORE
 from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver
@@ -114,7 +114,7 @@ class StoreRepair:
         self._idle.set()
         self._replaced = False
         self._failure: Exception | None = None
-        """An error after the log may have recorded the new store. Only a new start can tell how far that got."""
+        """An error that ends the member: a conflict, or one after the log may have recorded the new store."""
         self.methods = {
             MESSAGES: Method.client_stream(self._refuse_messages, limited=False),
             SNAPSHOT: Method.client_stream(self._receive, limited=False),
@@ -125,7 +125,7 @@ class StoreRepair:
 
         Raises:
             DataLost: this member was removed from its cluster.
-            StartError: it has differed before.
+            StartError: it has differed before, or has committed entries that the others lack.
             OSError, WalError: the disk fails.
         """
         await in_thread(self._thread, self._check_history)
@@ -251,7 +251,10 @@ class StoreRepair:
             return False
         committed = max(self._contents.hard_state[2], self._contents.snapshot[0])
         if metadata.index <= committed:
-            logger.error("the others are at index %d, although %d is committed here", metadata.index, committed)
+            conflict = ConflictingHistories(
+                f"the others are at entry {metadata.index}, but {committed} is committed here"
+            )
+            self._failure = StartError(explain(conflict, self._identity.member_id))
             return False
         return True
 

@@ -7,6 +7,7 @@ the clock, and randomness, threads and the network are passed in as `Ports`, so 
 from raftkv import errors
 from raftkv.mvcc import Store
 from raftkv.raft import RaftNode
+from raftkv.replica.failures import StateDiffers
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports, ReplicaOptions
@@ -62,7 +63,9 @@ class Replica:
         self._end_requests()
         await parts.jobs.until_idle()
         parts.installer.stop()
-        if not self.lifecycle.failed.done():
+        failed = self.lifecycle.failed
+        # A store that differs is kept, and should then hold all that was applied.
+        if not failed.done() or isinstance(failed.result(), StateDiffers):
             parts.flusher.begin()
             await parts.jobs.until_idle()
         # A flush that waits for the end of an entry never begins.

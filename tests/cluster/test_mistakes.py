@@ -89,7 +89,8 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
 
         until(has_later_term, "the old member cannot lead", START_SECONDS)
         old.start()
-        stopped = until(lambda: [one for one in restored if not one.serving()], "the leader stops", START_SECONDS)
+        # Either the leader sees the old log first, or the old member sees that it differs.
+        stopped = until(lambda: [one for one in running.members if not one.running()], "a member stops", START_SECONDS)
         assert "conflicting histories" in last_words(stopped[0])
         assert "Delete nothing yet" in last_words(stopped[0])
 

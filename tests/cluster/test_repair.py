@@ -257,6 +257,20 @@ def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, f
             client.put("the others", "continue")
 
 
+def test_a_store_that_differs_is_kept_with_the_writes_since_its_last_flush(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as members:
+        fill(members)
+        victim = follower_of(members)
+        victim.stop()
+        change(victim)
+        with members.leader().client() as client:
+            client.put("missed", "while it was down")
+        victim.start()
+        check_returned(members, victim)
+        with closing(Backend(str(victim.data / "member/kept/0001-differed"))) as old:
+            assert b"missed" in [key for _, _, key, _ in old.view().records()]
+
+
 def test_a_member_that_lacks_a_lease_is_repaired(tmp_path: Path) -> None:
     with cluster(tmp_path, 3) as members, members.client() as client:
         lease = client.call(rpcs.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=3600))
