@@ -22,6 +22,7 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.client.results import Header, Item
+from raftkv.sent_away import SENT_AWAY
 from raftkv.status import Code
 
 
@@ -146,6 +147,7 @@ _NO_LEADER = (
     errors.NoLeader.TEXT,
     # etcd's Raft has neither appended nor forwarded the proposal, usually because leadership is being transferred.
     "raft proposal dropped",
+    SENT_AWAY,
 )
 _REFUSED_BY_MEMBER = (
     *_NO_LEADER,
@@ -155,6 +157,8 @@ _REFUSED_BY_MEMBER = (
     "raftkv: too many streams are open",
     "raftkv: too many bytes of requests and responses are in flight",
     "raftkv: the audit log cannot be written",
+    # Only reads fail like this. A member that needs a damaged value for a write stops instead.
+    "raftkv: the store is damaged",
 )
 _DEFINITE_MESSAGES = (
     *_REFUSED_BY_MEMBER,
@@ -217,7 +221,7 @@ def concerns_member(error: ClientError) -> bool:
 
 
 def awaits_leader(error: ClientError) -> bool:
-    """Return whether a member refused a request that it may accept after an election."""
+    """Return whether a member refused a request that it may accept after an election, or once its outage has ended."""
     return error.message.startswith(_NO_LEADER)
 
 

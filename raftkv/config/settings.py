@@ -98,6 +98,9 @@ class Config:
     )
     strict_reconfig_check: bool = _setting(True, "Refuse membership changes that could cost the quorum.")
     max_learners: int = _setting(1, "Maximum number of learners.", kinds.COUNT)
+    auto_rejoin: bool = _setting(
+        False, "If this member's data or log is lost, rejoin the cluster with a new ID. This needs a healthy majority."
+    )
     auto_promote_learners: bool = _setting(False, "Promote learners automatically when they lack at most 100 entries.")
     force_new_cluster: bool = _setting(
         False, "Recover from the permanent loss of the majority: remove all other members."
@@ -111,9 +114,13 @@ class Config:
     max_request_bytes: int = _setting(1_572_864, "Maximum size of a client's request.", kinds.BYTES)
     max_txn_ops: int = _setting(128, "Maximum number of operations in one branch of a transaction.")
     corrupt_check_time_seconds: float = _setting(
-        3600.0, "Interval at which the leader compares the members' histories; 0s: never.", shown="1h"
+        3600.0, "Interval at which the leader compares the members' states; 0s: never.", shown="1h"
     )
-    initial_corrupt_check: bool = _setting(True, "Compare this member's history with the others' after its start.")
+    initial_corrupt_check: bool = _setting(True, "Compare this member's state with the others' after its start.")
+    scan_interval_seconds: float = _setting(
+        3600.0, "Pause between two background scans of the store for damage; 0s: never scan.", shown="1h"
+    )
+    scan_bytes_per_second: int = _setting(4 << 20, "Maximum rate at which a background scan reads.", kinds.BYTES)
     auto_compaction_mode: str = _setting(
         "periodic",
         "Whether --auto-compaction-retention is a time or a number of revisions.",

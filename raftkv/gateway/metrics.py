@@ -119,6 +119,8 @@ class Metrics:
         yield gauge("etcd_server_proposals_pending", "Proposals in progress.", len(parts.proposals))
         yield counter("etcd_server_proposals_failed_total", "Proposals that timed out.", parts.proposals.failed)
         yield counter("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", parts.ticker.late_heartbeats)
+        yield gauge("raftkv_log_recovering", "1 while the log may lack acknowledged entries.", node.recovering)
+        yield counter("raftkv_log_losses_total", "Times that the end of the log was dropped.", node.losses)
         yield gauge("raftkv_disk_stalled", "Whether the disk is stalled.", int(parts.node.disk.stalled))
         yield counter("etcd_server_slow_apply_total", "Slow batches of proposals.", parts.slow_requests.applies)
         yield counter("etcd_server_slow_read_indexes_total", "Repeated ReadIndex rounds.", parts.reads.slow_rounds)
@@ -161,6 +163,9 @@ class Metrics:
         yield histogram("etcd_mvcc_hash_duration_seconds", "Hashes of the whole history.", timings.hash)
         yield histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes up to a revision.", timings.hash_kv)
         yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", parts.reclaimer.defragmenting)
+        yield gauge("raftkv_store_damaged", "1 if a file of the store is damaged.", backend.damage is not None)
+        yield counter("raftkv_store_scans_total", "Completed background scans.", parts.scanner.scans)
+        yield counter("raftkv_store_scanned_bytes_total", "Bytes read by them.", parts.scanner.scanned_bytes)
         installing = parts.node.installing
         yield gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a snapshot is installed.", installing)
         for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):
@@ -218,6 +223,8 @@ class Metrics:
         refused = (({"Reason": reason}, count) for reason, count in changes.not_promoted.items())
         yield counter("etcd_server_learner_promote_successes", "Promotions as the leader.", changes.promoted)
         yield counter("etcd_server_learner_promote_failures", "Promotions refused as the leader.", refused)
+        earlier = self._parts.state.membership.lineage(self._parts.node.id).predecessors
+        yield counter("raftkv_rejoins_total", "Times this member has rejoined with a new ID.", len(earlier))
         yield gauge("etcd_debugging_auth_revision", "Auth revision.", self._parts.state.auth.revision)
 
     def _calls(self) -> Iterator[str]:

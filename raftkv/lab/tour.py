@@ -53,11 +53,12 @@ def election(stage: Stage) -> Observations:
 
 @scene(
     "A lost leader",
+    "The followers of a crashed leader see its connections close, and hold an election at once. "
     "A write is acknowledged once a majority has it on disk. Members vote only for a candidate whose log is at least "
     "as up to date as their own, so every new leader has all acknowledged writes.",
     action="Crash the leader",
     look_for=(
-        "The others elect a new leader.",
+        "The others elect a new leader without waiting for a timeout.",
         "Writes succeed again.",
         "No acknowledged write is lost.",
         "The old leader restarts as a follower and catches up.",
@@ -70,7 +71,7 @@ def lost_leader(stage: Stage) -> Observations:
         killed = stage.now()
         yield "{} leads term {}".format(*stage.new_leader())
         elected = stage.now()
-        yield f"{stage.write()['time'] - killed:.1f} s after the crash"
+        yield f"{stage.write()['time'] - killed:.2f} s after the crash"
         stage.event(lambda checks: checks["audited"] > elected, lost=lost_before)
         yield "the writes were read back from the new leader"
     yield f"{stage.leader} has committed entry {stage.caught_up(stage.leader)}"
@@ -145,7 +146,7 @@ def term_at(state: Json, index: int) -> int | None:
 @scene(
     "A split vote",
     "Each member has one vote per term, so simultaneous candidates can block each other. Random timeouts make this "
-    "rare. To force it, the lab kills the leader, holds back all pre-votes and releases them together.",
+    "rare. To force it, the lab freezes the leader, holds back all pre-votes and releases them together.",
     action="Force a tie",
     look_for=(
         "All remaining members become candidates in the same term.",
@@ -169,8 +170,9 @@ def split_vote(stage: Stage) -> Observations:
     with stage.traffic.pause():
         stage.wait(lambda: not stage.traffic.calls)
         stage.wait(lambda: len({stage.state(name)["last"] for name in cluster.names()}) == 1)
-        crash = cluster.kill(stage.leader)
-    with crash:
+        # The followers of a killed leader would agree on a successor.
+        frozen = cluster.pause(stage.leader)
+    with frozen:
         with hold(RequestVote, pre_vote=False):
             with hold(RequestVoteResponse, pre_vote=True):
                 stage.wait(lambda: all(voters(one, "PreVoteResponse", True) + 1 >= stage.quorum for one in rivals))
@@ -205,6 +207,32 @@ def lost_disk(stage: Stage) -> Observations:
         yield f"{member} exited: “{reason}”"
     stage.caught_up(member.name)
     yield f"{old_id:x} is now {member.id:x}"
+
+
+@scene(
+    "A damaged disk",
+    "Raft assumes that disks return what was written, but real ones sometimes do not. A member whose store fails a "
+    "checksum fetches a new one from the others. It keeps its log, term and vote, so it needs no new ID.",
+    action="Flip a bit",
+    look_for=(
+        "A follower finds a flipped bit in its store.",
+        "It stops serving, and the others keep committing writes.",
+        "It is sent a store whose hash a majority confirms.",
+        "It returns by itself, with the same ID, and catches up.",
+    ),
+    source="sections 3.8 and 5.1",
+)
+def damaged_disk(stage: Stage) -> Observations:
+    cluster = stage.cluster
+    # A member delays its repairs if it needs one after another.
+    member = min(stage.followers, key=lambda name: cluster[name].log().count("repaired the store"))
+    damage = cluster.damage_store(member)
+    yield f"{member} reports a wrong checksum in {damage.path.name}"
+    left = stage.event(track=member, role="repairing")
+    yield f"a write through {stage.write()['member']} succeeded"
+    yield f"{stage.event(kind='InstallSnapshot', to=member)['from']} sent its store"
+    back = stage.event(lambda state: state["time"] > left["time"], track=member, damaged=False)
+    yield f"after {back['time'] - left['time']:.1f} s; it has committed entry {stage.caught_up(member)}"
 
 
 @scene(

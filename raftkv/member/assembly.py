@@ -5,16 +5,20 @@ What differs between the two is passed in: the ports (`raftkv.replica.ports`), a
 
 import asyncio
 import logging
+from collections.abc import Coroutine
 
+from raftkv import errors
+from raftkv.api.messages import decode
 from raftkv.config import Config
 from raftkv.member.identity import Identity
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, peer_pb2
 from raftkv.raft import Config as RaftConfig
-from raftkv.raft import Entry, EntryKind, HardState, RaftNode
+from raftkv.raft import Entry, EntryKind, HardState, RaftNode, Role
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports, ReplicaOptions
+from raftkv.replica.replacement import Refused
 from raftkv.replica.replica import Replica
 from raftkv.replica.state import applied_position
 from raftkv.status import StatusError
@@ -25,6 +29,7 @@ logger = logging.getLogger(__name__)
 REQUEST_OVERHEAD_BYTES = 512 << 10
 """etcd accepts this much more than --max-request-bytes on the wire, so that it can respond with its own error."""
 PUBLISH_RETRY_SECONDS = 1.0
+REJOIN = "/raftkvpb.Peer/Rejoin"
 
 
 def replica_options(config: Config) -> ReplicaOptions:
@@ -68,7 +73,7 @@ def assemble(
     node = RaftNode(
         raft_config,
         before[-1] if before else membership.conf_state,
-        HardState(term=term, voted_for=voted_for, commit=commit),
+        HardState(term=term, voted_for=voted_for, commit=commit, losses=found.losses, recovering=found.recovering),
         [Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found.entries],
         snapshot_index=snapshot_index,
         snapshot_term=snapshot_term,
@@ -91,7 +96,47 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
         cluster_token=identity.cluster_token,
         members=replica.state.membership.members,
         founders=replica.state.membership.founders,
+        lineages=replica.state.membership.lineages.values(),
+        leading=replica.node.role is Role.LEADER,
     )
+
+
+async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) -> bytes:
+    """Replace the caller, which has lost its data, or tell it why not: the handler of `REJOIN`.
+
+    Raises:
+        ClusterIDMismatch: the caller belongs to another cluster.
+        NotLeader: this member does not lead.
+        Timeout: the outcome is unknown.
+    """
+    wanted = decode(peer_pb2.RejoinRequest, request)
+    if wanted.cluster_id != identity.cluster_id:
+        raise errors.ClusterIDMismatch
+    try:
+        member = await replica.api.member_changes.replace(wanted)
+    except Refused as refused:
+        return peer_pb2.RejoinResponse(outcome=refused.outcome, reason=str(refused)).SerializeToString()
+    return peer_pb2.RejoinResponse(
+        outcome=peer_pb2.RejoinResponse.REPLACED, member_id=member, known=known_members(identity, replica)
+    ).SerializeToString()
+
+
+def watch_for_damage(
+    config: Config, replica: Replica, *, stay_seconds: float = 0.0
+) -> list[Coroutine[None, None, None]]:
+    """Return the tasks that find damage and differences, and then stop the replica for a repair.
+
+    For `stay_seconds`, it does not stop for damage with which it can keep serving.
+    """
+    parts = replica.parts
+    return [
+        parts.comparisons.follow(),
+        parts.comparisons.run(
+            at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds
+        ),
+        parts.scanner.run(interval_seconds=config.scan_interval_seconds, bytes_per_second=config.scan_bytes_per_second),
+        parts.repairs.leave_when_damaged(stay_seconds),
+    ]
 
 
 async def publish(config: Config, replica: Replica) -> None:

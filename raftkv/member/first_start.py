@@ -4,6 +4,7 @@ The store is created before the log, so a log proves that both are complete. A l
 missing, and that the store is not ahead of the log.
 """
 
+import errno
 import logging
 import os
 import shlex
@@ -13,19 +14,27 @@ from raftkv.config import Config, StartError
 from raftkv.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN
 from raftkv.disk import Disk
 from raftkv.member.data_dir import DataDir, disk_error
-from raftkv.member.identity import Identity
+from raftkv.member.identity import DataLost, Identity
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
-from raftkv.replica.membership import Membership
+from raftkv.replica.membership import Membership, encode_conf_state, stored_conf_state
 from raftkv.replica.snapshot_files import open_backend
 from raftkv.replica.state import applied_position
 from raftkv.steps import SLICE_ITEMS
 from raftkv.storage import MANIFEST, StoreDamaged, UnsupportedFormat
-from raftkv.wal import RefusedLog, Wal, WalContents
+from raftkv.wal import RefusedLog, Wal, WalContents, WalError
 from raftkv.wal.log import SEGMENT_BYTES
 
 logger = logging.getLogger(__name__)
+
+
+class DamagedStore(StartError):
+    """The store cannot be used, but the log can. Other members may be able to repair it."""
+
+    def __init__(self, damage: StoreDamaged) -> None:
+        super().__init__(damage.message.removeprefix("raftkv: "))
+        self.damage = damage
 
 
 def bootstrap(
@@ -42,40 +51,66 @@ def bootstrap(
     current members (`introduced`).
 
     Raises:
-        StartError: the disk is full or not writable, or the store has been used but its log is missing.
+        DataLost: there is a used store or a vote, but no log.
+        StartError: the disk is full or not writable.
     """
-    index, _ = applied_position(store.backend)
-    if index:
-        raise StartError(
-            f"{data_dir.store} contains entries up to {index}, but the log is missing, and with it this "
-            f"member's votes: restore {data_dir.wal}, or remove the member and add it as a new one"
-        )
+    check_store_unused(data_dir, store)
     Membership(store).bootstrap(members, introduced)
     try:
         store.backend.tidy()
         store.flush()
         return Wal.create(disk, data_dir.wal, identity.encode(), segment_bytes)
     except RefusedLog as error:
-        raise StartError(str(error)) from error
+        raise _refusal(error) from error
     except OSError as error:
         raise disk_error(error, data_dir.path) from error
+
+
+def check_store_unused(data_dir: DataDir, store: Store) -> None:
+    """Raise DataLost if a store without a log has applied entries."""
+    index, _ = applied_position(store.backend)
+    if index:
+        problem = f"{data_dir.store} contains entries up to {index}, but the log is missing"
+        remedy = f"restore {data_dir.wal}, or remove the member and add it as a new one"
+        raise DataLost(problem, f"{problem}, and with it this member's votes: {remedy}")
+
+
+def open_log(disk: Disk, data_dir: DataDir, segment_bytes: int = SEGMENT_BYTES) -> tuple[Wal, WalContents]:
+    """Open the log without changing it, as `Wal.open` does. Blocks.
+
+    Raises:
+        DataLost: acknowledged records or the vote are lost.
+        StartError: another version has written the log.
+        OSError: a file cannot be read.
+    """
+    try:
+        return Wal.open(disk, data_dir.wal, segment_bytes)
+    except RefusedLog as error:
+        raise _refusal(error) from error
+
+
+def _refusal(error: RefusedLog) -> StartError:
+    return DataLost(error.problem, str(error)) if error.problem else StartError(str(error))
 
 
 def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, slice_keys: int = SLICE_ITEMS) -> Store:
     """Open the store without changing it. `contents` are those of the log; None if there is none yet. Blocks.
 
     Raises:
-        StartError: the store is damaged or has another format, cannot be read, or is missing although there is a log.
+        DamagedStore: the store is damaged, or is missing although there is a log.
+        StartError: it has another format, or cannot be read.
     """
     try:
         if contents is not None:
             check_store_exists(disk, data_dir)
         backend = open_backend(disk, data_dir.store, 0 if contents is None else contents.snapshot[0])
     except StoreDamaged as error:
-        raise StartError(error.message.removeprefix("raftkv: ")) from error
+        raise DamagedStore(error) from error
     except UnsupportedFormat as error:
         raise StartError(str(error)) from error
     except OSError as error:
+        if error.errno == errno.EIO and contents is not None:
+            raise DamagedStore(StoreDamaged(error.filename or data_dir.store, "cannot be read")) from error
         raise disk_error(error, data_dir.store) from error
     return Store(backend, slice_keys=slice_keys)
 
@@ -104,34 +139,66 @@ def etcd_import_command(config: Config) -> str:
 
 
 def check_store_exists(disk: Disk, data_dir: DataDir) -> None:
-    """Raise StartError if a log has no store. Opening it would begin an empty one."""
+    """Raise DamagedStore if a log has no store. Opening it would begin an empty one."""
     if MANIFEST not in disk.list(data_dir.store):
-        raise StartError(
-            f"{data_dir.path} contains a log, but its store is missing ({os.path.join(data_dir.store, MANIFEST)}): "
-            f"restore {data_dir.store}, or remove the member and add it as a new one"
-        )
+        raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), "is missing"))
 
 
 def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) -> None:
     """Raise StartError if a store and a log do not belong together.
 
-    If the store is ahead of the log, the log has lost acknowledged entries or is an older copy. If the store ends
-    before the start of the log, the store is an older copy.
+    If the store ends before the start of the log, the store is an older copy: a `DamagedStore`. If the store is ahead
+    of the log, the log has lost acknowledged entries or is an older copy: `DataLost`. A recovering member expects
+    that: see `continue_from_store`.
     """
     index, term = applied_position(store.backend)
-    first = contents.snapshot[0] + 1
-    if index < first - 1 or (contents.entries and contents.entries[0][1] != first):
-        raise StartError(
-            f"{data_dir.store} contains entries up to {index}, but the log begins after {first - 1}: restore both "
-            f"parts of {data_dir.path} from the same copy, or remove the member and add it as a new one"
-        )
+    remedy = f"restore both parts of {data_dir.path} from the same copy, or remove the member and add it as a new one"
+    first = contents.entries[0][1] if contents.entries else contents.snapshot[0] + 1
+    if index < first - 1:
+        problem = f"contains entries up to {index}, but the log begins after {first - 1}"
+        raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), problem))
+    if _log_leads_to(contents, index, term):
+        return
+    own_term, _, commit = contents.hard_state
+    contradicts = index <= commit and any(entry[1] == index and entry[0] != term for entry in contents.entries)
+    if contents.recovering and term <= own_term and not contradicts:
+        return
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
-    found = next((entry[0] for entry in reversed(contents.entries) if entry[1] == index), term)
-    if index > last or found != term:
-        raise StartError(
-            f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs: "
-            f"restore both parts of {data_dir.path} from the same copy, or remove the member and add it as a new one"
-        )
+    problem = f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs"
+    raise DataLost(problem, f"{problem}: {remedy}", Identity.decode(contents.identity))
+
+
+def _log_leads_to(contents: WalContents, index: int, term: int) -> bool:
+    """Whether a log continues its snapshot point without a gap, and includes this position."""
+    entries, start = contents.entries, contents.snapshot[0]
+    if entries and entries[0][1] != start + 1:
+        return False
+    return index == start or (start < index <= start + len(entries) and entries[index - start - 1][0] == term)
+
+
+def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
+    """Let a log that has lost its end continue from the store, unless it still leads there. Blocks.
+
+    The lost records may include entries that the store has applied, or a snapshot record after which the store was
+    replaced or segments were removed. The store holds only committed entries, so it serves as a snapshot.
+
+    Raises:
+        StartError: the log cannot be written.
+    """
+    index, term = applied_position(store.backend)
+    if not contents.recovering or _log_leads_to(contents, index, term):
+        return
+    # One leader wrote all entries of a term, so a successor of the same term matches as well, as does a committed one.
+    matches = contents.hard_state[2] > index or any(
+        entry[0] == term and entry[1] in (index, index + 1) for entry in contents.entries
+    )
+    contents.entries = [entry for entry in contents.entries if matches and entry[1] > index]
+    contents.snapshot = index, term, encode_conf_state(stored_conf_state(store.backend))
+    try:
+        wal.write([wal.encode(None, (), snapshot=contents.snapshot, restored=not matches)])
+    except WalError as error:
+        raise StartError(f"{error}: check the disk and its free space") from error
+    logger.warning("the log continues from the store, which has applied the entries up to %d", index)
 
 
 def force_new_cluster(config: Config, wal: Wal, contents: WalContents, membership: Membership, member: NodeId) -> bool:

@@ -1,11 +1,42 @@
 from raftkv.pb import log_pb2 as _log_pb2
 from raftkv.pb import rpc_pb2 as _rpc_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class StateHashRequest(_message.Message):
+    __slots__ = ("index",)
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    def __init__(self, index: _Optional[int] = ...) -> None: ...
+
+class StateHash(_message.Message):
+    __slots__ = ("version", "digest", "damaged")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    digest: bytes
+    damaged: bool
+    def __init__(self, version: _Optional[int] = ..., digest: _Optional[bytes] = ..., damaged: bool = ...) -> None: ...
+
+class StoreRequest(_message.Message):
+    __slots__ = ("only_as_leader",)
+    ONLY_AS_LEADER_FIELD_NUMBER: _ClassVar[int]
+    only_as_leader: bool
+    def __init__(self, only_as_leader: bool = ...) -> None: ...
+
+class ConfirmedStore(_message.Message):
+    __slots__ = ("index", "hash")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    HASH_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    hash: StateHash
+    def __init__(self, index: _Optional[int] = ..., hash: _Optional[_Union[StateHash, _Mapping]] = ...) -> None: ...
 
 class SnapshotPart(_message.Message):
     __slots__ = ("message", "size", "data", "hash")
@@ -28,16 +59,56 @@ class MembersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class KnownMembers(_message.Message):
-    __slots__ = ("cluster_id", "cluster_token", "members", "founders")
+    __slots__ = ("cluster_id", "cluster_token", "members", "founders", "lineages", "leading")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     FOUNDERS_FIELD_NUMBER: _ClassVar[int]
+    LINEAGES_FIELD_NUMBER: _ClassVar[int]
+    LEADING_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     cluster_token: str
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     founders: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
-    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ...) -> None: ...
+    lineages: _containers.RepeatedCompositeFieldContainer[_log_pb2.Lineage]
+    leading: bool
+    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ...) -> None: ...
+
+class RejoinRequest(_message.Message):
+    __slots__ = ("cluster_id", "name", "peer_urls", "former_id")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PEER_URLS_FIELD_NUMBER: _ClassVar[int]
+    FORMER_ID_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: int
+    name: str
+    peer_urls: _containers.RepeatedScalarFieldContainer[str]
+    former_id: int
+    def __init__(self, cluster_id: _Optional[int] = ..., name: _Optional[str] = ..., peer_urls: _Optional[_Iterable[str]] = ..., former_id: _Optional[int] = ...) -> None: ...
+
+class RejoinResponse(_message.Message):
+    __slots__ = ("outcome", "reason", "member_id", "known")
+    class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        WAIT: _ClassVar[RejoinResponse.Outcome]
+        REPLACED: _ClassVar[RejoinResponse.Outcome]
+        NOT_A_MEMBER: _ClassVar[RejoinResponse.Outcome]
+        ALIVE: _ClassVar[RejoinResponse.Outcome]
+        NO_MAJORITY: _ClassVar[RejoinResponse.Outcome]
+    WAIT: RejoinResponse.Outcome
+    REPLACED: RejoinResponse.Outcome
+    NOT_A_MEMBER: RejoinResponse.Outcome
+    ALIVE: RejoinResponse.Outcome
+    NO_MAJORITY: RejoinResponse.Outcome
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_FIELD_NUMBER: _ClassVar[int]
+    outcome: RejoinResponse.Outcome
+    reason: str
+    member_id: int
+    known: KnownMembers
+    def __init__(self, outcome: _Optional[_Union[RejoinResponse.Outcome, str]] = ..., reason: _Optional[str] = ..., member_id: _Optional[int] = ..., known: _Optional[_Union[KnownMembers, _Mapping]] = ...) -> None: ...
 
 class MemberChange(_message.Message):
     __slots__ = ("add", "remove", "update", "promote")
@@ -142,24 +213,30 @@ class Entry(_message.Message):
     def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ..., kind: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class RequestVote(_message.Message):
-    __slots__ = ("last_log_index", "last_log_term", "pre_vote", "transfer")
+    __slots__ = ("last_log_index", "last_log_term", "pre_vote", "transfer", "commit", "commit_term")
     LAST_LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
     LAST_LOG_TERM_FIELD_NUMBER: _ClassVar[int]
     PRE_VOTE_FIELD_NUMBER: _ClassVar[int]
     TRANSFER_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_TERM_FIELD_NUMBER: _ClassVar[int]
     last_log_index: int
     last_log_term: int
     pre_vote: bool
     transfer: bool
-    def __init__(self, last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., transfer: bool = ...) -> None: ...
+    commit: int
+    commit_term: int
+    def __init__(self, last_log_index: _Optional[int] = ..., last_log_term: _Optional[int] = ..., pre_vote: bool = ..., transfer: bool = ..., commit: _Optional[int] = ..., commit_term: _Optional[int] = ...) -> None: ...
 
 class RequestVoteResponse(_message.Message):
-    __slots__ = ("granted", "pre_vote")
+    __slots__ = ("granted", "pre_vote", "recovering")
     GRANTED_FIELD_NUMBER: _ClassVar[int]
     PRE_VOTE_FIELD_NUMBER: _ClassVar[int]
+    RECOVERING_FIELD_NUMBER: _ClassVar[int]
     granted: bool
     pre_vote: bool
-    def __init__(self, granted: bool = ..., pre_vote: bool = ...) -> None: ...
+    recovering: bool
+    def __init__(self, granted: bool = ..., pre_vote: bool = ..., recovering: bool = ...) -> None: ...
 
 class AppendEntries(_message.Message):
     __slots__ = ("prev_log_index", "prev_log_term", "entries", "commit", "silent")
@@ -176,34 +253,42 @@ class AppendEntries(_message.Message):
     def __init__(self, prev_log_index: _Optional[int] = ..., prev_log_term: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., commit: _Optional[int] = ..., silent: bool = ...) -> None: ...
 
 class AppendEntriesResponse(_message.Message):
-    __slots__ = ("rejected", "index", "hint_index", "hint_term")
+    __slots__ = ("rejected", "index", "hint_index", "hint_term", "losses")
     REJECTED_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     HINT_INDEX_FIELD_NUMBER: _ClassVar[int]
     HINT_TERM_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
     rejected: bool
     index: int
     hint_index: int
     hint_term: int
-    def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ...) -> None: ...
+    losses: int
+    def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("commit", "context")
+    __slots__ = ("commit", "context", "losses", "recovered")
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
+    RECOVERED_FIELD_NUMBER: _ClassVar[int]
     commit: int
     context: bytes
-    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ...) -> None: ...
+    losses: int
+    recovered: bool
+    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("context", "disk_ticks", "stalled_recently")
+    __slots__ = ("context", "disk_ticks", "stalled_recently", "losses")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     DISK_TICKS_FIELD_NUMBER: _ClassVar[int]
     STALLED_RECENTLY_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
     context: bytes
     disk_ticks: int
     stalled_recently: bool
-    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ...) -> None: ...
+    losses: int
+    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ..., losses: _Optional[int] = ...) -> None: ...
 
 class InstallSnapshot(_message.Message):
     __slots__ = ("metadata",)

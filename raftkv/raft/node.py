@@ -14,7 +14,9 @@ methods change the term and the role. Within a term, a node also grants its vote
 leads (`_follow`).
 
 Differences from the dissertation: PreVote (9.6) and CheckQuorum (6.2) are on by default; followers forward proposals;
-and a configuration takes effect when it is applied, not when it is appended.
+and a configuration takes effect when it is applied, not when it is appended. A node may also restart without the end of
+its log, and is `recovering` until a leader has sent it again (docs/decisions/0027). Followers do not wait for their
+election timeout if they see that the leader's process has died (`succession.py`).
 """
 
 from collections import deque
@@ -37,6 +39,7 @@ from .messages import (
     HeartbeatResponse,
     InstallSnapshot,
     InvariantViolation,
+    LostEntries,
     Message,
     ProposalDropped,
     Propose,
@@ -48,6 +51,7 @@ from .messages import (
     TimeoutNow,
 )
 from .progress import Progress
+from .succession import Succession
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 
@@ -105,6 +109,9 @@ class RaftNode:
             raise InvariantViolation(f"last entry of term {self.log.last_term}, but term is {hard_state.term}")
         self.term = hard_state.term
         self.voted_for = hard_state.voted_for
+        self.losses = hard_state.losses
+        self.recovering = hard_state.recovering
+        """Whether our log may lack entries that we have acknowledged."""
         self.role = Role.FOLLOWER
         self.leader: NodeId = NOBODY
         self.disk = DiskStatus()
@@ -112,7 +119,7 @@ class RaftNode:
         self._members = ConfigurationHistory(conf_state, snapshot_index)
         self._poison: InvariantViolation | None = None
         self._durable_vote = (self.term, self.voted_for)
-        self._handed_state = HardState(term=self.term, voted_for=self.voted_for, commit=commit)
+        self._handed_state = self._hard_state()
         """Hard state of the latest Ready that contained one."""
         self._handed_leader: NodeId = NOBODY
         self._out = Outbox()
@@ -122,6 +129,9 @@ class RaftNode:
         """The Readys that have not been advanced yet."""
         self._leading: Leader | None = None
         self._votes: dict[NodeId, bool] = {}
+        self._recovering_voters: set[NodeId] = set()
+        """Members in `_votes` that were recovering when they voted."""
+        self._succession: Succession | None = None
         self._election_elapsed = 0
         self._randomized_timeout = 0
         self._reset_election_timer()
@@ -145,7 +155,10 @@ class RaftNode:
             if not self._leading.tick():
                 self._become_follower(self.term, NOBODY)
         elif self._election_elapsed >= self._election_timeout():
+            self._succession = None
             self.campaign()
+        elif self._succession is not None:
+            self._tick_succession(self._succession)
 
     @_guarded
     def step(self, message: Message) -> None:
@@ -254,6 +267,21 @@ class RaftNode:
             self._leading.unreachable(peer)
 
     @_guarded
+    def report_down(self, peer: NodeId) -> None:
+        """Report that a peer's process seems to have died. If it is the leader, an election begins at once.
+
+        The report is only a hint. Voters that have not made the same observation ignore the election (`_in_lease`).
+        """
+        config = self.config
+        if peer != self.leader or self.role is not Role.FOLLOWER or not (config.pre_vote and config.check_quorum):
+            return
+        self.leader = NOBODY
+        # A member with a slow disk votes, but leaves the campaign to others, as in `_election_timeout`.
+        if self._promotable() and self.disk.ticks <= 1:
+            self._succession = Succession(self.id, peer, self.log)
+            self._become_pre_candidate()
+
+    @_guarded
     def report_snapshot(self, peer: NodeId, *, ok: bool) -> None:
         """Report whether the snapshot sent to a peer was installed."""
         if self._leading is not None:
@@ -288,11 +316,21 @@ class RaftNode:
         )
 
     def _has_new_state(self) -> bool:
-        """Whether a new term or vote must be written, or a commit index that a leader waits for
+        """Whether a new term or vote must be written, the end of a recovery, or a commit index that a leader waits for
         (`Leader._maybe_commit`)."""
         log, handed = self.log, self._handed_state
         awaited = log.decided != log.commit and log.decided != handed.commit
-        return awaited or self.term != handed.term or self.voted_for != handed.voted_for
+        voted = self.term != handed.term or self.voted_for != handed.voted_for
+        return awaited or voted or self.recovering != handed.recovering
+
+    def _hard_state(self) -> HardState:
+        return HardState(
+            term=self.term,
+            voted_for=self.voted_for,
+            commit=self.log.decided,
+            losses=self.losses,
+            recovering=self.recovering,
+        )
 
     @_guarded
     def take_messages(self) -> list[Message]:
@@ -320,7 +358,7 @@ class RaftNode:
         if entries or self._snapshot is not None or self._has_new_state():
             # The commit index may be lost in a crash, but not before later entries. A member that holds an entry
             # proposed under a new configuration must not forget, over a restart, that this configuration is in force.
-            state = HardState(term=self.term, voted_for=self.voted_for, commit=log.decided)
+            state = self._hard_state()
             if state != self._handed_state:
                 hard_state = self._handed_state = state
         ready = Ready(
@@ -353,7 +391,7 @@ class RaftNode:
             self.log.commit_to(state.commit)
             self._durable_vote = (state.term, state.voted_for)
             if self.role is Role.CANDIDATE and self._durable_vote == (self.term, self.id):
-                self._count_vote(self.id, granted=True)
+                self._count_vote(self.id, granted=True, recovering=self.recovering)
         if ready.entries:
             self.log.persisted()
             if self._leading is not None:
@@ -385,6 +423,16 @@ class RaftNode:
         """Return the index up to which each member's log is known to match ours; empty unless we lead."""
         return {} if self._leading is None else self._leading.match_indexes()
 
+    def ticks_since_quorum(self) -> int:
+        """Return the ticks since a follower heard from its leader, or since a leader heard from a quorum."""
+        if self._leading is None:
+            return self._election_elapsed
+        silent = {peer: progress.silent_ticks for peer, progress in self._leading.followers().items()}
+        ranked = sorted([silent.get(voter, 0) for voter in self.conf_state.voters])
+        ticks = ranked[len(ranked) // 2] if ranked else 0
+        # A leader steps down after two election timeouts of silence. With more, it is new and has had no response yet.
+        return ticks if ticks <= 2 * self.config.election_ticks else 0
+
     def followers(self) -> dict[NodeId, Progress]:
         """Return the state of every other member, which must not be changed; empty unless we lead."""
         return {} if self._leading is None else self._leading.followers()
@@ -413,7 +461,7 @@ class RaftNode:
         self.leader = NOBODY
         self.role = Role.PRE_CANDIDATE
         self._reset_election_timer()
-        self._count_vote(self.id, granted=True)
+        self._count_vote(self.id, granted=True, recovering=self.recovering)
         if self.role is Role.PRE_CANDIDATE:
             self._request_votes(self.term + 1, pre_vote=True, transfer=False)
 
@@ -431,6 +479,8 @@ class RaftNode:
         self._enter_term(self.term)
         self.role = Role.LEADER
         self.leader = self.id
+        # The election has shown that no member has a committed entry that we lack.
+        self.recovering = False
         self._leading = Leader(self.config, self.term, self.log, self._members, self._out)
 
     def _enter_term(self, term: int) -> None:
@@ -439,6 +489,7 @@ class RaftNode:
         if term != self.term:
             self.term = term
             self.voted_for = NOBODY
+            self._succession = None
         self._votes = {}
         self._leading = None
         self._reset_election_timer()
@@ -471,22 +522,75 @@ class RaftNode:
 
     def _request_votes(self, term: int, *, pre_vote: bool, transfer: bool) -> None:
         out = self._out.messages if pre_vote else self._out.messages_after_persist
-        log = self.log
         for peer in self.conf_state.voters:
             if peer != self.id:
-                out.append(RequestVote(self.id, peer, term, log.last_index, log.last_term, pre_vote, transfer))
+                out.append(self._vote_request(peer, term, pre_vote=pre_vote, transfer=transfer))
 
-    def _count_vote(self, voter: NodeId, *, granted: bool) -> None:
-        votes, conf_state = self._votes, self.conf_state
-        votes.setdefault(voter, granted)
-        if conf_state.has_quorum({peer for peer, vote in votes.items() if vote}):
-            if self.role is Role.PRE_CANDIDATE:
-                self._become_candidate(transfer=False)
+    def _vote_request(self, peer: NodeId, term: int, *, pre_vote: bool, transfer: bool) -> RequestVote:
+        log = self.log
+        return RequestVote(
+            self.id,
+            peer,
+            term,
+            log.last_index,
+            log.last_term,
+            pre_vote,
+            transfer,
+            log.commit,
+            log.term(log.commit) or 0,
+        )
+
+    def _count_vote(self, voter: NodeId, *, granted: bool, recovering: bool) -> None:
+        votes = self._votes
+        if voter not in votes:
+            votes[voter] = granted
+            if recovering:
+                self._recovering_voters.add(voter)
             else:
+                self._recovering_voters.discard(voter)
+        if self._elects({peer for peer, vote in votes.items() if vote}):
+            if self.role is not Role.PRE_CANDIDATE:
                 self._become_leader()
-        elif not conf_state.has_quorum({peer for peer in conf_state.voters if votes.get(peer, True)}):
+            elif self._succession is None or not self._succession.awaits(self.conf_state.voters, votes):
+                self._become_candidate(transfer=False)
+        elif not self._elects({peer for peer in self.conf_state.voters if votes.get(peer, True)}):
             # Too many have refused.
             self._become_follower(self.term, NOBODY)
+
+    def _elects(self, granting: set[NodeId]) -> bool:
+        """Whether the votes of these members elect us.
+
+        A recovering voter may grant its vote although we lack an entry that it has helped to commit. Any other voter
+        may be the last one that holds that entry, so all of them must agree.
+        """
+        conf_state = self.conf_state
+        doubtful = self._recovering_voters.intersection(self._votes)
+        return conf_state.has_quorum(granting - doubtful) or granting.issuperset(conf_state.voters)
+
+    def _tick_succession(self, succession: Succession) -> None:
+        succession.ticks += 1
+        if succession.ticks >= self.config.election_ticks:
+            # The first in order may be unable to win, and must not block the others any longer.
+            self._succession = None
+        if self.role is Role.PRE_CANDIDATE:
+            self._count_vote(self.id, granted=True, recovering=self.recovering)
+        if self.role is Role.PRE_CANDIDATE:
+            # Voters ignore the request until they notice the death themselves.
+            self._request_votes(self.term + 1, pre_vote=True, transfer=False)
+
+    def _gives_way(self, rival: RequestVote) -> bool:
+        """Return whether the order of succession allows a pre-vote, and end our own campaign if it does."""
+        succession = self._succession
+        if succession is None or rival.term != self.term + 1:
+            return True
+        precedes = succession.precedes(rival)
+        if self.role is Role.PRE_CANDIDATE:
+            if not precedes:
+                self._become_follower(self.term, NOBODY)
+            elif rival.sender not in self._votes:
+                # The rival may have ignored our request, because it still trusted the leader then.
+                self._out.messages.append(self._vote_request(rival.sender, rival.term, pre_vote=True, transfer=False))
+        return not precedes
 
     def _in_lease(self) -> bool:
         """Whether we heard from a leader so recently that vote requests must be ignored (section 4.2.3)."""
@@ -519,10 +623,26 @@ class RaftNode:
         elif isinstance(message, RequestVote) and message.pre_vote:
             self._answer_vote(message, self.term, granted=False)
 
+    def _learn_of_conf_change(self, message: RequestVote) -> None:
+        """Adopt a candidate's commit index if that commits a membership change in our log.
+
+        If an election needs our vote and our log is the most recent, only we can win. Without a leader, nobody else
+        would tell us that we have been promoted, or that a voter whose vote we wait for has been removed.
+        """
+        log = self.log
+        waiting = self.role is Role.FOLLOWER or self.role is Role.PRE_CANDIDATE
+        if not waiting or message.commit <= log.commit or log.term(message.commit) != message.commit_term:
+            return
+        if any(entry.kind is EntryKind.CONF_CHANGE for entry in log.slice(log.commit + 1, message.commit + 1)):
+            log.commit_to(message.commit)
+
     def _handle_request_vote(self, message: RequestVote) -> None:
+        self._learn_of_conf_change(message)
         free = self.voted_for == message.sender or (self.voted_for == NOBODY and self.leader == NOBODY)
         may_vote = free or (message.pre_vote and message.term > self.term)
         granted = may_vote and self.log.is_up_to_date(message.last_log_index, message.last_log_term)
+        if message.pre_vote and not self._gives_way(message):
+            granted = False
         # A granted pre-vote names the requested term; all other responses name our own.
         self._answer_vote(message, message.term if granted else self.term, granted=granted)
         if granted and not message.pre_vote:
@@ -530,7 +650,7 @@ class RaftNode:
             self._election_elapsed = 0
 
     def _answer_vote(self, message: RequestVote, term: int, *, granted: bool) -> None:
-        answer = RequestVoteResponse(self.id, message.sender, term, granted, message.pre_vote)
+        answer = RequestVoteResponse(self.id, message.sender, term, granted, message.pre_vote, self.recovering)
         self._out.messages_after_persist.append(answer)
 
     def _handle_vote_response(self, message: RequestVoteResponse) -> None:
@@ -538,7 +658,7 @@ class RaftNode:
             return
         if message.pre_vote and message.granted and message.term != self.term + 1:
             return
-        self._count_vote(message.sender, granted=message.granted)
+        self._count_vote(message.sender, granted=message.granted, recovering=message.recovering)
 
     def _handle_timeout_now(self, message: TimeoutNow) -> None:
         # With a stalled disk, the vote requests would leave when the stall ends, and depose the leader at that time.
@@ -553,6 +673,7 @@ class RaftNode:
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, leader)
         self.leader = leader
+        self._succession = None
         self._election_elapsed = 0
 
     def _handle_append(self, message: AppendEntries) -> None:
@@ -576,15 +697,21 @@ class RaftNode:
     def _answer_append(
         self, leader: NodeId, index: int = 0, hint_index: int = 0, hint_term: int = 0, *, rejected: bool = False
     ) -> None:
-        answer = AppendEntriesResponse(self.id, leader, self.term, rejected, index, hint_index, hint_term)
+        answer = AppendEntriesResponse(self.id, leader, self.term, rejected, index, hint_index, hint_term, self.losses)
         self._out.messages_after_persist.append(answer)
 
     def _handle_heartbeat(self, message: Heartbeat) -> None:
         self._follow(message.sender)
-        self.log.commit_to(message.commit)
+        if message.losses > self.losses:
+            raise LostEntries(f"it has reported {message.losses} losses of entries, but remembers {self.losses}")
+        # Otherwise the leader relies on entries that we may have lost, or that replaced those which we now hold again.
+        if message.losses == self.losses:
+            self.log.commit_to(message.commit)
+            if message.recovered:
+                self.recovering = False
         disk = self.disk
         answer = HeartbeatResponse(
-            self.id, message.sender, self.term, message.context, disk.ticks, disk.stalled_recently
+            self.id, message.sender, self.term, message.context, disk.ticks, disk.stalled_recently, self.losses
         )
         # Only a durable term may be revealed. If it is durable, the response need not wait for entries that are being
         # written.

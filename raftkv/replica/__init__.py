@@ -33,8 +33,10 @@ Other requests:
     authentication      passwords and tokens
     leases              renewals, and expiry on the leader
     member_changes      checks and proposes a membership change
-    conf_changes        puts an applied one into force
+    replacement         the checks for a member that rejoins
+    conf_changes        puts an applied change into force
     leadership          waits for a leader, and transfers leadership
+    availability        decides when clients are sent to the other members
     quota               the space quota
     maintenance         hashes, backups and defragmentation
 
@@ -42,11 +44,16 @@ The disk:
     flush               writes snapshots of the state to the store's files
     reclaimer           rewrites those files without compacted history
     log_retention       decides how much of the log stays
+    recovery            explains a wait for entries that this member may have lost
     compaction          removes compacted history, and compacts automatically
     snapshot_transfer   sends and receives the store; `snapshot_files` has the steps on disk
     installer           switches to a received store
     disk_monitor        detects a stalled disk; `stalled_leader` then transfers leadership
-    corruption          compares the history with other members
+
+Damage:
+    scan                reads the whole store in the background
+    corruption          compares the state with other members; `state_hashes` computes the hash
+    repairs             leaves for a repair, and sends the store to members that have left
 
 Shared by the parts:
     ticker              Raft's ticks, and periodic work

@@ -10,9 +10,19 @@ from raftkv.raft import ConflictingHistories, LostEntries, NodeId
 from raftkv.storage import StoreDamaged
 from raftkv.wal import WalError
 
+AUTO_REJOIN_HINT = "With --auto-rejoin, a member replaces itself"
+
 
 class UnknownEntry(Exception):
     """A committed entry holds something that this version does not know. The message names it."""
+
+
+class StateDiffers(Exception):
+    """The replicated state of this member differs from that of a majority, although its checksums are valid."""
+
+
+class Replaced(Exception):
+    """Another process has rejoined the cluster in the place of this member."""
 
 
 def replacement(member: NodeId) -> str:
@@ -29,8 +39,10 @@ def explain(error: BaseException, member: NodeId) -> str | None:
         return (
             f"this member has lost data: {error}. Its data directory was replaced by an older copy or by a restored "
             "one, or its disk lost synced writes. A restart is not safe, because it may have forgotten votes too: "
-            + replacement(member)
+            f"{replacement(member)}. {AUTO_REJOIN_HINT}"
         )
+    if isinstance(error, Replaced):
+        return "a process with its name has rejoined the cluster, and has replaced it"
     if isinstance(error, ConflictingHistories):
         return (
             f"the members have conflicting histories: {error}. Members were started from older copies of their data, "
@@ -51,7 +63,12 @@ def explain(error: BaseException, member: NodeId) -> str | None:
             "upgrade this member, and start it with the same data directory"
         )
     if isinstance(error, StoreDamaged):
-        return f"{error.problem}. Check the disk, then {replacement(member)}"
+        return f"{error.problem}. Check the disk. Unless other members can repair this one, {replacement(member)}"
+    if isinstance(error, StateDiffers):
+        return (
+            f"{error}. It was restored from another backup than the others, its memory is faulty, or raftkv has a bug. "
+            "Its store may have writes that the others lack, so it is kept"
+        )
     if isinstance(error, WalError | OSError):
         return (
             f"{error}. Check the disk, its free space and the permissions of the data directory, and start the member "

@@ -29,9 +29,14 @@ def _decode_conf_state(stored: log_pb2.ConfState) -> ConfState:
     return ConfState(voters=tuple(stored.voters), learners=tuple(stored.learners))
 
 
+def decode_conf_state(encoded: bytes) -> ConfState:
+    """Decode the result of `encode_conf_state`."""
+    return _decode_conf_state(log_pb2.ConfState.FromString(encoded))
+
+
 def stored_conf_state(tables: Tables) -> ConfState:
     """Return the configuration that a store holds."""
-    return _decode_conf_state(log_pb2.ConfState.FromString(tables.get(META, _CONF_STATE) or b""))
+    return decode_conf_state(tables.get(META, _CONF_STATE) or b"")
 
 
 def stored_members(tables: Tables) -> tuple[Sequence[rpc_pb2.Member], Sequence[NodeId]]:
@@ -42,13 +47,28 @@ def stored_members(tables: Tables) -> tuple[Sequence[rpc_pb2.Member], Sequence[N
 
 def replicated_meta(key: bytes, value: bytes) -> bytes:
     """Return an item of a store's metadata without the parts that differ between members."""
+    if key == _MEMBERS:
+        return rpc_pb2.MemberListResponse(
+            members=_in_order(rpc_pb2.MemberListResponse.FromString(value).members)
+        ).SerializeToString()
     if key != _HISTORY:
         return value
+    # The other fields depend on when this member joined, and on the start of its log.
     history = log_pb2.MemberHistory.FromString(value)
-    # These depend on when this member joined, and on the start of its log.
     history.ClearField("introduced")
     history.ClearField("points")
+    founders = _in_order(history.founders)
+    history.ClearField("founders")
+    history.founders.extend(founders)
     return history.SerializeToString()
+
+
+def _in_order(members: Iterable[rpc_pb2.Member]) -> list[rpc_pb2.Member]:
+    """Sort members and their peer URLs. Each founder takes their order from its own --initial-cluster."""
+    copies = sorted(map(_copy, members), key=lambda member: member.ID)
+    for member in copies:
+        member.peerURLs.sort()
+    return copies
 
 
 class Membership:
@@ -56,6 +76,7 @@ class Membership:
 
     Invariants:
     1. The IDs of `members` are those of the configuration, and none of them was ever removed.
+    2. `lineages` has only current members, and all their predecessors are in `removed`.
     """
 
     def __init__(self, store: Store) -> None:
@@ -69,6 +90,8 @@ class Membership:
         log."""
         self.removed: set[NodeId] = set()
         """IDs of all members that have been removed; they are never used again."""
+        self.lineages: dict[NodeId, log_pb2.Lineage] = {}
+        """The members that have replaced others, by ID. This tells a replacement from a removal by an operator."""
         self.points: list[tuple[int, ConfState]] = []
         """The configurations since the start of the log, each with the index from which it is in force."""
         self.changed_at = 0
@@ -85,6 +108,7 @@ class Membership:
         self.founders = tuple(history.founders)
         self._introduced = tuple(history.introduced)
         self.removed = set(history.removed)
+        self.lineages = {lineage.member: lineage for lineage in history.lineages}
         self.changed_at = history.changed_at
         self.points = [(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
 
@@ -97,6 +121,7 @@ class Membership:
         self._introduced = _unnamed(introduced)
         self._members = {member.ID: _copy(member) for member in self.founders}
         self.removed = set()
+        self.lineages = {}
         self.changed_at = 0
         self.points = [(0, ConfState(voters=tuple(sorted(self._members))))]
         self._save()
@@ -108,6 +133,7 @@ class Membership:
             founders=self.founders,
             introduced=self._introduced,
             removed=sorted(self.removed),
+            lineages=[self.lineages[member] for member in sorted(self.lineages)],
             changed_at=self.changed_at,
             points=[log_pb2.ConfPoint(index=index, conf_state=asdict(conf)) for index, conf in self.points],
         )
@@ -167,6 +193,10 @@ class Membership:
         """Whether the member with this ID has been removed."""
         return member in self.removed
 
+    def lineage(self, member: NodeId) -> log_pb2.Lineage:
+        """Return how a member has come from replacements; empty if it has replaced nobody."""
+        return self.lineages.get(member) or log_pb2.Lineage()
+
     def check_urls(self, urls: Iterable[str], owner: NodeId = 0) -> None:
         """Check that no member except `owner` uses one of these peer URLs.
 
@@ -219,6 +249,8 @@ class Membership:
             return self._update(change.update)
         if kind == "sole":
             return self._stay_alone(change.sole)
+        if kind == "replace":
+            return self._replace(change.replace)
         raise UnknownEntry("a kind of membership change")
 
     def _add(self, member: rpc_pb2.Member) -> ConfState:
@@ -237,6 +269,24 @@ class Membership:
         conf_state = self.conf_state.remove(member)
         del self._members[member]
         self.removed.add(member)
+        self.lineages.pop(member, None)
+        return conf_state
+
+    def _replace(self, change: log_pb2.Replacement) -> ConfState:
+        """Remove a member and add a learner. The voters change by at most one, as in any other change."""
+        old, before = self.get(change.old), self.lineage(change.old)
+        if change.new in self._members or change.new in self.removed:
+            raise errors.MemberExist
+        conf_state = self._remove(change.old).add_learner(change.new)
+        self._members[change.new] = rpc_pb2.Member(
+            ID=change.new, name=change.name, peerURLs=old.peerURLs, clientURLs=old.clientURLs, isLearner=True
+        )
+        self.lineages[change.new] = log_pb2.Lineage(
+            member=change.new,
+            predecessors=[*before.predecessors, change.old],
+            promote=before.promote or not old.isLearner,
+            attempts=before.attempts + 1,
+        )
         return conf_state
 
     def _promote(self, member: NodeId) -> ConfState:
@@ -244,8 +294,13 @@ class Membership:
         if not found.isLearner:
             raise errors.MemberNotLearner
         conf_state = self.conf_state.add_voter(member)
-        found.isLearner = False
+        self._make_voter(found)
         return conf_state
+
+    def _make_voter(self, member: rpc_pb2.Member) -> None:
+        member.isLearner = False
+        if (lineage := self.lineages.get(member.ID)) is not None:
+            lineage.promote, lineage.attempts = False, 0
 
     def _update(self, member: rpc_pb2.Member) -> ConfState:
         found = self.get(member.ID)
@@ -255,7 +310,8 @@ class Membership:
 
     def _stay_alone(self, member: rpc_pb2.Member) -> ConfState:
         own = self._members.get(member.ID) or _copy(member)
-        own.isLearner = False
+        self._make_voter(own)
+        self.lineages = {own.ID: self.lineages[own.ID]} if own.ID in self.lineages else {}
         self.removed.update(other for other in self._members if other != own.ID)
         self.removed.discard(own.ID)
         self._members = {own.ID: own}

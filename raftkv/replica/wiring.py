@@ -16,10 +16,12 @@ from raftkv.raft import RaftNode
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.applier import Applier
 from raftkv.replica.authentication import Authenticator
+from raftkv.replica.availability import Availability
 from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.consensus import Consensus
+from raftkv.replica.corruption import Comparisons
 from raftkv.replica.disk_monitor import DiskMonitor
 from raftkv.replica.flush import Flusher
 from raftkv.replica.headers import HeaderEncoder
@@ -41,9 +43,13 @@ from raftkv.replica.quota import Quota
 from raftkv.replica.read_scheduler import ReadScheduler
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.reclaimer import Reclaimer
+from raftkv.replica.recovery import RecoveryLog
+from raftkv.replica.repairs import Repairs
+from raftkv.replica.scan import Scanner
 from raftkv.replica.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import ReplicatedState
+from raftkv.replica.state_hashes import StateHashes
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.ticker import Ticker
 from raftkv.replica.timings import SlowRequestLog, Timings
@@ -70,6 +76,7 @@ class Parts:
     timings: Timings
     slow_requests: SlowRequestLog
     disk: DiskMonitor
+    availability: Availability
     proposals: Proposals
     reads: LinearizableReads
     conf_changes: ConfChanges
@@ -82,6 +89,9 @@ class Parts:
     installer: SnapshotInstaller
     outgoing: OutgoingSnapshots
     incoming: IncomingSnapshots
+    scanner: Scanner
+    comparisons: Comparisons
+    repairs: Repairs
     ticker: Ticker
 
 
@@ -111,7 +121,7 @@ def connect(
     proposals = Proposals(
         loop, node.id, rng, timings, timeout_seconds=timeout, max_pending_bytes=options.max_pending_bytes
     )
-    reads = LinearizableReads(node, rng, slow_requests, timings, timeout)
+    reads = LinearizableReads(node, rng, slow_requests, timings, timeout, wakeup.set)
     scheduler = ReadScheduler(options.read_budget, read_job)
     conf_changes = ConfChanges(node, membership, set_addresses=ports.set_addresses, on_removed=lifecycle.set_removed)
     inbox = Inbox(node, leadership, lifecycle, wakeup)
@@ -215,6 +225,7 @@ def connect(
         send=ports.send,
         jobs=jobs,
         thread=ports.wal_thread,
+        reclaim_thread=ports.reclaim_thread,
         lifecycle=lifecycle,
         wakeup=wakeup,
         timer=disk.log,
@@ -285,11 +296,38 @@ def connect(
     )
     incoming = IncomingSnapshots(store, install=installer.install, thread=ports.background_thread)
 
+    availability = Availability(node, disk, lambda: state.index)
+
+    # Damage
+    scanner = Scanner(store, jobs=jobs, thread=ports.background_thread)
+    hashes = StateHashes(state, maintenance, propose)
+    comparisons = Comparisons(
+        node,
+        state.alarms,
+        hashes,
+        is_damaged=lambda: store.backend.damage is not None,
+        wait_for_leader=leadership.wait,
+        call_peer=ports.call_peer,
+        propose=propose,
+        fail=lifecycle.fail,
+    )
+    repairs = Repairs(
+        node,
+        state,
+        hashes,
+        comparisons,
+        flusher=flusher,
+        outgoing=outgoing,
+        hand_over=partial(availability.leave, leadership.hand_over, proposals),
+        fail=lifecycle.fail,
+    )
+
     # What drives them
     ticker = Ticker(
         node,
         disk,
-        (reads, leadership, leases, quota, flusher, reclaimer),
+        # An outage ends watches with an error after which clients resume them, before `leadership` ends them for good.
+        (reads, availability, leadership, leases, quota, flusher, reclaimer, RecoveryLog(node)),
         stall_handover=StallHandover(node),
         tick_seconds=options.tick_seconds,
         rng=rng,
@@ -337,6 +375,7 @@ def connect(
         timings=timings,
         slow_requests=slow_requests,
         disk=disk,
+        availability=availability,
         proposals=proposals,
         reads=reads,
         conf_changes=conf_changes,
@@ -349,5 +388,8 @@ def connect(
         installer=installer,
         outgoing=outgoing,
         incoming=incoming,
+        scanner=scanner,
+        comparisons=comparisons,
+        repairs=repairs,
         ticker=ticker,
     )

@@ -164,10 +164,14 @@ class FaultyDisk:
         self._change({path: None})
 
     def list(self, directory: str) -> list[str]:
-        return sorted(os.path.basename(path) for path in self._cached if os.path.dirname(path) == directory)
+        prefix = f"{directory}/"
+        return sorted({path[len(prefix) :].partition("/")[0] for path in self._cached if path.startswith(prefix)})
 
     def make_directory(self, path: str) -> None:
         """Do nothing: directories exist as soon as they contain files."""
+
+    def remove_directory(self, path: str) -> None:
+        """Do nothing: a directory ends with its last file."""
 
     def sync_directory(self, path: str) -> None:
         self.perform("sync_directory", path)
@@ -246,6 +250,15 @@ class FaultyDisk:
         inodes = {path: inode for path, inode in sorted(self._cached.items()) if os.path.dirname(path) == directory}
         return {path: bytes(inode.cached) for path, inode in inodes.items() if inode.durable and not inode.dirty}
 
+    def copy(self, directory: str, *, durable: bool = False) -> "FaultyDisk":
+        """Return a disk without faults that has the files of a directory: as they are read, or only what is synced."""
+        disk = FaultyDisk()
+        for path, inode in (self._durable if durable else self._cached).items():
+            if os.path.dirname(path) == directory:
+                disk._cached[path] = Inode(0)
+                disk.restore(path, bytes(inode.durable if durable else inode.cached))
+        return disk
+
     def damage(self, path: str, image: bytes) -> Callable[[], None]:
         """Replace the contents of a file that is never written again. Return a function that repairs it."""
         inode = self._cached[path]
@@ -255,9 +268,9 @@ class FaultyDisk:
         return repair
 
     def lose(self, path: str) -> Callable[[], None]:
-        """Remove a file durably, directly after `crash`. Return a function that puts it back."""
+        """Remove a file durably. Return a function that puts it back."""
         inode = self._cached.pop(path)
-        del self._durable[path]
+        self._durable.pop(path, None)
         self.damaged.add(path)
 
         def put_back() -> None:

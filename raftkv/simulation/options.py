@@ -22,12 +22,18 @@ PARTITIONED_CHANGE = "partitioned-change"
 """Fault type that needs an operator too, to start and remove the members it leaves behind."""
 ADDRESS_CHANGES = "address-changes"
 """Fault type: the operator also moves members to other peer URLs."""
+REJOINS = frozenset({"lost-volume", "second-process"})
+"""Fault types with which the members have --auto-rejoin."""
+REPAIRS = frozenset({"lasting-damage", "stale-manifest", "damaged-pair", "differing-state", "heard-damage"})
+"""Fault types with which the members scan their stores, compare their states, and repair themselves."""
 OVERLOAD = "overload"
 """Fault type: many requests at the same time, to members with low limits."""
 CLOCK_SKEW = "clock-skew"
 """Fault type: the clocks of the members differ in rate and offset."""
 LONG_STALL = "long-stall"
 """Fault type: after all other faults and checks, disks stall, and the cluster must keep serving."""
+LEADER_DEATH = "leader-death"
+"""Fault type: after all other faults and checks, the leader's process dies, and clients must hardly notice."""
 SECONDS = 20.0
 """Default duration of the phase with faults."""
 
@@ -64,8 +70,11 @@ class Options:
     """Operations that a member applies in one event loop iteration."""
     large_keys: int = READ_BUDGET
     """Keys that a member reads in one event loop iteration."""
+    check_seconds: float = 3.0
+    scan_seconds: float = 2.0
+    """Pause between two comparisons of the members, and between two scans of a store, if the run has `REPAIRS`."""
     limits: dict[str, float] = field(default_factory=dict)
-    """Constants of the store that are smaller than in a real member, as in `LIMITS`."""
+    """Constants that are smaller than in a real member, as in `LIMITS`."""
     compares_changes: bool = True
     """Whether the changes of each entry are compared. A member records them only while it has a subscriber."""
     on_wire: bool = False
@@ -93,6 +102,11 @@ class Options:
         self.rates = self.rates or [1.0] * self.nodes
         self.offsets = self.offsets or [0.0] * self.nodes
 
+    @property
+    def repairs(self) -> bool:
+        """Whether the members look for damage and repair it."""
+        return not REPAIRS.isdisjoint(self.faults)
+
 
 CHOICES: dict[str, tuple[Any, ...]] = {
     "rate": (5.0, 10.0, 10.0, 20.0),
@@ -114,6 +128,8 @@ CHOICES: dict[str, tuple[Any, ...]] = {
     "apply_budget": (1, 10, APPLY_BUDGET),
     "large_keys": (1, 3, READ_BUDGET, READ_BUDGET),
     "message_bytes": (1, 2000, 1 << 20),
+    "check_seconds": (0.7, 3.0),
+    "scan_seconds": (0.5, 2.0, 8.0),
     "on_wire": (True, *[False] * 9),
     "fault_interval": (0.7, 2.0, 5.0),
 }
@@ -124,6 +140,9 @@ PROBABILITIES = {
     ADDRESS_CHANGES: 0.12,
     OVERLOAD: 0.15,
     LONG_STALL: 0.15,
+    LEADER_DEATH: 0.15,
+    **dict.fromkeys(REJOINS, 0.15),
+    **dict.fromkeys(REPAIRS, 0.1),
 }
 """Probability that a seed has a fault type; 1/3 for all others."""
 

@@ -20,11 +20,13 @@ from raftkv.raft import EntryKind, Message
 from raftkv.replica.replica import Replica
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.failover import FailoverTrial
 from raftkv.simulation.faults import Fault, Nemesis, OnFault, plan_faults
 from raftkv.simulation.limits import limited
 from raftkv.simulation.machine import Process
 from raftkv.simulation.members import MembershipModel
-from raftkv.simulation.options import LONG_STALL, Options, generator
+from raftkv.simulation.options import LEADER_DEATH, LONG_STALL, Options, generator
+from raftkv.simulation.repair_checks import BeyondRepair, mark_of
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.stalls import StallTrial
 from raftkv.status import Code
@@ -36,6 +38,10 @@ STRAGGLING_SECONDS = 5.0
 """Time for messages and disk writes that are still in progress from the phase with faults."""
 CONVERGE_SECONDS = 30.0
 DRAIN_SECONDS = 40.0
+REPAIR_SECONDS = 120.0
+"""Time within which all lasting damage must be repaired. A damaged member pauses for up to 30 s between attempts."""
+HOPEFUL_SECONDS = 30.0
+"""Time after which a run ends if its healthy voters are still no majority."""
 
 
 @dataclass(slots=True)
@@ -89,6 +95,10 @@ class Simulation:
             self._check()
             if LONG_STALL in self.options.faults:
                 StallTrial(cluster).run(generator(self.options.seed, LONG_STALL))
+            elif LEADER_DEATH in self.options.faults:
+                FailoverTrial(cluster).run(generator(self.options.seed, LEADER_DEATH))
+        except BeyondRepair:
+            cluster.beyond_repair = True
         except Violation as found:
             violation = str(found)
         except (Exception, asyncio.CancelledError) as error:
@@ -110,6 +120,7 @@ class Simulation:
             # Processes started, and those that stopped because of a disk failure or a removal.
             "lives": sum(machine.lives for machine in cluster.machines),
             "stops": cluster.stops,
+            "lost_tails": cluster.lost_tails,
             "snapshots": sum(machine.snapshots for machine in cluster.machines),
             "flushes": sum(machine.jobs["flush"] for machine in cluster.machines),
             "cold_reads": sum(machine.jobs["read"] for machine in cluster.machines),
@@ -121,6 +132,11 @@ class Simulation:
             "lost": cluster.network.lost,
             # Member changes.
             "changes": self.clients.operator.changes if self.clients.operator is not None else 0,
+            "rejoins": len(cluster.replaced),
+            "repairs": cluster.repair_checks.repairs,
+            "differences": cluster.repair_checks.differences,
+            # Runs that ended early, because lasting damage left no healthy majority.
+            "beyond_repair": int(cluster.beyond_repair),
             "entries": len(cluster.invariants.committed),
             # Keys for which the linearizability checker exceeded its step limit.
             "undecided": self._undecided,
@@ -133,12 +149,15 @@ class Simulation:
 
         Raises:
             Violation: One of these takes too long (I17, I23).
+            BeyondRepair: Too many voters need a repair.
         """
         cluster, clients = self.cluster, self.clients
         election = self.options.heartbeat_ms * self.options.election_ticks / 1000 / min(self.options.rates)
-        before = len(cluster.invariants.committed)
         if clients.operator is not None:
             clients.operator.start_added_members()
+        if self.options.repairs:
+            self._await_repairs()
+        before = len(cluster.invariants.committed)
         if not cluster.run_until(
             lambda: len(cluster.invariants.committed) > before, ELECTIONS_TO_COMMIT * election + STRAGGLING_SECONDS
         ):
@@ -146,6 +165,8 @@ class Simulation:
         clients.stop()
         if not cluster.run_until(lambda: all(task.done() for task in clients.tasks), DRAIN_SECONDS):
             raise Violation("I23 liveness: clients do not finish")
+        # A forwarded write that a fault holds back takes effect when it arrives, even after its call has timed out.
+        cluster.run_until(lambda: cluster.scheduler.now > cluster.network.held_until, DRAIN_SECONDS)
         # A slow member may still propose a lease grant that its client no longer waits for.
         self._await_agreement()
         if not cluster.run_until(lambda: self.lease_count() == 0, DRAIN_SECONDS / min(self.options.rates)):
@@ -159,6 +180,26 @@ class Simulation:
         for task in (*clients.tasks, *watching):
             task.result()
         cluster.run_until(self._converged, CONVERGE_SECONDS)
+
+    def _await_repairs(self) -> None:
+        cluster = self.cluster
+        for seconds in (HOPEFUL_SECONDS, REPAIR_SECONDS - HOPEFUL_SECONDS):
+            if cluster.run_until(self._repaired, seconds, step=0.5):
+                return
+            if cluster.lacks_majority():
+                raise BeyondRepair
+        repairing = [number for number in cluster.in_service if cluster.repairing(number)]
+        raise Violation(f"I23 liveness: members {cluster.unsound()} are damaged or differ, {repairing} in repair")
+
+    def _repaired(self) -> bool:
+        """Whether no member is damaged or in repair, and all have the same mark."""
+        cluster = self.cluster
+        removed = cluster.invariants.removed
+        numbers = {number for member, number in cluster.members.items() if member not in removed}
+        if any(cluster.repairing(number) or not cluster.machines[number].is_sound() for number in numbers):
+            return False
+        backends = [replica.state.store.backend for replica in self._replicas()]
+        return len(set(map(mark_of, backends))) <= 1 and all(backend.damage is None for backend in backends)
 
     def _replicas(self) -> list[Replica]:
         return [process.replica for process in self.cluster.serving()]
@@ -180,6 +221,7 @@ class Simulation:
             self._all_members_run()
             and len(set(positions)) == 1
             and positions[0][1] == positions[0][2]
+            and not any(replica.node.recovering for replica in self._replicas())
             and not any(len(replica.parts.proposals) for replica in self._replicas())
         )
 
@@ -188,6 +230,8 @@ class Simulation:
         replicas = self._replicas()
         running = sorted(replica.node.id for replica in replicas)
         if any(running != [member.ID for member in replica.state.membership.members] for replica in replicas):
+            return False
+        if any(one.promote for replica in replicas for one in replica.state.membership.lineages.values()):
             return False
         removed = [process for process in self.cluster.processes() if process.replica not in replicas]
         # A removed member that finds none of the current ones cannot disturb them either.
@@ -209,6 +253,7 @@ class Simulation:
         self._check_registers()
         self._check_data_loss()
         self._check_files()
+        self.cluster.repair_checks.check_kept()
 
     def replay(self) -> Model:
         """Return the state that follows from the committed entries."""
@@ -252,6 +297,8 @@ class Simulation:
         )
         for entry in cluster.invariants.committed:
             model.apply(entry)
+        for learner in sorted(model.learners & model.owed_a_vote):
+            raise Violation(f"I23 liveness: {learner:x} has replaced a voter, but is not promoted")
         for process in cluster.serving():
             found = process.replica.state.membership.conf_state
             if (set(found.voters), set(found.learners)) != (model.voters, model.learners):

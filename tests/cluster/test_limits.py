@@ -262,9 +262,11 @@ PEER_CALLS = [
     "Introduce",
     "Members",
     "ChangeMembers",
+    "Rejoin",
     "LeaseRenew",
     "LeaseTimeToLive",
-    "HashKV",
+    "HashState",
+    "SendStore",
     "Messages",
     "Snapshot",
 ]

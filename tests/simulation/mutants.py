@@ -4,6 +4,7 @@
 docs/guarantees.md lists how many seeds it takes to find each of them.
 """
 
+import asyncio
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
@@ -14,17 +15,22 @@ from unittest.mock import patch
 
 from raftkv.api.lock_queue import QueuePlace
 from raftkv.lease import Lessor
+from raftkv.member.kept import Kept
+from raftkv.member.known_peers import KnownPeers
+from raftkv.member.repair import StoreRepair
 from raftkv.mvcc.keyspace import Keyspace
 from raftkv.mvcc.store import Store
 from raftkv.mvcc.txn import Txn
 from raftkv.mvcc.view import ReadView
-from raftkv.pb import log_pb2
+from raftkv.pb import log_pb2, peer_pb2
 from raftkv.peer.addresses import AddressBook
-from raftkv.raft import ConfState, Entry, EntryKind, RaftNode, RequestVoteResponse
+from raftkv.raft import ConfState, Entry, EntryKind, InstallSnapshot, RaftNode, RequestVoteResponse
 from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.raft.read_only import Read, ReadRounds
+from raftkv.raft.succession import Succession
+from raftkv.replica import changes, replacement, state_hashes
 from raftkv.replica.applier import Applier
 from raftkv.replica.flush import Flusher
 from raftkv.replica.leases import LeaseManager
@@ -34,11 +40,17 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.pump import Pump
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.reclaimer import Reclaimer
+from raftkv.replica.repairs import Repairs
+from raftkv.replica.scan import Scanner
+from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.replica.snapshot_transfer import IncomingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import _APPLIED, ReplicatedState, applied_position, set_applied_position
+from raftkv.replica.state_hashes import StateHashes
+from raftkv.simulation import machine
 from raftkv.simulation.command import main
 from raftkv.simulation.disk import FaultyFile
+from raftkv.status import StatusError
 from raftkv.storage import META, Backend, Flush, Rewrite, StoreDamaged
 from raftkv.storage.files import Files
 from raftkv.storage.segment import Segment
@@ -137,14 +149,15 @@ def retries_failed_fsync(original: Any) -> Any:
     return write
 
 
-@_replaces(wal_log, "end_of_log")
+@_replaces(Wal, "_load")
 def truncates_damaged_records(original: Any) -> Any:
-    """An acknowledged record that is damaged is taken for a torn write (NATS 2.12.1)."""
+    """An acknowledged record that is damaged is taken for the end of the log (NATS 2.12.1)."""
 
-    def end_of_log(path: str, tail: bytes, group_start: int, damage: int, salt: int) -> str | None:
-        return "cut" if tail else None
+    def load(self: Any) -> Any:
+        with patch.object(wal_log, "end_of_log", lambda *_: None), patch.object(Wal, "_compare", lambda *_: None):
+            return original(self)
 
-    return end_of_log
+    return load
 
 
 @_replaces(wal_log, "end_of_log")
@@ -163,6 +176,100 @@ def refuses_torn_writes(original: Any) -> Any:
 def counts_replaced_writes(original: Any) -> Any:
     """A completed write makes the entries durable that have since replaced those it contains (raft 897e1cf)."""
     return lambda self, standing: None
+
+
+# Recovery of the log
+
+
+@_replaces(RaftNode, "_count_vote")
+def counts_recovering_votes(original: Any) -> Any:
+    """The vote of another member counts although that member may have lost entries (FAST 2018, figure 2)."""
+    return lambda self, voter, granted, recovering: original(
+        self, voter, granted=granted, recovering=recovering and voter == self.id
+    )
+
+
+@_replaces(RaftNode, "_count_vote")
+def counts_own_recovering_vote(original: Any) -> Any:
+    """A candidate that may have lost entries counts its own vote."""
+    return lambda self, voter, granted, recovering: original(
+        self, voter, granted=granted, recovering=recovering and voter != self.id
+    )
+
+
+@_replaces(RaftNode, "_count_vote")
+def recovering_members_never_vote(original: Any) -> Any:
+    """The vote of a recovering member does not count even if every voter grants its own."""
+    return lambda self, voter, granted, recovering: original(
+        self, voter, granted=granted and not recovering, recovering=recovering
+    )
+
+
+@_replaces(Progress, "lost_entries")
+def keeps_match_index(original: Any) -> Any:
+    """The leader still relies on the acknowledgements of a follower that has reported a loss."""
+
+    def lost_entries(self: Any, losses: int, last_index: int) -> None:
+        self.losses, self.recovery_index = losses, last_index
+
+    return lost_entries
+
+
+@_replaces(Leader, "_responder")
+def accepts_acknowledgements_of_lost_entries(original: Any) -> Any:
+    """An acknowledgement from before a loss counts although it arrives after the report of that loss."""
+    return lambda self, peer, losses: original(self, peer, losses) or self._progress.get(peer)
+
+
+@_replaces(RaftNode, "_handle_heartbeat")
+def heartbeats_commit_lost_entries(original: Any) -> Any:
+    """A follower accepts the commit index of a leader that does not know of its loss yet."""
+    return lambda self, message: original(
+        self, replace(message, losses=self.losses, recovered=message.recovered and message.losses == self.losses)
+    )
+
+
+@_replaces(Progress, "recovered")
+def recovers_when_the_leader_knows(original: Any) -> Any:
+    """A recovery ends as soon as the leader knows of the loss."""
+    return lambda self: self.losses > 0
+
+
+@_replaces(Progress, "recovered")
+def never_recovers(original: Any) -> Any:
+    """A follower is never told that its recovery has ended."""
+    return lambda self: False
+
+
+@_replaces(Wal, "repair")
+def erases_tail_before_marking(original: Any) -> Any:
+    """The tail is erased before the member is durably marked as recovering."""
+
+    def repair(self: Any) -> None:
+        lost, self._lost_end = self._lost_end, False
+        original(self)
+        if lost:
+            self._votes.begin_recovery()
+
+    return repair
+
+
+@_replaces(Wal, "_load")
+def restarts_end_recovery(original: Any) -> Any:
+    """A member that restarts during its recovery votes normally."""
+    return lambda self: replace(original(self), recovering=self._lost_end)
+
+
+@_replaces(Wal, "_compare")
+def ignores_the_extent(original: Any) -> Any:
+    """A log that ends after a complete group is taken to be complete."""
+    return lambda self, known, contents: None
+
+
+@_replaces(machine, "continue_from_store")
+def log_stays_behind_store(original: Any) -> Any:
+    """A shortened log is used although the store has applied entries that it lacks."""
+    return lambda wal, contents, store: None
 
 
 # Consensus
@@ -271,6 +378,44 @@ def skips_between_pages(original: Any) -> Any:
     return take
 
 
+# Failover
+
+
+@_replaces(RaftNode, "report_down")
+def trusts_dead_leaders(original: Any) -> Any:
+    """Only the follower with the lowest ID forgets a dead leader, so the others ignore its campaign."""
+
+    def report_down(self: Any, peer: int) -> None:
+        if self.id == min(set(self.conf_state.voters) - {peer}, default=None):
+            original(self, peer)
+
+    return report_down
+
+
+@_replaces(RaftNode, "report_down")
+def skips_pre_vote_after_death(original: Any) -> Any:
+    """A follower that takes the leader for dead raises the term without asking the others."""
+
+    def report_down(self: Any, peer: int) -> None:
+        original(self, peer)
+        if self._succession is not None:
+            self._become_candidate(transfer=False)
+
+    return report_down
+
+
+@_replaces(RaftNode, "_gives_way")
+def successors_split_the_vote(original: Any) -> Any:
+    """The followers of a dead leader grant each other's pre-votes."""
+    return lambda self, rival: True
+
+
+@_replaces(Succession, "precedes")
+def succession_ignores_logs(original: Any) -> Any:
+    """The lowest ID comes first, even if its log is too short to win."""
+    return lambda self, rival: self._own < rival.sender
+
+
 # Membership
 
 
@@ -366,6 +511,37 @@ def reads_before_first_commit(original: Any) -> Any:
             self._send_heartbeats(self._peers(), name)
 
     return read
+
+
+@_replaces(LinearizableReads, "start_round")
+def reads_join_sent_rounds(original: Any) -> Any:
+    """A read joins a round that was sent before it arrived."""
+
+    def start_round(self: Any) -> None:
+        if self._rounds:
+            self._rounds[-1].waiters += self._waiting
+            self._waiting = []
+        original(self)
+
+    return start_round
+
+
+@_replaces(LinearizableReads, "confirmed")
+def responses_confirm_later_rounds(original: Any) -> Any:
+    """The response for one round confirms all rounds in flight."""
+
+    def confirmed(self: Any, states: Any, applied: int) -> None:
+        for one in self._rounds:
+            one.number = self._rounds[0].number
+        original(self, states, applied)
+
+    return confirmed
+
+
+@_replaces(LinearizableReads, "leader_changed")
+def reads_wait_for_dead_leaders(original: Any) -> Any:
+    """A round that was sent to the previous leader is repeated only when its time is up."""
+    return lambda self: None
 
 
 @_replaces(LinearizableReads, "confirmed")
@@ -762,6 +938,157 @@ def locks_for_expired_leases(original: Any) -> Any:
         return True
 
     return wait
+
+
+# Rejoining
+
+
+@_replaces(replacement, "_check_silent")
+def replaces_live_members(original: Any) -> Any:
+    """The leader replaces a follower as soon as a process with its name asks."""
+    return lambda node, old, attempts: original(node, old, attempts) if old == node.id else None
+
+
+@_replaces(Progress, "observed_silence")
+def new_leaders_assume_silence(original: Any) -> Any:
+    """A member that has not responded to a new leader yet counts as silent for ever."""
+    return property(lambda self: self.silent_ticks)
+
+
+@_replaces(replacement, "_check_majority")
+def replaces_without_majority(original: Any) -> Any:
+    """The leader proposes a replacement although the other voters do not respond."""
+    return lambda node, old: None
+
+
+@_replaces(replacement, "_check_no_other")
+def concurrent_rejoins(original: Any) -> Any:
+    """The leader replaces a member while another one still rejoins."""
+    return lambda node, membership, old: None
+
+
+@_replaces(Membership, "_replace")
+def forgets_to_promote(original: Any) -> Any:
+    """A member that loses its data again before its promotion stays a learner."""
+
+    def replace_member(self: Any, change: Any) -> Any:
+        self.lineage(change.old).promote = False
+        return original(self, change)
+
+    return replace_member
+
+
+@_replaces(MemberChanges, "replace")
+def rejoins_with_the_old_id(original: Any) -> Any:
+    """A member that has lost its data gets its ID back."""
+
+    async def keep(self: Any, request: Any) -> int:
+        await self._wait_for_earlier_changes()
+        return replacement.choose(self._node, self._membership, request)
+
+    return keep
+
+
+# Repair
+
+
+@_replaces(Repairs, "send_store")
+def repairs_without_majority(original: Any) -> Any:
+    """A member offers its store for a repair although no majority confirms its hash."""
+
+    async def send_store(self: Any, to: int, *, only_as_leader: bool) -> Any:
+        try:
+            return await original(self, to, only_as_leader=only_as_leader)
+        except StatusError as error:
+            if "no majority" not in error.message:
+                raise
+            index = self._flushed_at.index
+            return peer_pb2.ConfirmedStore(index=index, hash=await self._comparisons.answer(index))
+
+    return send_store
+
+
+@_replaces(Repairs, "send_store")
+def repairs_with_older_store(original: Any) -> Any:
+    """A repair installs the last flush of another member, which may be older than the damaged store."""
+
+    async def send_store(self: Any, to: int, *, only_as_leader: bool) -> Any:
+        metadata = StoreCopy(self._state.store.backend).metadata()
+        self._outgoing.send(InstallSnapshot(self._node.id, to, self._node.term, metadata))
+        return peer_pb2.ConfirmedStore(index=metadata.index)
+
+    patch.object(StoreRepair, "_is_usable", lambda *_: True).start()
+    return send_store
+
+
+@_replaces(StoreRepair, "_replace")
+def repairs_forget_votes(original: Any) -> Any:
+    """A repair takes the term of the new store, without a vote."""
+
+    def without_vote(self: Any, metadata: Any, loaded: Any) -> None:
+        self._contents = replace(self._contents, hard_state=(0, 0, 0))
+        original(self, metadata, loaded)
+
+    return without_vote
+
+
+@_replaces(Repairs, "hash_at")
+def damaged_members_leave_together(original: Any) -> Any:
+    """A member tells the others neither that it is damaged nor that it is about to leave."""
+    return lambda self, index: _state_hash(self._hashes.at(index))
+
+
+async def _state_hash(hashing: Any) -> Any:
+    found = await hashing
+    return peer_pb2.StateHash(version=found.version, digest=found.digest)
+
+
+@_replaces(Repairs, "_may_leave")
+def leaves_without_majority(original: Any) -> Any:
+    """A damaged member leaves without asking whether the others can do without it."""
+    return lambda self: asyncio.sleep(0, True)
+
+
+@_replaces(changes, "_replicated_items")
+def compares_only_keys(original: Any) -> Any:
+    """Members compare the history of their keys, but not leases, users and members."""
+    return lambda tables: ()
+
+
+@_replaces(StateHashes, "_hash")
+def hashes_current_state(original: Any) -> Any:
+    """A member hashes the state that it has when it is asked, instead of that at the check."""
+    return lambda self, tables, index: original(self, self._state.store.tables(), index)
+
+
+@_replaces(state_hashes, "stored_compaction")
+def hashes_compacted_history(original: Any) -> Any:
+    """A member hashes the state at a check although it has compacted its history since."""
+    return lambda tables: 0
+
+
+@_replaces(Scanner, "_read")
+def does_not_scan(original: Any) -> Any:
+    """The background scan reads nothing."""
+    return lambda self, pieces, bytes_per_second: asyncio.sleep(0)
+
+
+@_replaces(Kept, "keep")
+def deletes_differing_stores(original: Any) -> Any:
+    """Of a store that has differed, only the manifest is kept."""
+    return lambda self, kind, paths, reason: original(self, kind, list(paths)[:1], reason)
+
+
+@_replaces(StoreRepair, "_check_history")
+def repairs_repeated_differences(original: Any) -> Any:
+    """A member that differs for the second time is repaired again."""
+    return lambda self: None
+
+
+@_replaces(KnownPeers, "mend")
+def forgets_heard_members(original: Any) -> Any:
+    """A damaged list of the members that were heard is replaced by an empty one."""
+    return lambda self, membership, contents: original(self, membership, None)
 
 
 # Stalled disks

@@ -17,6 +17,18 @@ GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partiti
 QUICKLY_FOUND = [
     ("does-not-persist-votes", 40, "crash-after-vote", ("I6",)),
     ("keeps-one-copy-of-votes", 20, "vote-damage", ("I6", "I24")),
+    ("counts-recovering-votes", 20, "lost-copy", ("I4",)),
+    ("counts-own-recovering-vote", 20, "lost-copy", ("I4",)),
+    ("recovering-members-never-vote", 20, "lost-tail", ("I23",)),
+    ("keeps-match-index", 40, "lost-tail", ("I23", "I24", "I32")),
+    ("accepts-acknowledgements-of-lost-entries", 20, "late-acknowledgement", ("I23", "I24", "I32")),
+    ("heartbeats-commit-lost-entries", 20, "lost-tail", ("I5", "I24")),
+    ("recovers-when-the-leader-knows", 20, "late-acknowledgement", ("I32",)),
+    ("never-recovers", 20, "lost-tail", ("I23",)),
+    ("erases-tail-before-marking", 150, "lost-tail", ("I4", "I24", "I32")),
+    ("restarts-end-recovery", 20, "lost-tail", ("I24", "I32")),
+    ("ignores-the-extent", 20, "lost-tail", ("I24", "I32")),
+    ("log-stays-behind-store", 20, "lost-tail", ("member",)),
     ("proposes-twice", 40, None, ("I21",)),
     ("leases-expire-early", 40, None, ("I16",)),
     ("renews-expired-leases", 120, None, ("I16",)),
@@ -35,6 +47,17 @@ QUICKLY_FOUND = [
     ("leaves-files-behind", 40, "torn-flush", ("I29",)),
     ("does-not-verify-values", 40, "store-damage", ("I5", "I11", "I14", "DecodeError")),
     ("damage-becomes-a-result", 40, "unreadable-store", ("I5",)),
+    ("repairs-without-majority", 60, "differing-state", ("I34",)),
+    ("repairs-with-older-store", 20, "lasting-damage", ("I34",)),
+    ("repairs-forget-votes", 20, "lasting-damage", ("I34",)),
+    ("damaged-members-leave-together", 40, "damaged-pair", ("I36",)),
+    ("leaves-without-majority", 20, "damaged-pair", ("I36",)),
+    ("compares-only-keys", 20, "differing-state", ("I23",)),
+    ("hashes-current-state", 20, "heard-damage", ("I35",)),
+    ("hashes-compacted-history", 60, "heard-damage,purge,slow-network", ("I35",)),
+    ("deletes-differing-stores", 20, "differing-state", ("I34",)),
+    ("repairs-repeated-differences", 40, "differing-state", ("I34",)),
+    ("forgets-heard-members", 20, "heard-damage", ("I37",)),
     ("flushes-part-of-a-revision", 40, "slow-entry", ("I5",)),
     ("reads-see-part-of-a-revision", 40, "slow-entry", ("I11", "I14")),
     ("commits-old-terms-by-counting", 100, "short-terms", ("I4", "I5")),
@@ -46,6 +69,16 @@ QUICKLY_FOUND = [
     ("stalled-leaders-keep-leading", 20, "long-stall", ("I27",)),
     ("hands-over-to-slow-disks", 20, "long-stall", ("I27",)),
     ("hands-over-without-quorum", 40, "long-stall", ("I27",)),
+    ("trusts-dead-leaders", 20, "leader-death", ("I31",)),
+    ("skips-pre-vote-after-death", 20, "leader-death", ("I31",)),
+    ("successors-split-the-vote", 20, "leader-death", ("I31",)),
+    ("succession-ignores-logs", 40, "leader-death", ("I31",)),
+    ("reads-wait-for-dead-leaders", 20, "leader-death", ("I31",)),
+    ("replaces-live-members", 20, "second-process", ("I33",)),
+    ("replaces-without-majority", 60, "second-process", ("I33",)),
+    ("new-leaders-assume-silence", 40, "lost-volume", ("I33",)),
+    ("forgets-to-promote", 60, "lost-volume", ("I23",)),
+    ("rejoins-with-the-old-id", 60, "lost-volume", ("I4", "I5", "I6", "I24", "I32")),
     ("accepts-removed-members", 40, CHANGES, ("I10", "I23")),
     ("ignores-announced-addresses", 40, "address-changes,crash,isolation", ("I23",)),
     ("snapshots-keep-old-members", 40, CHANGES, ("I5", "I10", "I24")),
@@ -54,7 +87,7 @@ QUICKLY_FOUND = [
 OTHERS = {
     "acknowledges-before-fsync": None,
     "sends-votes-before-fsync": None,
-    "truncates-damaged-records": None,
+    "truncates-damaged-records": "bit-flip",
     "refuses-torn-writes": None,
     "votes-for-outdated-logs": None,
     "truncates-matching-suffix": None,
@@ -64,6 +97,8 @@ OTHERS = {
     "late-responses-confirm-reads": "paused-leader",
     "reads-before-first-commit": None,
     "reads-before-applying": None,
+    "reads-join-sent-rounds": "slow-network,overload",
+    "responses-confirm-later-rounds": "slow-network,overload",
     "applied-index-ahead": None,
     "revision-not-persisted": None,
     "skips-between-pages": None,
@@ -76,6 +111,7 @@ OTHERS = {
     "new-leaders-do-not-extend-leases": None,
     "locks-for-expired-leases": None,
     "promotes-unstarted-learners": None,
+    "concurrent-rejoins": "lost-volume",
     "retries-failed-fsync": None,
     "accepts-old-lease-expiries": None,
     "inconsistent-range-slices": "overload,slow-cpu",
@@ -115,6 +151,6 @@ def test_every_other_known_bug_is_found(mutant: str) -> None:
 
 
 def test_every_mutant_is_searched_for() -> None:
-    """docs/guarantees.md says why `accepts-concurrent-snapshots` cannot be found."""
+    """docs/guarantees.md says why the search cannot find these."""
     searched = {*(mutant for mutant, *_ in QUICKLY_FOUND), *OTHERS, "promoted-learners-do-not-vote"}
-    assert set(MUTANTS) - searched == {"accepts-concurrent-snapshots"}
+    assert set(MUTANTS) - searched == {"accepts-concurrent-snapshots", "does-not-scan"}

@@ -13,7 +13,7 @@ import pytest
 from raftkv import errors
 from raftkv.disk import OsDisk
 from raftkv.lease import LeaseStore
-from raftkv.mvcc import HistoryHash, Store, hash_history
+from raftkv.mvcc import Store, hash_history
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import (
     AppendEntries,
@@ -24,74 +24,42 @@ from raftkv.raft import (
     InstallSnapshot,
     Message,
     Propose,
-    ReadIndex,
     ReadState,
     Role,
     SnapshotMetadata,
 )
-from raftkv.replica.alarms import CORRUPT, Alarms
 from raftkv.replica.applier import Applier
-from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.consensus import Consensus
-from raftkv.replica.corruption import CorruptionCheck
-from raftkv.replica.disk_monitor import DiskMonitor, WriteTimer
+from raftkv.replica.disk_monitor import WriteTimer
 from raftkv.replica.flush import Flusher
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.inbox import Inbox
 from raftkv.replica.installer import SnapshotInstaller
 from raftkv.replica.key_reader import KeyReader
-from raftkv.replica.leadership import Leadership
-from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.log_retention import LogRetention
 from raftkv.replica.log_writer import LogWriter
 from raftkv.replica.maintenance import Maintenance
-from raftkv.replica.proposals import Proposals
 from raftkv.replica.pump import Pump
 from raftkv.replica.quota import Quota
 from raftkv.replica.read_scheduler import ReadScheduler
-from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.snapshot_files import LoadedStore
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.ticker import Ticker
-from raftkv.replica.timings import SlowRequestLog, Timings
+from raftkv.replica.timings import Timings
 from raftkv.replica.wakeup import Wakeup
 from raftkv.replica.watches import Watches
 from raftkv.storage import Backend
 from raftkv.wal import Wal
 from raftkv.watch import Hub
-from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
+from tests.unit.replica.alone import apply, in_virtual_time, new_state, settle
+from tests.unit.replica.follower import HEARTBEAT, Follower
 from tests.unit.replica.threads import Thread
 
-HEARTBEAT = Heartbeat(2, 1, 1, 0, b"")
 SNAPSHOT = InstallSnapshot(2, 1, 1, SnapshotMetadata(index=1, term=1, conf_state=ConfState(voters=(1, 2, 3))))
 PUT = rpc_pb2.PutRequest(key=b"a")
-TIMEOUT_SECONDS = 5.0
-
-
-class Follower:
-    """What most parts need, for member 1 of three. Nothing subscribes to `wakeup`."""
-
-    def __init__(self) -> None:
-        loop, rng = asyncio.get_running_loop(), random.Random(1)
-        self.node, self.state = new_node(1, 2, 3), new_state(Store(Backend()))
-        self.lifecycle = Lifecycle(1)
-        self.wakeup, self.jobs = Wakeup(self.lifecycle), BackgroundJobs(self.lifecycle)
-        self.disk = DiskMonitor(election_ticks=10, tick_seconds=1.0)
-        self.slow = SlowRequestLog(float, 1.0)
-        self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS)
-        self.reads = LinearizableReads(self.node, rng, self.slow, Timings(), TIMEOUT_SECONDS)
-        self.leadership = Leadership(self.node, self.wakeup.set, timeout_seconds=TIMEOUT_SECONDS, election_ticks=10)
-
-    def start_round(self) -> list[bytes]:
-        """Start a round of reads under member 2, and return the contexts that are sent to it."""
-        self.node.step(HEARTBEAT)
-        self.reads.start_round()
-        ready = self.node.ready()
-        self.node.advance(ready)
-        return [sent.context for sent in ready.messages if isinstance(sent, ReadIndex)]
 
 
 def new_consensus(one: Follower) -> Consensus:
@@ -145,6 +113,7 @@ def new_writer(one: Follower, directory: Path, thread: Thread) -> LogWriter:
         send=lambda messages: None,
         jobs=one.jobs,
         thread=thread.run,
+        reclaim_thread=thread.run,
         lifecycle=one.lifecycle,
         wakeup=one.wakeup,
         timer=WriteTimer(),
@@ -352,7 +321,7 @@ async def test_only_a_serializable_read_is_served_before_the_leader_confirms(ran
 
 
 @in_virtual_time
-async def test_a_hash_waits_briefly_for_a_revision_that_is_not_applied_yet(tmp_path: Path) -> None:
+async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
     one = Follower()
     flusher = Flusher(
         one.state, on_flushed=pytest.fail, jobs=one.jobs, thread=pytest.fail, lifecycle=one.lifecycle, disk=one.disk
@@ -377,11 +346,10 @@ async def test_a_hash_waits_briefly_for_a_revision_that_is_not_applied_yet(tmp_p
         timings=Timings(),
         clock=float,
     )
-    asyncio.get_running_loop().call_later(1, lambda: apply(one.state, put=PUT))
-    hashed = await maintenance.hash_once_applied(2)
-    assert (hashed.revision, hashed) == (2, hash_history(one.state.store.view(), 0))
+    apply(one.state, put=PUT)
+    assert await maintenance.hash(2) == hash_history(one.state.store.view(), 0)
     with pytest.raises(errors.FutureRev):
-        await maintenance.hash_once_applied(3)
+        await maintenance.hash(3)
 
 
 # MemberStatus
@@ -439,31 +407,3 @@ async def test_reads_share_a_round_and_wait_until_its_index_is_applied() -> None
     one.start_round()
     one.reads.confirmed([ReadState(context, 3)], 3)
     assert not late.done(), "the response belongs to a round that started before this read"
-
-
-# CorruptionCheck
-
-
-@pytest.mark.parametrize(
-    ("crcs", "corrupt"), [((5, 5, 5), []), ((5, 5, 6), [3]), ((6, 5, 5), [1]), ((5, 6, 7), [1, 2, 3])]
-)
-@in_virtual_time
-async def test_members_that_differ_from_the_majority_get_the_alarm(crcs: tuple[int, ...], corrupt: list[int]) -> None:
-    alarms = Alarms(Store(Backend()))
-
-    async def own_hash(revision: int) -> HistoryHash:
-        return HistoryHash(crcs[0], 9, 4)
-
-    async def call_peer(member: int, path: str, request: bytes, seconds: float) -> bytes:
-        assert rpc_pb2.HashKVRequest.FromString(request).revision == 9
-        return rpc_pb2.HashKVResponse(hash=crcs[member - 1], compact_revision=4).SerializeToString()
-
-    def propose(operation: str, request: bytes, caller: object = None) -> asyncio.Future[list[bytes]]:
-        alarms.apply(rpc_pb2.AlarmRequest.FromString(request))
-        return asyncio.ensure_future(asyncio.sleep(0, []))
-
-    check = CorruptionCheck(
-        new_node(1, 2, 3), alarms, hash_history=own_hash, wait_for_leader=settle, call_peer=call_peer, propose=propose
-    )
-    await check.run(at_start=True, interval_seconds=0)
-    assert [alarm.memberID for alarm in alarms.get(CORRUPT)] == corrupt
