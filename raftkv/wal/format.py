@@ -48,8 +48,11 @@ class WalError(Exception):
 class RefusedLog(Exception):
     """The log cannot be used, and has not been changed. The message names the file and the remedy."""
 
-    problem = ""
-    """What has been lost, without the remedy; empty if nothing has."""
+    def __init__(self, message: str) -> None:
+        super().__init__(message)
+        # A default in the class would be missing in compiled subclasses.
+        self.problem = ""
+        """What has been lost, without the remedy; empty if nothing has."""
 
 
 class UnsupportedLog(RefusedLog):
