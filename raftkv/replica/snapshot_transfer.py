@@ -142,7 +142,7 @@ class OutgoingSnapshots:
             await self._send(message, copy, lambda offset, length: self._in_thread(partial(copy.read, offset, length)))
         finally:
             # In the same thread as the reads, because one may be in progress.
-            self._in_thread(copy.close)
+            self._thread(copy.close, lambda error: None)
 
 
 class IncomingSnapshots:

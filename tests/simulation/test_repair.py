@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from raftkv.checkers.violation import Violation
 from raftkv.member.kept import DIFFERED, Kept
 from raftkv.member.repair import StoreRepair
 from raftkv.pb import peer_pb2
@@ -184,7 +185,11 @@ def test_a_store_that_is_older_than_the_log_is_refused(
         self._contents = replace(self._contents, hard_state=(*self._contents.hard_state[:2], 1000))
 
     monkeypatch.setattr(StoreRepair, "_check_history", further_ahead)
-    check_refused_until_undone(cluster, monkeypatch)
+    machine, files = cluster.machines[0], restart_damaged(cluster)
+    with pytest.raises(Violation, match="refused to start: the members have conflicting histories"):
+        cluster.run_for(10.0)
+    assert cluster.repair_checks.repairs == 0
+    assert files.items() <= machine.disk.synced_files(machine.data_dir.store).items()
 
 
 def check_refused_until_undone(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
