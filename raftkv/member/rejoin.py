@@ -248,7 +248,7 @@ def stored_urls(disk: Disk, data_dir: DataDir) -> list[str]:
 
 
 def check_not_interrupted(disk: Disk, data_dir: DataDir) -> None:
-    """Raise DataLost if a crash has interrupted `start_anew`. What is left of the old files must not be used."""
+    """Raise DataLost if a crash has interrupted `start_anew`. The remaining old files must not be used."""
     kept = Kept(disk, data_dir.path)
     has_log = any(name.endswith(".wal") for name in disk.list(data_dir.wal))
     if kept.unfinished(LOST) or (kept.directories(LOST) and not has_log):

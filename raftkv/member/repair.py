@@ -49,7 +49,7 @@ from raftkv.wal import Log, WalContents
 logger = logging.getLogger(__name__)
 
 PATIENCE_SECONDS = 15.0
-"""Time after which no further member is asked. The caller may then serve what is left of the old store."""
+"""Time after which no further member is asked. The caller may then serve the undamaged part of the old store."""
 PAUSE_SECONDS = (0.1, 2.0)
 """Shortest and longest pause after all members have been asked."""
 SILENCE_SECONDS = 30.0
