@@ -236,9 +236,9 @@ kubernetes: $(READY)
 lock: $(READY)
 	@$(BIN)/python -m pip install --quiet uv
 	@$(COMPILE) --extra dev --extra build pyproject.toml -o requirements/dev.lock
-	@$(COMPILE) --extra build -c requirements/dev.lock pyproject.toml -o requirements/run.lock
+	@$(COMPILE) --extra age --extra s3 --extra build -c requirements/dev.lock pyproject.toml -o requirements/run.lock
 	@printf '%s\n' setuptools mypy types-protobuf | $(COMPILE) -c requirements/dev.lock - -o requirements/build.lock
-	@$(BIN)/python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["dependencies"], sep="\n")' \
+	@$(BIN)/python -c 'import sys, tomllib; project = tomllib.load(sys.stdin.buffer)["project"]; extras = project["optional-dependencies"]; print(*project["dependencies"], *extras["age"], *extras["s3"], sep="\n")' \
 		<pyproject.toml | sed 's/>=/==/' | $(COMPILE) - -o requirements/lowest.lock
 	@$(COMPILE) --group protoc -o requirements/protoc.lock
 	@echo 'pip-audit>=2.9' | $(COMPILE) - -o requirements/audit.lock

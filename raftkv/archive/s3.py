@@ -1,4 +1,4 @@
-"""A bucket on an S3 server. This module needs the extra `s3`, so only `urls.open_bucket` imports it."""
+"""A bucket on an S3 server."""
 
 import contextlib
 import os
@@ -6,9 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 
-from obstore.store import S3Store
-
-from raftkv.archive.errors import ArchiveError, ObjectMissing
+from raftkv.archive.errors import ArchiveError, ObjectMissing, missing_extra
 
 _SILENCE_SECONDS = 30.0
 """Maximum time for an upload, and between two parts of a response."""
@@ -28,11 +26,15 @@ class S3Bucket:
     """A `Bucket` of the objects directly in one folder. The server and the credentials come from the AWS_* variables.
 
     Raises:
-        ArchiveError: one of those variables is invalid.
+        ArchiveError: one of those variables is invalid, or the extra `s3` is not installed.
     """
 
     def __init__(self, bucket: str, prefix: str, *, silence_seconds: float = _SILENCE_SECONDS) -> None:
         self.url = f"s3://{bucket}/{prefix}".removesuffix("/")
+        try:
+            from obstore.store import S3Store
+        except ModuleNotFoundError:
+            raise missing_extra(f"the archive {self.url}", "s3") from None
         self._credentials = _credentials()
         endpoint = _endpoint()
         with self._explained("open"):
@@ -60,7 +62,9 @@ class S3Bucket:
         with self._explained(f"read {name} from"):
             try:
                 return bytes(self._store.get(name).bytes())
-            except FileNotFoundError:
+            except FileNotFoundError as error:
+                if "NoSuchBucket" in str(error):
+                    raise
                 raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
 
     def list(self, after: str = "") -> dict[str, int]:

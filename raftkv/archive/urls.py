@@ -5,7 +5,8 @@ import re
 
 from raftkv.archive.bucket import Bucket
 from raftkv.archive.directory import DirectoryBucket
-from raftkv.archive.errors import ArchiveError, missing_extra
+from raftkv.archive.errors import ArchiveError
+from raftkv.archive.s3 import S3Bucket
 
 _FORMS = "use file:///absolute/path or s3://bucket/prefix"
 _S3 = re.compile(r"s3://([\w.-]+)((?:/(?!\.\.?(?:/|$))[\w.=+-]+)*)/?", re.ASCII)
@@ -20,10 +21,6 @@ def open_bucket(url: str) -> Bucket:
     if url.startswith("file://") and url.isprintable() and os.path.isabs(path := url.removeprefix("file://")):
         return DirectoryBucket(path)
     if found := _S3.fullmatch(url):
-        try:
-            from raftkv.archive.s3 import S3Bucket
-        except ModuleNotFoundError:
-            raise missing_extra(f"the archive {url}", "s3") from None
         return S3Bucket(found[1], found[2].removeprefix("/"))
     # A secret may contain slashes, so parsing the URL would not tell where it ends.
     if re.search(r"[@?#]|://.*:(?!\d{1,5}(/|$))", url):

@@ -25,6 +25,8 @@ TESTS_OF_LIBRARIES = (
     "cli/test_parsing.py",
     "cli/test_printers.py",
     "cli/test_progress.py",
+    "unit/archive/test_s3.py",
+    "unit/archive/test_sealing.py",
     "unit/auth",
     "unit/config",
     "unit/gateway",
@@ -68,7 +70,7 @@ def test_the_lowest_versions_run_a_cluster(lowest: Installation, tmp_path: Path)
 def test_the_lowest_versions_pass_the_tests_of_their_callers(lowest: Installation, tmp_path: Path) -> None:
     tools = [pin for pin in pins("dev") if pin.startswith(("pytest==", "pytest-timeout==", "hypothesis=="))]
     # Later versions of h2 may require a later hpack.
-    lowest.add(*tools, "h2==4.2.0", lock="lowest")
+    lowest.add(*tools, "h2==4.2.0", "obstore", "pyrage", lock="lowest")
     tests = (ROOT / "tests" / name for name in TESTS_OF_LIBRARIES)
     lowest.run("pytest", "-q", "-p", "no:cacheprovider", "--basetemp", tmp_path / "tests", *tests)
 

@@ -9,30 +9,32 @@ from importlib.metadata import packages_distributions
 from pathlib import Path
 
 from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from tests.support.installation import pins
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+EXTRAS = PROJECT["optional-dependencies"]
+AT_RUN_TIME = PROJECT["dependencies"] + EXTRAS["age"] + EXTRAS["s3"]
 PAGE = (ROOT / "docs/dependencies.md").read_text().lower()
 
 
 def names(requirements: Iterable[str]) -> set[str]:
     """Return the normalised names of requirements such as `PyYAML>=6.0`."""
-    return {re.split(r"[^\w.-]", one)[0].lower().replace("_", "-") for one in requirements}
+    return {re.split(r"[^\w.-]", one)[0].lower().replace("_", "-").replace(".", "-") for one in requirements}
 
 
 def listed(heading: str) -> set[str]:
     """Return the packages in the first column of the table in a section."""
     section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-    return {name for cell in re.findall(r"^\| (.+?) \|", section, re.MULTILINE)[1:] for name in cell.split(", ")}
+    return names(name for cell in re.findall(r"^\| (.+?) \|", section, re.MULTILINE)[1:] for name in cell.split(", "))
 
 
 def test_the_tables_list_the_declared_dependencies() -> None:
-    assert listed("at run time") == names(PROJECT["dependencies"])
-    extras = PROJECT["optional-dependencies"]
-    assert listed("for development") == names(extras["dev"] + extras["build"])
+    assert listed("at run time") == names(AT_RUN_TIME)
+    assert listed("for development") == names(EXTRAS["dev"] + EXTRAS["build"]) - {"raftkv"}
 
 
 def test_every_pinned_package_is_named() -> None:
@@ -49,20 +51,21 @@ def test_shipped_code_imports_exactly_the_run_time_dependencies() -> None:
             elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 imported.add(node.module.partition(".")[0])
     # Only pytest itself loads the plugin that imports it.
-    external = imported - sys.stdlib_module_names - {"raftkv", "raftctl", "pytest"}
-    distributions = packages_distributions()
-    assert names(one for module in external for one in distributions[module]) == names(PROJECT["dependencies"])
+    external = imported - sys.stdlib_module_names - {"raftkv", "raftctl", "pytest"} - {"compression"}
+    # Since Python 3.14, the standard library's `compression` replaces backports.zstd, which is then not installed.
+    distributions = {**packages_distributions(), "backports": ["backports.zstd"]}
+    assert names(one for module in external for one in distributions[module]) == names(AT_RUN_TIME)
 
 
 def versions(requirements: Iterable[str]) -> dict[str, Version]:
-    """Return the one version that each requirement names, by the package's name in lower case."""
+    """Return the one version that each requirement names, by the package's normalised name."""
     parsed = map(Requirement, requirements)
-    return {one.name.lower(): Version(specifier.version) for one in parsed for specifier in one.specifier}
+    return {canonicalize_name(one.name): Version(specifier.version) for one in parsed for specifier in one.specifier}
 
 
 def test_the_lowest_lock_pins_every_lower_bound() -> None:
-    bounds = versions(PROJECT["dependencies"])
-    assert bounds.keys() == names(PROJECT["dependencies"])
+    bounds = versions(AT_RUN_TIME)
+    assert bounds.keys() == names(AT_RUN_TIME)
     assert bounds.items() <= versions(pins("lowest")).items()
 
 
