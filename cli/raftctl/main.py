@@ -49,6 +49,7 @@ PLACES = {
     "member": CommandEntry("member", "member", "List, add, promote, update and remove members."),
     "move-leader": CommandEntry("maintenance", "move_leader", "Transfer leadership to another member."),
     "put": CommandEntry("kv", "put", "Write a key."),
+    "revert": CommandEntry("revert.command", "revert", "Put keys back as they were at an earlier revision or time."),
     "role": CommandEntry("access", "role", "Manage roles and their permissions."),
     "snapshot": CommandEntry("snapshot", "snapshot", "Save, inspect and restore snapshots."),
     "txn": CommandEntry("txn", "txn", "Run a transaction, read from standard input."),

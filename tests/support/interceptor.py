@@ -24,7 +24,8 @@ class Interceptor:
         self.response_bytes = 0
         self._down = False
         self._open: set[Any] = set()
-        self._traps: list[tuple[bytes, Callable[[Send], object]]] = []
+        self._traps: list[tuple[bytes, Callable[[Send], object], bool]] = []
+        """The text of a transaction, the action, and whether the connection breaks afterwards."""
         self._lock = threading.Lock()
         self._channel = grpc.insecure_channel(target)
         self._threads = ThreadPoolExecutor(32)
@@ -43,7 +44,11 @@ class Interceptor:
 
     def intercept(self, text: bytes, action: Callable[[Send], object]) -> None:
         """Pass the next transaction that contains `text` to `action`, and then report that the connection broke."""
-        self._traps.append((text, action))
+        self._traps.append((text, action, True))
+
+    def before(self, text: bytes, action: Callable[[], object]) -> None:
+        """Call `action` before the next transaction that contains `text` is forwarded."""
+        self._traps.append((text, lambda _: action(), False))
 
     @contextlib.contextmanager
     def outage(self) -> Iterator[None]:
@@ -68,8 +73,10 @@ class Interceptor:
             request = next(requests)
             requests = iter([request])
             if self._traps[0][0] in request:
-                self._traps.pop(0)[1](lambda: self._channel.unary_unary(method, None, None)(request))
-                context.abort(grpc.StatusCode.UNAVAILABLE, "the connection broke")
+                _, action, breaks = self._traps.pop(0)
+                action(lambda: self._channel.unary_unary(method, None, None)(request))
+                if breaks:
+                    context.abort(grpc.StatusCode.UNAVAILABLE, "the connection broke")
         metadata = [pair for pair in context.invocation_metadata() if pair[0] in ("token", "hasleader")]
         with self._lock:
             if self._down:

@@ -1,0 +1,110 @@
+"""The flags of `raftctl revert`, and its steps: read, show, ask and write."""
+
+import contextlib
+import sys
+
+import click
+
+from raftctl.failure import BAD_ARGUMENTS, Failure
+from raftctl.flags import INT, Command, switch
+from raftctl.golang import raw
+from raftctl.printers import write_line
+from raftctl.revert import sources
+from raftctl.revert.diff import describe
+from raftctl.revert.plan import Selection, make_plan, split
+from raftctl.revert.writing import write
+from raftctl.session import session
+from raftkv.diagnosis.wording import plural
+from raftkv.observe.progress_bars import progress_bars
+
+MAX_TXN_OPS = 128
+MAX_TXN_BYTES = 1_500_000
+"""Default size limit of a transaction. Members accept 1.5 MiB by default, including a header that they add."""
+
+_POSITIVE = click.IntRange(min=1)
+
+
+@click.command("revert", cls=Command, arguments="KEY")
+@switch("--prefix", help="Revert all keys with the prefix KEY.")
+@click.option(
+    "--match", "globs", multiple=True, metavar="GLOB", help="Only keys that match a GLOB; * also matches slashes."
+)
+@click.option("--rev", type=INT, metavar="N", help="Revision to go back to.")
+@click.option(
+    "--from", "source", type=click.Path(), metavar="URL_OR_FILE", help="Read the old values from a snapshot file."
+)
+@switch("--delete-new", help="Also delete keys that were created since.")
+@switch("--dry-run", help="Print the diff, and change nothing.")
+@switch("--yes", "-y", help="Do not ask.")
+@click.option(
+    "--max-txn-ops",
+    type=_POSITIVE,
+    default=MAX_TXN_OPS,
+    metavar="N",
+    help=f"Maximum keys per transaction.  [default: {MAX_TXN_OPS}]",
+)
+@click.option(
+    "--max-txn-bytes",
+    type=_POSITIVE,
+    default=MAX_TXN_BYTES,
+    metavar="N",
+    help=f"Maximum size of a transaction with several keys.  [default: {MAX_TXN_BYTES}]",
+)
+def revert(
+    key: str,
+    *,
+    prefix: bool,
+    globs: tuple[str, ...],
+    rev: int | None,
+    source: str | None,
+    delete_new: bool,
+    dry_run: bool,
+    yes: bool,
+    max_txn_ops: int,
+    max_txn_bytes: int,
+) -> None:
+    """Put keys back as they were at an earlier revision or time.
+
+    The old values come from the history of the cluster, or from the backup in --from. The command prints a diff, asks,
+    and writes them as new revisions, in the order in which the keys were created. It never overwrites a change that
+    is made after the diff, and can be repeated after an interruption. Keys that have a lease, or had one then, are
+    skipped.
+
+    \b
+    Examples:
+      raftctl revert /app/config --rev 1200
+      raftctl revert /app/ --prefix --match '*.json' --rev 1200 --dry-run
+      raftctl revert /app/ --prefix --rev 1200 --from backup.db --delete-new --yes
+    """
+    if rev is None or rev < 1:
+        raise Failure("give the moment to go back to: --rev with a revision of 1 or more", BAD_ARGUMENTS)
+    if not (dry_run or yes or sys.stdin.isatty()):
+        raise Failure("cannot ask, because standard input is not a terminal: use --dry-run or --yes", BAD_ARGUMENTS)
+    selection = Selection(raw(key), prefix, [raw(glob) for glob in globs])
+    repeat = "run the command again"
+    with session().client() as client:
+        # Reading a backup can take minutes, so a wrong endpoint or password should fail first.
+        sources.current_revision(client, selection)
+        with progress_bars(transient=True) as bars, contextlib.ExitStack() as stack:
+            if source is None:
+                past = stack.enter_context(sources.from_cluster(client, selection, rev, bars))
+            else:
+                past = sources.from_file(source, selection, rev, bars)
+            present = stack.enter_context(sources.from_cluster(client, selection, 0, bars))
+            plan = make_plan(past, present, delete_new=delete_new)
+        batches = split(plan.writes, max_ops=max_txn_ops, max_bytes=max_txn_bytes)
+        for line in describe(plan, rev, len(batches)):
+            write_line(line)
+        keys = plural(len(plan.writes), "key")
+        if not batches:
+            write_line("Nothing to revert.")
+        elif not dry_run:
+            if not yes:
+                _confirm(f"Revert {keys}?")
+            write_line(f"Reverted {keys} at revision {write(client, batches, repeat=repeat)}.")
+
+
+def _confirm(question: str) -> None:
+    print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise Failure("not confirmed: nothing was changed")

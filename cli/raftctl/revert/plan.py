@@ -1,0 +1,122 @@
+"""Decides which keys a revert writes, in which order, and in which transactions. Without I/O."""
+
+import heapq
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from itertools import groupby
+from typing import NamedTuple
+
+from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest
+
+
+class Selection(NamedTuple):
+    """One key or all keys with a prefix. If there are globs, the whole key must also match one of them."""
+
+    key: bytes
+    prefix: bool = False
+    globs: Sequence[bytes] = ()
+
+    def contains(self, key: bytes) -> bool:
+        """Return whether a key is selected.
+
+        >>> [Selection(b"a/", True, [b"*/x"]).contains(key) for key in (b"a/b/c/x", b"a/xy", b"b/x")]
+        [True, False, False]
+        """
+        in_range = key.startswith(self.key) if self.prefix else key == self.key
+        return in_range and (not self.globs or any(fnmatchcase(key, glob) for glob in self.globs))
+
+
+class Change(NamedTuple):
+    """A key that differs from what it was. None: the key does not exist on that side."""
+
+    key: bytes
+    past: KeyValue | None
+    present: KeyValue | None
+
+    @property
+    def mod_revision(self) -> int:
+        """The revision that the key must still have when it is written; 0: it must still be missing."""
+        return 0 if self.present is None else self.present.mod_revision
+
+
+@dataclass
+class Plan:
+    """The selected keys, by what a revert does with them."""
+
+    writes: list[Change] = field(default_factory=list)
+    """Puts in the order in which their keys were first created, and then deletions in the same order."""
+    leased: list[Change] = field(default_factory=list)
+    """Skipped keys. Without its lease a key would never expire, and the key of a live lease belongs to its holder."""
+    kept: list[Change] = field(default_factory=list)
+    """Keys that were created since, and are not to be deleted."""
+    unchanged: int = 0
+
+
+def make_plan(past: Iterable[KeyValue], present: Iterable[KeyValue], *, delete_new: bool) -> Plan:
+    """Compare two sets of keys, each sorted by key. Only those that differ are kept in memory."""
+    plan = Plan()
+    for change in _pairs(past, present):
+        _, old, new = change
+        # Revisions do not count, so a repeated revert leaves out what it has already written.
+        if old is not None and new is not None and (old.value, old.lease) == (new.value, new.lease):
+            plan.unchanged += 1
+        elif any(kv is not None and kv.lease for kv in (old, new)):
+            plan.leased.append(change)
+        elif old is None and not delete_new:
+            plan.kept.append(change)
+        else:
+            plan.writes.append(change)
+    # A key that refers to another one was usually created after it. Watchers then never see a dangling reference.
+    plan.writes.sort(key=_creation)
+    return plan
+
+
+def _pairs(past: Iterable[KeyValue], present: Iterable[KeyValue]) -> Iterator[Change]:
+    merged = heapq.merge(((kv.key, "past", kv) for kv in past), ((kv.key, "present", kv) for kv in present))
+    for key, group in groupby(merged, key=lambda entry: entry[0]):
+        # A message keeps the whole response in memory that it is a part of, and a copy does not.
+        sides = {side: KeyValue.FromString(kv.SerializeToString()) for _, side, kv in group}
+        yield Change(key, sides.get("past"), sides.get("present"))
+
+
+def _creation(change: Change) -> tuple[bool, int]:
+    kv = change.present if change.past is None else change.past
+    assert kv is not None
+    return change.past is None, kv.create_revision
+
+
+def split(writes: Iterable[Change], *, max_ops: int, max_bytes: int) -> list[list[Change]]:
+    """Divide writes into as few transactions as their order allows. A write above `max_bytes` is sent alone."""
+    batches: list[list[Change]] = []
+    total = 0
+    for change in writes:
+        size = transaction([change]).ByteSize()
+        if not batches or len(batches[-1]) == max_ops or total + size > max_bytes:
+            batches.append([])
+            total = 0
+        batches[-1].append(change)
+        total += size
+    return batches
+
+
+def check(batch: Iterable[Change]) -> TxnRequest:
+    """Return a transaction that succeeds if no key has changed since the plan was made, and otherwise reads them."""
+    request = TxnRequest()
+    for change in batch:
+        request.compare.add(key=change.key, target=Compare.MOD, result=Compare.EQUAL, mod_revision=change.mod_revision)
+        request.failure.add(request_range=RangeRequest(key=change.key, keys_only=True))
+    return request
+
+
+def transaction(batch: Sequence[Change]) -> TxnRequest:
+    """Return the transaction of `check`, which also writes the keys if it succeeds."""
+    request = check(batch)
+    for key, past, _ in batch:
+        operation = request.success.add()
+        if past is None:
+            operation.request_delete_range.key = key
+        else:
+            operation.request_put.key, operation.request_put.value = key, past.value
+    return request

@@ -1,0 +1,120 @@
+"""Reads the selected keys from a cluster or a snapshot file, sorted by key."""
+
+import bisect
+import contextlib
+from collections.abc import Iterable, Iterator
+
+from raftctl import golang
+from raftctl.failure import Failure
+from raftctl.ranges import fetch
+from raftctl.revert.plan import Selection
+from raftkv import errors
+from raftkv.backup import EtcdFile, OfflineError
+from raftkv.client import Client
+from raftkv.client.rpcs import RANGE
+from raftkv.observe.progress_bars import ProgressBars
+from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
+from raftkv.prefix import prefix_end
+
+_PROGRESS_RECORDS = 1000
+
+
+def current_revision(client: Client, selection: Selection) -> int:
+    """Return the revision of the cluster.
+
+    Raises:
+        ClientError: the cluster cannot be reached, or the user may not read the first key.
+    """
+    return _probe(client, selection, 0).header.revision
+
+
+def _probe(client: Client, selection: Selection, revision: int) -> RangeResponse:
+    return client.call(RANGE, RangeRequest(key=_first(selection), revision=revision, count_only=True))
+
+
+def _first(selection: Selection) -> bytes:
+    return selection.key or (b"\0" if selection.prefix else b"")
+
+
+@contextlib.contextmanager
+def from_cluster(
+    client: Client, selection: Selection, revision: int, bars: ProgressBars
+) -> Iterator[Iterable[KeyValue]]:
+    """Fetch the keys at a revision (0: the current one), and keep them until the block ends.
+
+    Raises:
+        Failure: the revision is compacted or in the future.
+        ClientError: a request failed.
+    """
+    end = prefix_end(selection.key) if selection.prefix else b""
+    request = RangeRequest(key=_first(selection), range_end=end, revision=revision)
+    show = bars.counter(f"reading revision {revision}" if revision else "reading the current keys")
+    total = 0
+
+    def call(page: RangeRequest) -> RangeResponse:
+        nonlocal total
+        response = client.call(RANGE, page)
+        # A page counts its own keys and all later ones.
+        total = max(total, response.count)
+        show(total - response.count + len(response.kvs), total)
+        return response
+
+    with contextlib.ExitStack() as stack:
+        try:
+            found = stack.enter_context(fetch(call, request))
+        except errors.FutureRev as error:
+            newest = current_revision(client, selection)
+            raise Failure(f"--rev {revision} is in the future: the cluster is at revision {newest}") from error
+        except errors.Compacted as error:
+            raise Failure(
+                f"revision {revision} is compacted, and the oldest one left is {_oldest_revision(client, selection)}: "
+                "use --from with an archive or a snapshot file"
+            ) from error
+        yield (kv for page in found.pages for kv in page.kvs if selection.contains(kv.key))
+
+
+def _oldest_revision(client: Client, selection: Selection) -> int:
+    def is_readable(revision: int) -> bool:
+        try:
+            _probe(client, selection, revision)
+        except errors.Compacted:
+            return False
+        return True
+
+    # A range does not report the compacted revision, and a hash, which does, reads the whole store.
+    return bisect.bisect_left(range(current_revision(client, selection)), True, lo=1, key=is_readable)
+
+
+def from_file(path: str, selection: Selection, revision: int, bars: ProgressBars) -> list[KeyValue]:
+    """Return the keys at a revision of a snapshot. Other keys and other versions are not kept in memory.
+
+    Raises:
+        Failure: the file cannot be read, is damaged, or does not contain the revision.
+    """
+    checking, reading = bars.counter("checking", golang.humanize), bars.counter("reading", golang.humanize)
+    found: dict[bytes, KeyValue] = {}
+    try:
+        with EtcdFile(path, progress=checking) as file:
+            oldest = newest = max(file.compacted_revision, 1)
+            done = 0
+            for number, (main, _, deleted, kv) in enumerate(file.records()):
+                newest = max(newest, main)
+                done += len(kv.key) + len(kv.value)
+                if number % _PROGRESS_RECORDS == 0:
+                    reading(done, file.size_bytes)
+                # A bumped revision has a record without a key.
+                if main > revision or not kv.key or not selection.contains(kv.key):
+                    continue
+                if deleted:
+                    found.pop(kv.key, None)
+                else:
+                    found[kv.key] = kv
+    except OfflineError as error:
+        raise Failure(str(error)) from error
+    if not oldest <= revision <= newest:
+        nearest = min(max(revision, oldest), newest)
+        raise Failure(
+            f"{path} has revisions {oldest} to {newest}, but not {revision}: use --rev {nearest}, or another backup"
+        )
+    return [found[key] for key in sorted(found)]
