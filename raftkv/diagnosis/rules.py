@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
-from raftkv.diagnosis import availability, data, repairs, speed
+from raftkv.diagnosis import availability, backups, data, repairs, speed
 from raftkv.diagnosis.facts import Facts, MemberFacts
 from raftkv.diagnosis.report import SEVERITIES, Finding, MemberReport, Report
 from raftkv.diagnosis.wording import duration, listed, plural
@@ -59,6 +59,8 @@ RULES = (
     speed.links,
     speed.elections,
     data.compaction,
+    backups.members_without_backup,
+    backups.old_backup,
     certificates,
     repairs.damaged_stores,
     availability.membership,
@@ -88,12 +90,16 @@ def judge(facts: Facts) -> Report:
         failures = plural(tolerated, f"{more}failure") if tolerated else f"no {more}failures"
         verb = "works" if working == 1 else "work"
         summary += f" {working} of {plural(len(voters), 'voter')} {verb}, and the cluster tolerates {failures}."
+    age = backups.age_seconds(facts)
+    if age is not None:
+        summary += f" The backup is {duration(age)} old." if age else " The backup has every change."
     return Report(
         "healthy" if not problems else "critical" if problems[0].severity == "critical" else "warning",
         summary,
         len(voters),
         working,
         tolerated,
+        age,
         facts.seconds,
         [_member(facts, one, problems) for one in facts.members],
         findings,

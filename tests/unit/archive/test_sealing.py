@@ -1,22 +1,18 @@
 """Blocks: their format, their encryption, and what damage does to them."""
 
 import random
-import shutil
-import struct
-import subprocess
 import sys
 from pathlib import Path
 
-import google_crc32c
 import pytest
 from pyrage import x25519
 
 from raftkv.archive.errors import ArchiveError
-from raftkv.archive.sealing import Opener, Sealer, check_blocks, read_identities, zstd
+from raftkv.archive.sealing import Opener, Sealer, check_blocks, read_identities
+from tests.support.blocks import HEADER_BYTES, block, framed, pieces
 
 KEY, OTHER_KEY = x25519.Identity.generate(), x25519.Identity.generate()
 PRIVATE, PUBLIC = str(KEY), str(KEY.to_public())
-HEADER_BYTES = 14
 LARGE = random.Random(1).randbytes(5 << 19)
 """Incompressible, so that it is encrypted in three pieces."""
 
@@ -28,25 +24,6 @@ def sealer(request: pytest.FixtureRequest) -> Sealer:
 
 def opened(data: bytes, *identities: str) -> list[bytes]:
     return list(Opener(identities).open("object", data))
-
-
-def block(payload: bytes, *, encrypted: bool, version: int = 1) -> bytes:
-    """Return a block with a valid CRC, following the documented layout."""
-    fields = b"RKVA" + struct.pack("<BBI", version, encrypted, len(payload))
-    return fields + struct.pack("<I", google_crc32c.value(fields + payload)) + payload
-
-
-def pieces(data: bytes) -> list[bytes]:
-    found, rest = [], data[HEADER_BYTES:]
-    while rest:
-        end = 4 + int.from_bytes(rest[:4], "little")
-        found.append(rest[4:end])
-        rest = rest[end:]
-    return found
-
-
-def framed(*files: bytes) -> bytes:
-    return block(b"".join(struct.pack("<I", len(file)) + file for file in files), encrypted=True)
 
 
 def test_concatenated_blocks_are_checked_without_a_key_and_open_in_order(sealer: Sealer) -> None:
@@ -127,20 +104,6 @@ def test_each_recipient_can_open_a_block() -> None:
 
 def test_an_archive_stays_readable_after_encryption_is_turned_on() -> None:
     assert opened(Sealer().seal(b"before") + Sealer([PUBLIC]).seal(b"after"), PRIVATE) == [b"before", b"after"]
-
-
-@pytest.mark.skipif(not shutil.which("age"), reason="needs age")
-def test_the_age_program_uses_the_same_keys_and_format(tmp_path: Path) -> None:
-    def run(*command: str | Path, stdin: bytes = b"") -> bytes:
-        return subprocess.run(command, input=stdin, capture_output=True, check=True, timeout=60).stdout
-
-    key = tmp_path / "key.txt"
-    run("age-keygen", "-o", key)
-    public = run("age-keygen", "-y", key).decode().strip()
-    decrypted = [run("age", "-d", "-i", key, stdin=file) for file in pieces(Sealer([public]).seal(LARGE))]
-    assert [len(piece) for piece in decrypted[:-1]] == [1 << 20] * 2
-    assert zstd.decompress(b"".join(decrypted)) == LARGE
-    assert opened(framed(run("age", "-r", public, stdin=zstd.compress(b"x"))), *read_identities(key)) == [b"x"]
 
 
 def test_a_file_of_identities_may_have_comments_and_several_keys(tmp_path: Path) -> None:

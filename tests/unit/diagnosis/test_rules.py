@@ -423,3 +423,46 @@ def test_damage_and_what_repairs_have_kept(world: World) -> None:
     world.metric(3, 'raftkv_kept_directories{kind="differed"}', 0)
     world.metric(3, 'raftkv_kept_directories{kind="damaged"}', 2)
     assert world.found() == ["critical damaged m1", "warning kept-store m2", "note kept-files m3"]
+
+
+def backup_ages(world: World, *ages: float | None) -> None:
+    for n, age in zip(world.numbers, ages, strict=True):
+        if age is not None:
+            world.metric(n, "raftkv_backup_age_seconds", age)
+
+
+@pytest.mark.parametrize(
+    ("ages", "age", "ending", "found"),
+    [
+        ((None, None, None), None, "tolerates 1 failure.", []),
+        ((0, 2, 2), 0, " The backup has every change.", []),
+        ((0.4, 3, 900), 0.4, " The backup is 400 ms old.", []),
+        ((59, 62, 62), 59, " The backup is 59.0 s old.", []),
+        ((600, 600, 600), 600, " The backup is 10 minutes old.", ["warning backup-old"]),
+        ((0, 0, None), 0, " The backup has every change.", ["warning backup-partial m3"]),
+        ((None, 0, 90), 90, " The backup is 90.0 s old.", ["warning backup-partial m1", "warning backup-old"]),
+    ],
+)
+def test_the_age_of_the_backup(
+    world: World, ages: tuple[float | None, ...], age: float | None, ending: str, found: list[str]
+) -> None:
+    backup_ages(world, *ages)
+    report = judge(world.facts())
+    assert (report.backup_age_seconds, world.found()) == (age, found)
+    assert report.summary.endswith(ending)
+
+
+def test_an_old_backup_shows_failures_and_gaps(world: World) -> None:
+    backup_ages(world, 600, 600, 600)
+    for name, value in (("backlog_bytes", 2048), ("failures_total", 7), ("gaps_total", 1)):
+        world.metric(1, f"raftkv_backup_{name}", value)
+    (finding,) = world.findings()
+    assert re.search("m1 holds 2.0 KiB .* 7 failures .* had to drop changes", " ".join(finding.evidence))
+
+
+def test_members_that_are_down_or_cut_off_say_nothing_about_the_backup(world: World) -> None:
+    backup_ages(world, 0, 0, 900)
+    world.isolate(3)
+    assert world.found() == ["warning isolated m3"]
+    world.kill(3)
+    assert world.found() == ["warning down m3"]

@@ -1,0 +1,28 @@
+"""The blocks of an archive, written and taken apart without the code under test."""
+
+import struct
+
+import google_crc32c
+
+HEADER_BYTES = 14
+
+
+def block(payload: bytes, *, encrypted: bool, version: int = 1) -> bytes:
+    """Return a block with a valid CRC, following the documented layout."""
+    fields = b"RKVA" + struct.pack("<BBI", version, encrypted, len(payload))
+    return fields + struct.pack("<I", google_crc32c.value(fields + payload)) + payload
+
+
+def pieces(data: bytes) -> list[bytes]:
+    """Return the age files in an encrypted block."""
+    found, rest = [], data[HEADER_BYTES:]
+    while rest:
+        end = 4 + int.from_bytes(rest[:4], "little")
+        found.append(rest[4:end])
+        rest = rest[end:]
+    return found
+
+
+def framed(*files: bytes) -> bytes:
+    """Return a block of these age files."""
+    return block(b"".join(struct.pack("<I", len(file)) + file for file in files), encrypted=True)

@@ -1,0 +1,85 @@
+"""SeaweedFS as a real S3 server. `.ci/run` installs it."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from benchmarks.servers.etcd_build import CACHE
+from raftkv.archive.errors import ArchiveError
+from raftkv.archive.s3 import S3Bucket
+from raftkv.testing import until
+from raftkv.testing.program import spawn
+from tests.support.processes import free_ports
+
+WEED = shutil.which("weed", path=CACHE / "seaweedfs-4.18/bin") or shutil.which("weed")
+BUCKET = "backups"
+CREDENTIALS = {"AWS_ACCESS_KEY_ID": "s3cret-id", "AWS_SECRET_ACCESS_KEY": "s3cret-key"}
+"""They are marked, so that tests/support/secrets.py finds them in any log."""
+
+
+class S3Server:
+    """A server that can be killed, and restarted with the same data and ports."""
+
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir(exist_ok=True)
+        parts = [f"-{part}.port{kind}" for kind in ("", ".grpc") for part in ("s3", "master", "volume", "filer")]
+        ports = self._ports = free_ports(len(parts))
+        self.endpoint = f"http://127.0.0.1:{ports[0]}"
+        self._log = directory / "log"
+        self._command = [
+            *(str(WEED), f"-logdir={directory}", "server", "-s3", f"-dir={directory}", "-ip=127.0.0.1"),
+            *("-s3.port.iceberg=0", "-master.telemetry=false", "-volume.max=100", "-master.volumeSizeLimitMB=1024"),
+            *(f"{part}={port}" for part, port in zip(parts, ports, strict=True)),
+        ]
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Start the server without waiting for it."""
+        with self._log.open("ab") as log:
+            self._process = spawn(self._command, CREDENTIALS, log)
+
+    def kill(self) -> None:
+        """Kill the server, like a crash."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+        for port in self._ports:
+            for socket in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
+                socket.unlink()
+
+    def wait_writable(self) -> None:
+        """Wait until a write succeeds. The first one creates `BUCKET`."""
+
+        def writable() -> bool:
+            assert self._process is not None
+            assert self._process.poll() is None, self._log.read_text()[-4000:]
+            with contextlib.suppress(ArchiveError):
+                S3Bucket(BUCKET, "probe").put("ready", b"1")
+                return True
+            return False
+
+        until(writable, f"the S3 server accepts writes (see {self._log})")
+
+
+@contextlib.contextmanager
+def s3_server(directory: Path) -> Iterator[S3Server]:
+    """Run a server, and point the AWS_* variables of this process and its children to it. Skip the test without it."""
+    if WEED is None:
+        pytest.skip("needs SeaweedFS: put weed in PATH")
+    server = S3Server(directory)
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            patch.delenv(name)
+        for name, value in (CREDENTIALS | {"AWS_ENDPOINT_URL": server.endpoint, "NO_PROXY": "127.0.0.1"}).items():
+            patch.setenv(name, value)
+        try:
+            server.start()
+            server.wait_writable()
+            yield server
+        finally:
+            server.kill()
