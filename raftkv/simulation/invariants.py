@@ -127,6 +127,8 @@ class Invariants:
         replica = process.replica
         node = replica.node
         log = node.log
+        # A member stops at its removal, perhaps in the middle of a later entry.
+        self.removed.update(replica.state.membership.removed)
         before = self._progress.get(node.id, _UNKNOWN)
         # In the middle of an entry, the state belongs to no index.
         applied = before.applied if replica.state.applying else replica.state.index
@@ -293,7 +295,6 @@ class Invariants:
             raise Violation(f"I10: {node.id:x} uses {node.conf_state}, but has applied {conf_state}")
         if index > self._voters_index:
             self.voters, self._voters_index = conf_state.voters, index
-        self.removed.update(replica.state.membership.removed)
         auth_revision = applied.auth.revision
         state = (store.revision, store.compacted_revision, len(leases), leases.grants, auth_revision, conf_state)
         known = self._states.setdefault(index, state)
