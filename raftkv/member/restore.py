@@ -35,7 +35,7 @@ from raftkv.raft import ConfState, NodeId
 from raftkv.replica.alarms import Alarms
 from raftkv.replica.membership import Membership, encode_conf_state
 from raftkv.replica.state import set_applied_position
-from raftkv.storage import MANIFEST, Archive, Backend, StoreDamaged, Unpacker, UnsupportedFormat
+from raftkv.storage import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
 from raftkv.wal import Wal, WalError
 
 RESTORING = "restoring"
@@ -170,11 +170,11 @@ def _copy(path: str, directory: str, writing: Progress) -> Backend:
     unpacker = Unpacker(OsDisk("store"), directory, 1)
     with contextlib.closing(Backend(path)) as original, contextlib.ExitStack() as failing:
         failing.callback(unpacker.discard)
-        archive, done = Archive(original), 0
-        while data := archive.read(READ_BYTES):
+        packer, done = Packer(original), 0
+        while data := packer.read(READ_BYTES):
             unpacker.write(data)
             done += len(data)
-            writing(done, archive.size_bytes)
+            writing(done, packer.size_bytes)
         copy = unpacker.finish()
         failing.pop_all()
     copy.install()

@@ -16,19 +16,19 @@ from raftkv.observe.failpoints import failpoint
 from raftkv.raft import InstallSnapshot, SnapshotMetadata
 from raftkv.replica.membership import stored_conf_state
 from raftkv.replica.state import applied_position
-from raftkv.storage import MANIFEST, RECEIVED, Archive, Backend, Tables, Unpacker, read_tables
+from raftkv.storage import MANIFEST, RECEIVED, Backend, Packer, Tables, Unpacker, read_tables
 
 
 class StoreCopy:
     """The last flush of a store, to be sent. Its files keep their space until it is closed."""
 
     def __init__(self, backend: Backend) -> None:
-        self._archive = Archive(backend)
-        self.size_bytes = self._archive.size_bytes
+        self._packer = Packer(backend)
+        self.size_bytes = self._packer.size_bytes
 
     def metadata(self) -> SnapshotMetadata:
         """Return the position in the log, and the configuration, that it corresponds to. Blocks."""
-        return metadata_of(self._archive.tables())
+        return metadata_of(self._packer.tables())
 
     def read(self, offset: int, length: int) -> bytes:
         """Read and verify up to `length` bytes. `offset` must be the end of the previous read. Blocks.
@@ -37,10 +37,10 @@ class StoreCopy:
             StoreDamaged: a file cannot be read, or fails a checksum.
         """
         failpoint("snapshot-sent-in-part" if offset else "snapshot-sending")
-        return self._archive.read(length)
+        return self._packer.read(length)
 
     def close(self) -> None:
-        self._archive.close()
+        self._packer.close()
 
 
 def metadata_of(tables: Tables) -> SnapshotMetadata:

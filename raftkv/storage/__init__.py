@@ -10,14 +10,14 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
     backend       flushes, rewrites and scans
     reclaim       chooses the segments to rewrite
     view          the store at one moment, for threads
-    archive       a store as one stream of bytes, for other members
+    packing       a store as one stream of bytes, for other members and for backups
 """
 
-from raftkv.storage.archive import Archive, Unpacker, unused_generation
 from raftkv.storage.backend import Backend, Flush, Rewrite, TableChange
 from raftkv.storage.files import MANIFEST, RECEIVED, StoreDamaged
 from raftkv.storage.history import History
 from raftkv.storage.manifest import UnsupportedFormat, read_tables
+from raftkv.storage.packing import Packer, Unpacker, unused_generation
 from raftkv.storage.view import AUTH, LEASES, META, Record, Tables, View
 
 __all__ = [
@@ -26,10 +26,10 @@ __all__ = [
     "MANIFEST",
     "META",
     "RECEIVED",
-    "Archive",
     "Backend",
     "Flush",
     "History",
+    "Packer",
     "Record",
     "Rewrite",
     "StoreDamaged",

@@ -1,4 +1,4 @@
-"""Fuzz targets for the store: its manifest, and an archive from another member."""
+"""Fuzz targets for the store: its manifest, and a packed store from another member."""
 
 import contextlib
 import errno
@@ -9,7 +9,7 @@ from google_crc32c import value as crc32c
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
 from raftkv.simulation.disk import FaultyDisk, FaultyFile
-from raftkv.storage import MANIFEST, Archive, Backend, StoreDamaged, Unpacker, UnsupportedFormat
+from raftkv.storage import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
 from tests.fuzz.bytestream import Choices
 from tests.fuzz.files import disk_of
 from tests.fuzz.target import Target
@@ -20,7 +20,7 @@ PATH = f"{DIRECTORY}/{MANIFEST}"
 
 
 class SmallDisk(FaultyDisk):
-    """A disk without room for the huge files that a damaged archive announces."""
+    """A disk without room for the huge files that a damaged stream announces."""
 
     def create(self, path: str, size: int) -> FaultyFile:
         if size > 1 << 20:
@@ -29,7 +29,7 @@ class SmallDisk(FaultyDisk):
 
 
 def example() -> tuple[dict[str, bytes], bytes, list[object]]:
-    """Return the files, the archive and the records of a store with several segments, deletions and dead records."""
+    """Return the files, the stream and the records of a store with several segments, deletions and dead records."""
     disk = FaultyDisk()
     store = Store(open_backend(DIRECTORY, disk))
     for number in range(3):
@@ -40,10 +40,10 @@ def example() -> tuple[dict[str, bytes], bytes, list[object]]:
     compact(store, 7)
     store.flush()
     files = {f"{DIRECTORY}/{name}": disk.read(f"{DIRECTORY}/{name}") for name in disk.list(DIRECTORY)}
-    return files, Archive(store.backend).read(1 << 20), [*store.backend.view().records()]
+    return files, Packer(store.backend).read(1 << 20), [*store.backend.view().records()]
 
 
-FILES, ARCHIVE, RECORDS = example()
+FILES, PACKED, RECORDS = example()
 
 
 def sealed(data: bytes) -> bytes:
@@ -56,7 +56,7 @@ def read_all(backend: Backend, *, corrected: bool) -> None:
     with contextlib.suppress(StoreDamaged):
         records = list(backend.view().records())
         assert corrected or records == RECORDS
-        sent = Archive(backend)
+        sent = Packer(backend)
         assert len(sent.read(1 << 20)) == sent.size_bytes
 
 
@@ -73,8 +73,8 @@ def manifest(data: bytes) -> None:
     read_all(backend, corrected=corrected)
 
 
-def archive(data: bytes) -> None:
-    """An archive, in pieces of any size, becomes a store or is rejected with a documented error and leaves no files."""
+def packed(data: bytes) -> None:
+    """A packed store, in pieces of any size, becomes a store or is rejected with a documented error and leaves no files."""
     choices = Choices(data)
     corrected, step = bool(choices.byte() & 1), 1 + choices.byte()
     content = choices.rest()
@@ -88,7 +88,7 @@ def archive(data: bytes) -> None:
             unpacker.write(content[start : start + step])
         backend = unpacker.finish()
     except (OSError, ValueError, StoreDamaged, UnsupportedFormat):
-        assert content != ARCHIVE
+        assert content != PACKED
         unpacker.discard()
         assert disk.list(DIRECTORY) == []
         return
@@ -97,5 +97,5 @@ def archive(data: bytes) -> None:
 
 TARGETS = (
     Target("manifest", manifest, (b"\0" + FILES[PATH], b"\1" + FILES[PATH]), 1024),
-    Target("archive", archive, (b"\0\x07" + ARCHIVE, b"\1\xff" + ARCHIVE), 4096),
+    Target("packed", packed, (b"\0\x07" + PACKED, b"\1\xff" + PACKED), 4096),
 )

@@ -3,7 +3,7 @@
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.simulation.disk import FaultyDisk
-from raftkv.storage import LEASES, META, Archive, Backend, Record, Unpacker
+from raftkv.storage import LEASES, META, Backend, Packer, Record, Unpacker
 from tests.support.store_steps import compact, open_backend
 
 DIRECTORY = "store"
@@ -57,10 +57,10 @@ def state(store: Store) -> State:
     return list(view.records()), [*view.scan(META), *view.scan(LEASES)]
 
 
-def archive_of(backend: Backend) -> bytes:
-    archive = Archive(backend)
-    data = archive.read(archive.size_bytes + 1)
-    assert len(data) == archive.size_bytes
+def packed(backend: Backend) -> bytes:
+    stream = Packer(backend)
+    data = stream.read(stream.size_bytes + 1)
+    assert len(data) == stream.size_bytes
     return data
 
 

@@ -91,13 +91,13 @@ class Receiving(Scenario):
         sender = small_store(RecordingDisk(), VALUE_BYTES + 1)
         put(sender, b"xyz")
         sender.flush()
-        self.new, self.archive = state(sender), stores.archive_of(sender.backend)
+        self.new, self.stream = state(sender), stores.packed(sender.backend)
         self.received: Backend | None = None
 
     def receive(self) -> Backend:
         unpacker = Unpacker(self.disk, DIRECTORY, 2)
         try:
-            return stores.unpack(unpacker, self.archive)
+            return stores.unpack(unpacker, self.stream)
         except Exception as error:
             if not isinstance(error, PowerCut):
                 unpacker.discard()
@@ -191,7 +191,7 @@ def test_a_flush_that_a_received_store_overtakes_loses_nothing(failing: str | No
     def check(number: int, seed: int) -> None:
         scenario, sender = Flushing(seed), Receiving(seed)
         disk = scenario.disk
-        received = stores.unpack(Unpacker(disk, DIRECTORY, 2), sender.archive)
+        received = stores.unpack(Unpacker(disk, DIRECTORY, 2), sender.stream)
 
         def install() -> None:
             if failing:

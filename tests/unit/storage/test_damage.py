@@ -66,7 +66,7 @@ READERS: list[Callable[[Store], object]] = [
     events,
     backup,
     lambda store: hash_as_etcd(store.view()),
-    lambda store: stores.archive_of(store.backend),
+    lambda store: stores.packed(store.backend),
     cold_contents,
     rewritten,
 ]
@@ -186,22 +186,22 @@ def test_a_stale_segment_with_the_name_of_a_later_one_is_refused() -> None:
 
 def test_damage_in_transit_never_gives_a_wrong_answer() -> None:
     sender = sound_store(FaultyDisk())
-    archive, expected = stores.archive_of(sender.backend), state(sender)
-    for offset in range(len(archive)):
+    stream, expected = stores.packed(sender.backend), state(sender)
+    for offset in range(len(stream)):
         disk = FaultyDisk()
         unpacker = Unpacker(disk, DIRECTORY, 2)
         with suppress(StoreDamaged, ValueError):
-            assert state(Store(stores.unpack(unpacker, flipped(archive, offset)))) == expected
-            assert archive[offset] == 0, "only dead values, which are sent as zeros, have no checksum"
+            assert state(Store(stores.unpack(unpacker, flipped(stream, offset)))) == expected
+            assert stream[offset] == 0, "only dead values, which are sent as zeros, have no checksum"
         unpacker.discard()
         assert not files(disk)
 
 
 @pytest.mark.parametrize("change", [lambda data: data[:-1], lambda data: data[:20], lambda data: data + b"\0"])
-def test_an_archive_of_the_wrong_length_is_refused(change: Callable[[bytes], bytes]) -> None:
-    archive = stores.archive_of(sound_store(FaultyDisk()).backend)
+def test_an_packed_the_wrong_length_is_refused(change: Callable[[bytes], bytes]) -> None:
+    stream = stores.packed(sound_store(FaultyDisk()).backend)
     with pytest.raises(ValueError, match="the snapshot"):
-        stores.unpack(Unpacker(FaultyDisk(), DIRECTORY, 2), change(archive))
+        stores.unpack(Unpacker(FaultyDisk(), DIRECTORY, 2), change(stream))
 
 
 def test_a_start_reads_no_value() -> None:
@@ -263,10 +263,10 @@ def test_another_format_version_is_refused_untouched(version: int, monkeypatch: 
     disk = FaultyDisk()
     with monkeypatch.context() as patch:
         patch.setattr(manifest, "FORMAT_VERSION", version)
-        archive = stores.archive_of(small_store(disk).backend)
+        stream = stores.packed(small_store(disk).backend)
     before = files(disk)
     with pytest.raises(UnsupportedFormat, match=f"format version {version}.*snapshot save.*snapshot restore"):
         open_store(disk)
     with pytest.raises(UnsupportedFormat):
-        Unpacker(disk, DIRECTORY, 2).write(archive)
+        Unpacker(disk, DIRECTORY, 2).write(stream)
     assert files(disk) == before

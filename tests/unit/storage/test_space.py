@@ -14,7 +14,7 @@ from raftkv.mvcc import Events, Store, keyspace
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.simulation.disk import FaultyDisk
 from raftkv.steps import finish
-from raftkv.storage import Archive, Backend, Unpacker, View
+from raftkv.storage import Backend, Packer, Unpacker, View
 from tests.support.store_steps import compact, open_backend, reclaim
 from tests.unit.storage import stores
 from tests.unit.storage.stores import files, new_store, open_store, put, small_store, state
@@ -128,7 +128,7 @@ def test_a_dead_segment_is_removed_without_writing_another() -> None:
 def test_the_digest_depends_on_the_records_but_not_on_their_layout() -> None:
     disk = FaultyDisk()
     store = small_store(disk)
-    received = stores.unpack(Unpacker(FaultyDisk(), "other", 2), stores.archive_of(store.backend), 1)
+    received = stores.unpack(Unpacker(FaultyDisk(), "other", 2), stores.packed(store.backend), 1)
     digest = store.view().digest()
     stores.defragment(store.backend)
     assert {digest} == {one.view().digest() for one in (store.backend, received, open_store(disk).backend)}
@@ -155,17 +155,17 @@ def removed_but_open(directory: Path) -> int:
 
 
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="no /proc")
-@pytest.mark.parametrize("reader", [Backend.view, Archive])
+@pytest.mark.parametrize("reader", [Backend.view, Packer])
 @pytest.mark.parametrize("replaced", [False, True])
 def test_a_removed_file_is_closed_after_its_last_reader(
-    reader: Callable[[Backend], View | Archive], replaced: bool, tmp_path: Path
+    reader: Callable[[Backend], View | Packer], replaced: bool, tmp_path: Path
 ) -> None:
     """Without the garbage collector, which a member runs rarely."""
     with closing(open_backend(tmp_path)) as backend:
         store = Store(backend)
         put(store, b"abc")
         store.flush()
-        records, archive = state(store)[0], stores.archive_of(backend)
+        records, stream = state(store)[0], stores.packed(backend)
         opened = reader(backend)
         gc.disable()
         try:
@@ -180,7 +180,7 @@ def test_a_removed_file_is_closed_after_its_last_reader(
             if isinstance(opened, View):
                 assert list(opened.records()) == records
             else:
-                assert opened.read(len(archive) - 1) == archive[:-1]
+                assert opened.read(len(stream) - 1) == stream[:-1]
             opened.close()
             if not replaced:
                 store.flush()

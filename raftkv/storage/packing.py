@@ -1,4 +1,4 @@
-"""A store as one stream of bytes, for another member.
+"""A store as one stream of bytes, for another member or a backup.
 
     stream   length of the manifest u64 (little endian) · the manifest's file · each segment's file, in order
 
@@ -22,7 +22,7 @@ from raftkv.storage.view import Tables
 _LENGTH = struct.Struct("<Q")
 
 
-class Archive:
+class Packer:
     """The last flush of a store. A thread can read it once, while the store changes."""
 
     def __init__(self, backend: Backend) -> None:
@@ -79,7 +79,7 @@ def unused_generation(disk: Disk, directory: str) -> int:
 
 
 class Unpacker:
-    """Writes an archive to a directory as it arrives, beside the store there. All methods block."""
+    """Writes a packed store to a directory as it arrives, beside the store there. All methods block."""
 
     def __init__(self, disk: Disk, directory: str, generation: int) -> None:
         """No other store in the directory may have this `generation`."""
@@ -95,7 +95,7 @@ class Unpacker:
 
         Raises:
             OSError: the disk fails.
-            ValueError: the archive has ended already.
+            ValueError: the stream has ended already.
             StoreDamaged: its manifest fails its checksum.
             UnsupportedFormat: another version of raftkv has written it.
         """
@@ -117,7 +117,7 @@ class Unpacker:
                 self._expected.popleft()
 
     def _take_manifest(self, data: bytes) -> bytes:
-        """Collect the start of the archive, and return the bytes that follow the manifest."""
+        """Collect the start of the stream, and return the bytes that follow the manifest."""
         head = self._head
         head += data
         if len(head) < _LENGTH.size or len(head) < (end := _LENGTH.size + _LENGTH.unpack_from(head)[0]):
@@ -132,7 +132,7 @@ class Unpacker:
 
         Raises:
             OSError: the disk fails.
-            ValueError: the archive is incomplete.
+            ValueError: the stream is incomplete.
             StoreDamaged: an index fails its checksum.
         """
         if self._manifest is None or self._expected:
