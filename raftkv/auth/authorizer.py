@@ -22,6 +22,7 @@ LeaseSpan = Callable[[int], Interval]
 
 _INTERNAL = frozenset({"member_attributes", "lease_expiry", "lease_checkpoints", "log_in"})
 """Operations that clients cannot request directly. `log_in` is proposed after the password has been checked."""
+_FOR_ROOT = frozenset({"alarm", "compaction", "state_check", "archive_mark"})
 _KEYS_PER_UNIT = 8
 """Number of a lease's keys that cost one unit to check."""
 
@@ -57,7 +58,7 @@ class Authorizer:
             yield from self._lease(self._auth.permissions(caller), proposal.lease_revoke.ID)
         elif name == "lease_grant" or (name == "alarm" and proposal.alarm.action == rpc_pb2.AlarmRequest.GET):
             self._auth.check_user(caller)
-        elif name in ("alarm", "compaction", "state_check") or name.startswith(("auth_", "user_", "role_")):
+        elif name in _FOR_ROOT or name.startswith(("auth_", "user_", "role_")):
             self._auth.check_root(caller)
         else:
             # Refuse operations that were added without a rule.

@@ -153,6 +153,15 @@ class Config:
     watch_progress_notify_interval_seconds: float = _setting(
         5.0, "Interval of progress notifications for idle watchers that ask for them; at least 100ms.", shown="5s"
     )
+    backup_url: str = _setting(
+        "",
+        "Archive every change continuously, to file:///PATH or s3://BUCKET/PREFIX. Use the same on all members.",
+        group="Backup",
+    )
+    backup_retention_seconds: float = _setting(
+        7 * 24 * 3600.0, "How far back the archive can be restored.", shown="168h"
+    )
+    backup_recipient: tuple[str, ...] = _setting((), "Public keys (age1…) for which the archive is encrypted.")
     auth_token: str = _setting(
         "simple",
         "Tokens for logged-in users: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m.",
@@ -282,6 +291,10 @@ def check(config: Config) -> None:
         raise ConfigError(
             f"--election-timeout[{election}ms] is too long, and should be set less than {MAX_ELECTION_TIMEOUT_MS}ms"
         )
+    if config.backup_retention_seconds < 1:
+        raise ConfigError("--backup-retention must be at least 1s; a week is 168h")
+    if config.backup_recipient and not config.backup_url:
+        raise ConfigError("--backup-recipient needs --backup-url")
     retention = config.auto_compaction_retention
     if not (retention.isascii() and retention.isdigit()):
         if config.auto_compaction_mode == "revision":

@@ -6,6 +6,7 @@ launcher                starts a replica on real sockets, disks and threads; the
 peer_port, client_port  what the ports serve; `listeners` binds them, and `away` sends clients elsewhere
 first_start, join       create the data, or check it; `rejoin_check` keeps a member without data from voting
 repair, rejoin          replace a damaged store, or a member whose data is lost; `kept` holds the old files
+backup                  runs the continuous backup beside each replica
 restore, offline        commands for the data of a stopped member
 """
 

@@ -26,6 +26,7 @@ from raftkv.member.assembly import (
     REQUEST_OVERHEAD_BYTES,
 )
 from raftkv.member.away import ClientDiversion
+from raftkv.member.backup import Backup
 from raftkv.member.listeners import Listeners
 from raftkv.member.repair import calls_for_repair
 from raftkv.member.repair_status import RepairStatus
@@ -43,13 +44,21 @@ class ClientPort:
     """The client port, and the health checks and metrics, which outlive a replica."""
 
     def __init__(
-        self, config: Config, listeners: Listeners, run: Run, repairs: RepairStatus, *, clock: Callable[[], float]
+        self,
+        config: Config,
+        listeners: Listeners,
+        run: Run,
+        repairs: RepairStatus,
+        backup: Backup,
+        *,
+        clock: Callable[[], float],
     ) -> None:
-        """`repairs` is only read."""
+        """`repairs` and `backup` are only read."""
         self._config = config
         self._listeners = listeners
         self._run = run
         self._repairs = repairs
+        self._backup = backup
         self._clock = clock
         self._diversion = ClientDiversion(listeners.send_away)
         self._serving: ReplicaApi | None = None
@@ -61,7 +70,7 @@ class ClientPort:
         return Router(metrics_pages(self._checks, self._render_metrics))
 
     def _render_metrics(self) -> bytes:
-        return self._replica_metrics() + self._repairs.render() + self._diversion.render()
+        return self._replica_metrics() + self._repairs.render() + self._diversion.render() + self._backup.render()
 
     def forget_replica(self) -> None:
         """Let health checks and metrics report that there is no replica."""

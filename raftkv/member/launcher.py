@@ -23,6 +23,7 @@ from raftkv.member.assembly import (
     assemble,
     replica_options,
 )
+from raftkv.member.backup import Backup
 from raftkv.member.client_port import ClientPort
 from raftkv.member.data_dir import DataDir, member_directory
 from raftkv.member.first_election import hold_first_election
@@ -82,6 +83,7 @@ class Launcher:
         run: Run,
         peers: PeerPort,
         clients: ClientPort,
+        backup: Backup,
         *,
         audit: AuditLog | None,
         clock: Callable[[], float],
@@ -91,6 +93,7 @@ class Launcher:
         self._run = run
         self._peers = peers
         self._clients = clients
+        self._backup = backup
         self._audit = audit
         self._clock = clock
         self._disk = OsDisk()
@@ -128,6 +131,8 @@ class Launcher:
         ports = self._make_ports(transport, peer_client)
         options = replace(replica_options(config), tokens=make_tokens(config))
         replica = assemble(identity, wal, contents, store, membership, ports, options)
+        # Closed after the replica, so that its last upload has every applied entry.
+        self._backup.attach(replica)
         closing.push_async_callback(replica.parts.incoming.close)
         closing.push_async_callback(replica.close)
         closing.push_async_callback(replica.parts.outgoing.close)

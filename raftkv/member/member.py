@@ -23,6 +23,7 @@ from raftkv.member.assembly import (
     publish,
     watch_for_damage,
 )
+from raftkv.member.backup import Backup
 from raftkv.member.client_port import ClientPort
 from raftkv.member.data_dir import DataDir, disk_error
 from raftkv.member.first_start import (
@@ -134,6 +135,7 @@ class Member:
             make_tokens(config)
         except ValueError as error:
             raise StartError(str(error)) from error
+        backup = Backup(config, self._run)
         clients = Listeners(config, "listen-client-urls", "client", self._exit)
         peers = Listeners(config, "listen-peer-urls", "peer", self._exit)
         monitors = Listeners(config, "listen-metrics-urls", "client", self._exit)
@@ -145,13 +147,14 @@ class Member:
         make_files(config)
         self._listeners = {"client": clients, "peer": peers}
         self._peer_port = PeerPort(peers, self._run)
-        self._client_port = ClientPort(config, clients, self._run, self._repairs, clock=self._clock)
+        self._client_port = ClientPort(config, clients, self._run, self._repairs, backup, clock=self._clock)
         self._launcher = Launcher(
             config,
             data_dir,
             self._run,
             self._peer_port,
             self._client_port,
+            backup,
             audit=self._open_audit_log(),
             clock=self._clock,
         )

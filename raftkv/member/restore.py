@@ -34,7 +34,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.raft import ConfState, NodeId
 from raftkv.replica.alarms import Alarms
 from raftkv.replica.membership import Membership, encode_conf_state
-from raftkv.replica.state import set_applied_position
+from raftkv.replica.state import end_timeline, set_applied_position
 from raftkv.storage import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
 from raftkv.wal import Wal, WalError
 
@@ -195,6 +195,7 @@ def _take_over(
         )
     membership.bootstrap(members)
     Alarms(store).forget()
+    end_timeline(store)
     set_applied_position(store, INDEX, TERM)
     if bump_revision:
         store.skip_revisions(bump_revision)

@@ -1,4 +1,4 @@
-"""Filling an empty backend with the history of another store, before a `Keyspace` is opened on it."""
+"""Filling a backend with the history of another store."""
 
 from raftkv.mvcc import encoding as enc
 from raftkv.mvcc.index import KeyIndex
@@ -9,9 +9,10 @@ from raftkv.storage import Backend
 class Importer:
     """Appends versions and deletions, which must come in order of revision."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, index: KeyIndex | None = None) -> None:
+        """`index` is that of the `Keyspace` which is open on the backend. Without one, the backend must be empty."""
         self._history = backend.history
-        self._index = KeyIndex([])
+        self._index = KeyIndex([]) if index is None else index
 
     def version(self, main: int, sub: int, kv: kv_pb2.KeyValue) -> None:
         """Store a version of a key."""

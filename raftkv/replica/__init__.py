@@ -9,6 +9,7 @@ From the outside:
     api                 `ReplicaApi`: the twelve names that the services see
     ports               network, threads, clock and randomness, which the caller provides; options
     inbox               messages from other members
+    feed                what the continuous backup sees
     wiring              who receives what
 
 The path of a write:

@@ -2,12 +2,12 @@
 
 import hashlib
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from raftkv.mvcc.records import stored_revision
 from raftkv.replica.membership import replicated_meta
-from raftkv.storage import AUTH, LEASES, META, TableChange, Tables, View
+from raftkv.storage import AUTH, LEASES, META, Journal, Tables, View
 
 HASH_VERSION = 1
 """Only hashes of the same version can be compared."""
@@ -19,11 +19,12 @@ class EntryChanges(NamedTuple):
 
     applied_index: int
     term: int
-    records: View
-    """Its versions and deletions of keys, in order. One entry may hold many revisions."""
-    tables: Sequence[TableChange]
-    """Its changes of leases, users, members, alarms and other metadata, in order. Compare those of two members
-    only after `replicated_meta`, and note that a change of local parts alone appears on one member only."""
+    revision: int
+    """The revision after the entry. One entry may hold many revisions."""
+    journal: Journal
+    """Its versions and deletions of keys, and its changes of leases, users, members, alarms and other metadata. The
+    three numbers above are not among them. Compare the metadata of two members only after `replicated_meta`, and note
+    that a change of local parts alone appears on one member only."""
 
 
 class StateHash(NamedTuple):

@@ -40,6 +40,8 @@ from raftkv.wire import field_tag, varint
 _GRANT_ID: Final = field_tag(rpc_pb2.LeaseGrantResponse, "ID")
 _GRANT_TTL: Final = field_tag(rpc_pb2.LeaseGrantResponse, "TTL")
 
+ARCHIVE_MARK: Final = b"archive_mark"
+"""Name of the newest `raftkvpb.ArchiveMark` in the metadata."""
 _APPLIED = b"applied"
 _APPLIED_FORMAT = struct.Struct(">QQ")
 
@@ -56,6 +58,11 @@ def applied_position(tables: Tables) -> tuple[int, int]:
 def set_applied_position(store: Store, index: int, term: int) -> None:
     """Store, with the next flush, the index and term up to which entries have been applied."""
     store.set_meta(_APPLIED, _APPLIED_FORMAT.pack(index, term))
+
+
+def end_timeline(store: Store) -> None:
+    """Let the archive treat what follows as another history, because the original cluster may have gone further."""
+    store.backend.delete(META, ARCHIVE_MARK)
 
 
 class Snapshot(NamedTuple):
@@ -136,6 +143,7 @@ class ReplicatedState:
             "lease_checkpoints": self._checkpoint_leases,
             "member_attributes": membership.publish,
             "state_check": self._check_state,
+            "archive_mark": self._mark_archive,
             "log_in": lambda request: apply_login(auth, tokens, request, self.index + 1).encode(),
             "auth_enable": lambda _: auth.enable(),
             "auth_disable": lambda _: auth.disable(),
@@ -218,8 +226,8 @@ class ReplicatedState:
         if entry.index != self.index + 1 or self._applying is not None:
             raise RuntimeError(f"entry {entry.index} to apply after {self.index}")
         store, self._applying = self.store, entry
-        first = store.position
-        store.backend.journal = [] if self._listeners else None
+        if self._listeners:
+            store.backend.begin_journal()
         if entry.term > self.term:
             self._proposals.term_applied(entry.term)
         if entry.kind is EntryKind.CONF_CHANGE:
@@ -228,11 +236,10 @@ class ReplicatedState:
             proposals = self._proposals.take_decoded(entry.data) or decode_proposals(entry.data)
             yield from self._apply_batch(proposals, entry.term)
         self.index, self.term = entry.index, entry.term
+        journal = store.backend.end_journal() if self._listeners else None
         set_applied_position(store, entry.index, entry.term)
-        if (journal := store.backend.journal) is not None:
-            store.save_revision()
-            store.backend.journal = None
-            changes = EntryChanges(entry.index, entry.term, store.backend.appended_since(first), journal)
+        if journal is not None:
+            changes = EntryChanges(entry.index, entry.term, store.revision, journal)
             for listener in self._listeners:
                 listener(changes)
         self._end_entry()
@@ -309,6 +316,8 @@ class ReplicatedState:
         try:
             self.membership.apply(change, entry.index)
             self.alarms.drop_removed(self.membership.removed)
+            if change.HasField("sole"):
+                end_timeline(self.store)
         except StatusError as refused:
             error = refused
         self._on_conf_change(change, entry.index, error)
@@ -317,6 +326,10 @@ class ReplicatedState:
         """Return the index of the entry in progress."""
         self._after_entry += self._check_listeners
         return (self.index + 1).to_bytes(8, "big")
+
+    def _mark_archive(self, mark: log_pb2.ArchiveMark) -> None:
+        if self._is_current(mark.term):
+            self.store.set_meta(ARCHIVE_MARK, mark.SerializeToString())
 
     def _grant_lease(self, request: rpc_pb2.LeaseGrantRequest) -> bytes:
         lease = self.leases.grant(request.ID, request.TTL)

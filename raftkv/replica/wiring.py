@@ -23,6 +23,7 @@ from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.consensus import Consensus
 from raftkv.replica.corruption import Comparisons
 from raftkv.replica.disk_monitor import DiskMonitor
+from raftkv.replica.feed import Feed
 from raftkv.replica.flush import Flusher
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.inbox import Inbox
@@ -68,6 +69,8 @@ class Parts:
 
     api: ReplicaApi
     """The parts that the services see."""
+    feed: Feed
+    """What the continuous backup sees."""
     node: RaftNode
     state: ReplicatedState
     lifecycle: Lifecycle
@@ -367,6 +370,7 @@ def connect(
     )
     return Parts(
         api=api,
+        feed=Feed(node, state, propose=propose, linearizable=linearizable, flushed=flusher.flushed, jobs=jobs),
         node=node,
         state=state,
         lifecycle=lifecycle,

@@ -177,8 +177,8 @@ class Invariants:
             Violation: the entry had other effects on another member, or in an earlier process.
         """
         # The history of members has parts of each member's own. The hash covers the rest of it.
-        tables = [change for change in changes.tables if change[:2] != (META, b"member_history")]
-        found = (list(changes.records.records()), tables)
+        tables = [change for change in changes.journal.tables if change[:2] != (META, b"member_history")]
+        found = (changes.revision, changes.journal._replace(tables=tables))
         known = self._changes.setdefault(changes.applied_index, found)
         if known != found:
             raise Violation(

@@ -13,7 +13,7 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
     packing       a store as one stream of bytes, for other members and for backups
 """
 
-from raftkv.storage.backend import Backend, Flush, Rewrite, TableChange
+from raftkv.storage.backend import Backend, Flush, Journal, Rewrite
 from raftkv.storage.files import MANIFEST, RECEIVED, StoreDamaged
 from raftkv.storage.history import History
 from raftkv.storage.manifest import UnsupportedFormat, read_tables
@@ -29,11 +29,11 @@ __all__ = [
     "Backend",
     "Flush",
     "History",
+    "Journal",
     "Packer",
     "Record",
     "Rewrite",
     "StoreDamaged",
-    "TableChange",
     "Tables",
     "Unpacker",
     "UnsupportedFormat",

@@ -11,6 +11,7 @@ A rewrite also writes a segment in a thread. The next flush commits it, and remo
 import os
 from collections.abc import Iterator, Sequence
 from itertools import count
+from typing import NamedTuple
 
 from raftkv.disk import Disk, OsDisk
 from raftkv.observe.failpoints import failpoint, inject
@@ -32,8 +33,18 @@ from raftkv.storage.segment_file import (
 )
 from raftkv.storage.view import META, Tables, View
 
-TableChange = tuple[bytes, bytes, bytes | None]
-"""Table, key and new value; None for a deletion."""
+TableChange = tuple[bytes, bytes, bytes | None, int]
+"""Table, key, new value or None for a deletion, and the number of a journal's records that came before it."""
+
+
+class Journal(NamedTuple):
+    """The changes of a store during some time. Each record has an element in the first three lists."""
+
+    revisions: list[int]
+    keys: list[bytes]
+    values: list[bytes]
+    """Empty for a deletion."""
+    tables: list[TableChange]
 
 
 class Rewrite:
@@ -173,8 +184,9 @@ class Backend(Tables):
             raise
         self.history = History(segments, end=found.end, swept=found.swept)
         self.durable: tuple[bytes, Sequence[Segment]] = data, segments
-        self.journal: list[TableChange] | None = None
-        """Receives the changes of the tables, unless it is None."""
+        self._journal: Journal | None = None
+        self._journal_first = 0
+        """Number of the journal's first record."""
         self._serials = count(max((entry.serial for entry in found.segments), default=0) + 1)
         self._encoded: dict[bytes, storage_pb2.Table] = {}
         """The tables that have not changed since they were last flushed."""
@@ -265,8 +277,26 @@ class Backend(Tables):
     def _changed(self, table: bytes, key: bytes, value: bytes | None, growth_bytes: int) -> None:
         self._touched.add(table)
         self._tables_bytes += growth_bytes
-        if self.journal is not None:
-            self.journal.append((table, key, value))
+        if self._journal is not None:
+            self._journal.tables.append((table, key, value, self.history.end - self._journal_first))
+
+    # Journals
+
+    def begin_journal(self) -> None:
+        """Record all changes until `end_journal`. No flush may begin in between."""
+        self._journal, self._journal_first = Journal([], [], [], []), self.history.end
+
+    def end_journal(self) -> Journal | None:
+        """Return the changes since `begin_journal`; None if that was not called."""
+        journal, self._journal = self._journal, None
+        position, end = self._journal_first, self.history.end
+        while journal is not None and position < end:
+            segment, row = self.history.find(position)
+            journal.revisions.extend(segment.mod_revision[row:])
+            journal.keys.extend(segment.keys[row:])
+            journal.values.extend(segment.values[row:])
+            position += len(segment.keys) - row
+        return journal
 
     # Views
 
@@ -280,16 +310,6 @@ class Backend(Tables):
 
     def _copied_tables(self) -> dict[bytes, dict[bytes, bytes]]:
         return {name: dict(items) for name, items in self._tables.items()}
-
-    def appended_since(self, first: int) -> View:
-        """Return the records from number `first` on, dead or not. No flush may have begun since then."""
-        sources: list[Source] = []
-        for segment in reversed(self.history.segments):
-            before = max(0, first - segment.first)
-            sources.insert(0, (segment, bytes(before) + b"\1" * (len(segment.keys) - before)))
-            if segment.first <= first:
-                break
-        return View({}, sources)
 
     # Flushes
 

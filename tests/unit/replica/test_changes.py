@@ -4,14 +4,14 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from raftkv.mvcc import Importer, Store
+from raftkv.mvcc import Importer, Store, load_revision
 from raftkv.mvcc.encoding import decode_kv
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.changes import EntryChanges, StateHash, hash_state
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
-from raftkv.replica.state import ReplicatedState
+from raftkv.replica.state import ReplicatedState, set_applied_position
 from raftkv.steps import finish
 from raftkv.storage import META, Backend
 from tests.support.store_steps import open_backend, reclaim
@@ -75,17 +75,22 @@ def replayed(changes: list[EntryChanges]) -> Store:
     backend = new_state(Backend()).store.backend
     importer = Importer(backend)
     for entry in changes:
-        for main, sub, key, value in entry.records.records():
+        revisions, keys, values, tables = entry.journal
+        for place, (main, key, value) in enumerate(zip(revisions, keys, values, strict=True)):
+            sub = place - revisions.index(main)
             if value:
                 importer.version(main, sub, decode_kv(value))
             else:
                 importer.deletion(main, sub, key)
-        for table, key, item in entry.tables:
+        for table, key, item, _ in tables:
             if item is None:
                 backend.delete(table, key)
             else:
                 backend.put(table, key, item)
-    return Store(backend)
+    load_revision(backend, changes[-1].revision, -1)
+    store = Store(backend)
+    set_applied_position(store, changes[-1].applied_index, changes[-1].term)
+    return store
 
 
 def test_the_changes_reproduce_the_state_after_each_entry(tmp_path: Path) -> None:
@@ -110,7 +115,7 @@ def test_a_subscription_during_an_entry_begins_with_the_next_one() -> None:
     state.subscribe(changes.append)
     finish(steps)
     apply(state, [put(b"c")])
-    assert [(entry.applied_index, list(entry.records.changes())) for entry in changes] == [(2, [(4, b"c", False)])]
+    assert [(entry.applied_index, entry.revision, entry.journal.keys) for entry in changes] == [(2, 4, [b"c"])]
 
 
 def test_the_hash_does_not_depend_on_files_restarts_or_the_start_of_the_log(tmp_path: Path) -> None:

@@ -1,0 +1,110 @@
+"""Writing a moment of an archive as an ordinary snapshot file, which raftkv and etcd both restore."""
+
+import contextlib
+import hashlib
+import os
+import tempfile
+import time
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from raftkv import system
+from raftkv.archive.bucket import Bucket
+from raftkv.archive.catalog import Catalog
+from raftkv.archive.errors import ArchiveError
+from raftkv.archive.names import Moment
+from raftkv.archive.replay import Progress, no_progress, restore
+from raftkv.archive.sealing import Opener
+from raftkv.archive.targets import Target
+from raftkv.backup.conversion import ALL_KEYS
+from raftkv.backup.etcd_writer import etcd_database
+from raftkv.disk import OsDisk
+from raftkv.storage import StoreDamaged, View
+
+
+class Exported(NamedTuple):
+    """The result of an export."""
+
+    timeline: str
+    moment: Moment
+    """What the target has resolved to."""
+    keys: int
+    size_bytes: int
+    entries: int
+    """Number of entries that were replayed after the full copy."""
+    revisions: int
+    """The same for revisions."""
+    replay_seconds: float
+    """Time for unpacking the full copy and replaying."""
+    bump_revision: int
+    """The `--bump-revision` that raises the revision to the current Unix time in microseconds. No client has seen such
+    a revision, even after earlier restores, because no cluster writes a million revisions a second."""
+    notes: list[str]
+    """What an operator should know."""
+
+
+@contextlib.contextmanager
+def scratch_directory(parent: str | None) -> Iterator[str]:
+    """Create a private directory in `parent`, or with the system's temporary files, and remove it afterwards.
+
+    Raises:
+        ArchiveError: it cannot be created, or the disk fails while it is used.
+    """
+    system.raise_file_limit()
+    try:
+        with tempfile.TemporaryDirectory(prefix=".raftkv-restore-", dir=parent) as directory:
+            yield directory
+    except OSError as error:
+        where = parent or tempfile.gettempdir()
+        raise ArchiveError(f"cannot write in {where}: {(error.strerror or str(error)).lower()}") from error
+    except StoreDamaged as error:
+        raise ArchiveError(f"the restored store is damaged: {error.problem}") from error
+
+
+def export(bucket: Bucket, opener: Opener, target: Target, path: str, *, progress: Progress = no_progress) -> Exported:
+    """Write a snapshot file, replacing any that is there. Blocks, and needs room for a store beside the file.
+
+    Raises:
+        ArchiveError: the target cannot be restored, or the file cannot be written. No file is left then.
+    """
+    catalog, disk, parent = Catalog.read(bucket), OsDisk(), os.path.dirname(os.path.abspath(path))
+    with scratch_directory(parent) as scratch:
+        directory, unfinished = os.path.join(scratch, "store"), os.path.join(scratch, "snapshot")
+        os.mkdir(directory)
+        started = time.perf_counter()
+        with contextlib.closing(restore(bucket, opener, target, disk, directory, progress, catalog=catalog)) as replay:
+            seconds, keys = time.perf_counter() - started, replay.store.count(ALL_KEYS)
+            size_bytes = _write_snapshot(replay.store.view(), unfinished, progress)
+        os.replace(unfinished, path)
+        disk.sync_directory(parent)
+    moment, notes = replay.moment, replay.notes
+    if others := [one for one in catalog.timelines if one != replay.timeline and target.timeline is None]:
+        notes.append(f"this is timeline {replay.timeline}; the archive also has {', '.join(others)} (--timeline)")
+    # The clock of this machine may be behind.
+    seen = max(max(one.end.revision + 1, one.end.time_us) for one in catalog.timelines.values())
+    return Exported(
+        timeline=replay.timeline,
+        moment=moment,
+        keys=keys,
+        size_bytes=size_bytes,
+        entries=replay.entries,
+        revisions=moment.revision - replay.copy.moment.revision,
+        replay_seconds=seconds,
+        bump_revision=max(time.time_ns() // 1000, seen) - moment.revision,
+        notes=notes,
+    )
+
+
+def _write_snapshot(view: View, path: str, progress: Progress) -> int:
+    """Write a database and its SHA-256 durably, and return their size."""
+    size_bytes, pages = etcd_database(view)
+    digest = hashlib.sha256()
+    with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        for data in pages:
+            file.write(data)
+            digest.update(data)
+            progress("writing the snapshot", file.tell(), size_bytes)
+        file.write(digest.digest())
+        file.flush()
+        system.sync(file.fileno())
+        return file.tell()

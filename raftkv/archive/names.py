@@ -1,0 +1,103 @@
+"""The names of an archive's objects. They say all that planning needs, so it works without the private key.
+
+    TIMELINE-base-INDEX-rREVISION-tTIME-PARTofPARTS    a part of a full copy
+    TIMELINE-changes-INDEX-rREVISION-tTIME-fromFIRST   the effects of the entries from FIRST to INDEX
+    TIMELINE-verified-INDEX-rREVISION-tTIME-fromFIRST  at TIME, the copy at FIRST and the changes up to INDEX were sound
+
+Indexes have 20 digits, so the newest changes of the newest timeline come near the end of a sorted listing.
+"""
+
+import re
+from datetime import UTC, datetime, timedelta
+from random import Random
+from typing import NamedTuple
+
+MICROSECONDS = 1_000_000
+"""In a second."""
+CHANGES, VERIFIED = "changes", "verified"
+_NAME = re.compile(
+    r"([0-9a-f]{16})-(base|changes|verified)-(\d{20})-r(\d{1,19})-t(\d{1,17})-(?:from(\d{1,20})|(\d{1,9})of(\d{1,9}))"
+)
+
+
+def format_time(time_us: int) -> str:
+    """Return Unix microseconds in the form of RFC 3339.
+
+    >>> format_time(1_800_000_000_250_000)
+    '2027-01-15T08:00:00.250000Z'
+    """
+    return (datetime.fromtimestamp(0, UTC) + timedelta(microseconds=time_us)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+
+
+def new_timeline(time_us: int, rng: Random) -> str:
+    """Return the ID of a new timeline: the time in seconds, and 32 random bits."""
+    return f"{time_us // MICROSECONDS & 0xFFFFFFFF:08x}{rng.getrandbits(32):08x}"
+
+
+class Moment(NamedTuple):
+    """The state after one applied entry."""
+
+    index: int  # type: ignore[assignment]
+    revision: int
+    time_us: int
+    """Unix microseconds. The entry was committed by then."""
+
+    def __str__(self) -> str:
+        return f"revision {self.revision} at {format_time(self.time_us)}"
+
+
+def _stem(timeline: str, kind: str, moment: Moment) -> str:
+    return f"{timeline}-{kind}-{moment.index:020d}-r{moment.revision}-t{moment.time_us}"
+
+
+class Stretch(NamedTuple):
+    """An object that is about consecutive entries."""
+
+    timeline: str
+    kind: str
+    """CHANGES or VERIFIED."""
+    first: int
+    last: Moment
+    size_bytes: int = 0
+
+    @property
+    def name(self) -> str:
+        """Name of the object."""
+        return f"{_stem(self.timeline, self.kind, self.last)}-from{self.first}"
+
+
+class Copy(NamedTuple):
+    """A full copy, which consists of several objects."""
+
+    timeline: str
+    moment: Moment
+    parts: int
+    size_bytes: int = 0
+
+    @property
+    def stem(self) -> str:
+        """The common beginning of their names."""
+        return _stem(self.timeline, "base", self.moment)
+
+    @property
+    def names(self) -> list[str]:
+        """Their names, in order."""
+        return [f"{self.stem}-{part}of{self.parts}" for part in range(1, self.parts + 1)]
+
+
+def parse(name: str, size_bytes: int) -> Stretch | Copy | None:
+    """Return what an object is, or the copy of which it is a part; None if raftkv does not write such names."""
+    if (match := _NAME.fullmatch(name)) is None:
+        return None
+    timeline, kind, index, revision, time_us, first, part, parts = match.groups()
+    moment = Moment(int(index), int(revision), int(time_us))
+    if kind != "base":
+        stretch = Stretch(timeline, kind, int(first or 0), moment, size_bytes)
+        return stretch if stretch.name == name and stretch.first <= moment.index else None
+    copy = Copy(timeline, moment, int(parts or 0), size_bytes)
+    return copy if 1 <= int(part or 0) <= copy.parts and name == f"{copy.stem}-{int(part)}of{copy.parts}" else None
+
+
+def changes_from(timeline: str, index: int) -> str:
+    """Return a name just before those of a timeline's changes that end at or after an index."""
+    return f"{timeline}-{CHANGES}-{index:020d}"

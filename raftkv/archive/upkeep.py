@@ -1,0 +1,178 @@
+"""The leader's care of the archive: full copies, merging and retention.
+
+It trusts the listing, not its memory. Whenever no full copy leads to the newest changes, it takes one. That covers the
+first start, a backlog that has overflowed, a new URL, and objects that somebody has deleted.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from raftkv.archive import retention
+from raftkv.archive.blocks import encode_pieces
+from raftkv.archive.bucket import Bucket
+from raftkv.archive.catalog import Catalog, Timeline
+from raftkv.archive.errors import ArchiveError, ObjectMissing
+from raftkv.archive.names import CHANGES, Copy, Moment, Stretch
+from raftkv.archive.options import ArchiveOptions, ArchivePorts
+from raftkv.archive.sealing import Sealer, check_blocks
+from raftkv.archive.status import ArchiveStatus
+from raftkv.mvcc.records import stored_revision
+from raftkv.replica.background import in_thread
+from raftkv.replica.feed import Feed
+from raftkv.replica.state import applied_position
+from raftkv.storage import Packer
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+PART_ATTEMPTS = 3
+"""Attempts to upload a part. Then the copy is given up, because it keeps the store from freeing space."""
+MERGES_PER_ROUND = 16
+"""Bounds the time for which merging delays a full copy."""
+
+
+class Upkeep:
+    """Looks after one timeline during one term."""
+
+    def __init__(
+        self,
+        feed: Feed,
+        bucket: Bucket,
+        sealer: Sealer,
+        options: ArchiveOptions,
+        ports: ArchivePorts,
+        status: ArchiveStatus,
+        *,
+        uploaded: Callable[[], int],
+    ) -> None:
+        """`uploaded` returns the index of the newest change in the archive."""
+        self._feed = feed
+        self._bucket = bucket
+        self._sealer = sealer
+        self._options = options
+        self._ports = ports
+        self._status = status
+        self._uploaded = uploaded
+        mark = feed.mark
+        self._timeline = mark.timeline
+        self.exposed_since_us = mark.exposed_since_us
+        """Since when changes cannot be restored, although they are uploaded; 0: they can."""
+        self._wanted = asyncio.Event()
+        self._abandoned: list[str] = []
+        """Parts of a copy that will never be complete."""
+
+    def lost_changes(self, since_us: int) -> None:
+        """Look at the archive soon, because changes from that time on never got there."""
+        self._expose(since_us)
+        self._wanted.set()
+
+    def _expose(self, since_us: int) -> None:
+        if not self.exposed_since_us:
+            self.exposed_since_us = since_us
+            self._status.gaps += 1
+            logger.warning("the backup has a gap; taking a new full copy")
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        options, copies = self._options, 0
+        interval = min(options.upkeep_seconds, options.retention_seconds / 4)
+        while True:
+            self._wanted.clear()
+            if await self._status.persist(self._round):
+                # An archive that is too slow for the writes must not be sent one copy after another.
+                await asyncio.sleep(min(options.upload_seconds * (2 ** min(copies, 10) - 1), interval))
+                copies += 1
+                continue
+            copies = 0
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(interval):
+                    await self._wanted.wait()
+
+    async def _round(self) -> bool:
+        """Take a full copy if one is needed, or else merge. Return whether a copy was taken."""
+        uploaded = self._uploaded()
+        timeline = await self._call(lambda: Catalog.read(self._bucket).timeline(self._timeline))
+        self._status.verified_us = max((one.last.time_us for one in timeline.verified), default=0)
+        spans, now_us = timeline.spans(), self._ports.now_us()
+        covered = bool(spans) and spans[-1].last.index >= uploaded
+        if not covered:
+            self._expose(spans[-1].last.time_us if spans else now_us)
+        elif not self._wanted.is_set():
+            self.exposed_since_us = 0
+        needs_copy = not covered or retention.copy_is_due(timeline, now_us, self._options)
+        # First, because the archive may be full.
+        obsolete = [*self._abandoned, *retention.expired(timeline, now_us, self._options)]
+        try:
+            await self._call(partial(self._bucket.delete, obsolete))
+            self._abandoned = []
+        except ArchiveError:
+            # Credentials that may not delete must not prevent a copy.
+            if not needs_copy:
+                raise
+        if needs_copy:
+            await self._copy()
+        else:
+            await self._merge(timeline, {*obsolete})
+        return needs_copy
+
+    def _call(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        return in_thread(self._ports.upkeep_thread, work)
+
+    # Full copies
+
+    async def _copy(self) -> None:
+        packer = await self._feed.copy()
+        # It is not closed: after a cancellation, the thread may still be reading it.
+        tables = await self._feed.read(self._ports.store_thread, packer.tables)
+        moment = Moment(applied_position(tables)[0], stored_revision(tables), self._ports.now_us())
+        copy = Copy(self._timeline, moment, -(-packer.size_bytes // self._options.object_bytes))
+        for number, name in enumerate(copy.names):
+            # After the last upload has begun, the copy may be complete even if that seems to fail.
+            self._abandoned = copy.names[: number + 1] if number + 1 < copy.parts else []
+            await self._upload_part(packer, copy, name, number * self._options.object_bytes)
+        self._status.copies += 1
+        logger.info("archived a full copy of %s: %d bytes before compression", moment, packer.size_bytes)
+
+    async def _upload_part(self, packer: Packer, copy: Copy, name: str, offset: int) -> None:
+        options = self._options
+        data = await self._feed.read(self._ports.store_thread, partial(packer.read, options.object_bytes))
+        blocks = encode_pieces(copy, offset, data, options.block_bytes)
+        upload = partial(self._bucket.put, name, await self._call(lambda: b"".join(map(self._sealer.seal, blocks))))
+        for _ in range(PART_ATTEMPTS - 1):
+            with contextlib.suppress(ArchiveError):
+                return await self._call(upload)
+            await asyncio.sleep(options.upload_seconds)
+        return await self._call(upload)
+
+    # Merging
+
+    async def _merge(self, timeline: Timeline, deleted: set[str]) -> None:
+        timeline.changes = [one for one in timeline.changes if one.name not in deleted]
+        for _, run in zip(range(MERGES_PER_ROUND), retention.merges(timeline, self._options), strict=False):
+            await self._call(partial(merge, self._bucket, run))
+
+
+def merge(bucket: Bucket, run: list[Stretch]) -> None:
+    """Replace adjacent objects with their concatenation, which needs no key. Blocks.
+
+    Nothing changes if one of them is gone, as after a stale listing, or damaged, which `verify` then reports.
+
+    Raises:
+        ArchiveError: the archive fails.
+    """
+    try:
+        parts = [bucket.get(one.name) for one in run]
+    except ObjectMissing:
+        return
+    try:
+        for one, data in zip(run, parts, strict=True):
+            check_blocks(one.name, data)
+    except ArchiveError as error:
+        logger.error("%s; check the backup with `raftctl backup verify`", error)
+        return
+    bucket.put(Stretch(run[0].timeline, CHANGES, run[0].first, run[-1].last).name, b"".join(parts))
+    bucket.delete([one.name for one in run])

@@ -1,0 +1,13 @@
+"""Generated from proto/raftkv/pb/archive.proto by `make proto`. Do not edit."""
+
+import raftkv.pb.kv_pb2 as _kv_pb2
+from raftkv.pb.descriptors import POOL as _POOL
+from raftkv.pb.descriptors import message_class as _message_class
+
+DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x17raftkv/pb/archive.proto\x12\x08raftkvpb\x1a\x12raftkv/pb/kv.proto"\x90\x01\n\x0fArchivedChanges\x12\x1a\n\x08timeline\x18\x01 \x01(\tR\x08timeline\x121\n\x07entries\x18\x02 \x03(\x0b2\x17.raftkvpb.ArchivedEntryR\x07entries\x12.\n\x06hashes\x18\x03 \x03(\x0b2\x16.raftkvpb.ArchivedHashR\x06hashes"\xbc\x01\n\rArchivedEntry\x12\x14\n\x05index\x18\x01 \x01(\x04R\x05index\x12"\n\x03kvs\x18\x02 \x03(\x0b2\x10.mvccpb.KeyValueR\x03kvs\x12\x12\n\x04term\x18\x03 \x01(\x04R\x04term\x12\x17\n\x07time_us\x18\x04 \x01(\x03R\x06timeUs\x12,\n\x05items\x18\x05 \x03(\x0b2\x16.raftkvpb.ArchivedItemR\x05items\x12\x16\n\x06hashed\x18\x06 \x01(\x08R\x06hashed"q\n\x0cArchivedItem\x12\x14\n\x05table\x18\x01 \x01(\x0cR\x05table\x12\x10\n\x03key\x18\x02 \x01(\x0cR\x03key\x12\x19\n\x05value\x18\x03 \x01(\x0cH\x00R\x05value\x88\x01\x01\x12\x14\n\x05place\x18\x04 \x01(\x04R\x05placeB\x08\n\x06_value"V\n\x0cArchivedHash\x12\x14\n\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n\x07version\x18\x02 \x01(\rR\x07version\x12\x16\n\x06digest\x18\x03 \x01(\x0cR\x06digest"O\n\rArchivedPiece\x12\x12\n\x04copy\x18\x01 \x01(\tR\x04copy\x12\x16\n\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x12\n\x04data\x18\x03 \x01(\x0cR\x04datab\x06proto3')
+
+ArchivedChanges = _message_class(DESCRIPTOR.message_types_by_name["ArchivedChanges"], __name__)
+ArchivedEntry = _message_class(DESCRIPTOR.message_types_by_name["ArchivedEntry"], __name__)
+ArchivedItem = _message_class(DESCRIPTOR.message_types_by_name["ArchivedItem"], __name__)
+ArchivedHash = _message_class(DESCRIPTOR.message_types_by_name["ArchivedHash"], __name__)
+ArchivedPiece = _message_class(DESCRIPTOR.message_types_by_name["ArchivedPiece"], __name__)
