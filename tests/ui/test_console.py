@@ -17,6 +17,7 @@ from raftkv.client import Client
 from raftkv.testing import until
 from tests.support.certificates import Authority
 from tests.support.raftctl import LONG_TIMEOUTS, raftctl
+from tests.support.restoring import restored
 from tests.support.servers import KINDS, serve, serve_tls
 from tests.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
 
@@ -300,3 +301,27 @@ def test_space_is_measured_on_request_and_by_folder(page: Page, client: Client, 
     expect(figure(page, "Keys")).to_have_text("2")
     expect(named(page, "link", "a/b/c/1")).to_be_visible()
     expect(page.get_by_role("alert")).to_be_empty()
+
+
+@one_server
+def test_revisions_after_a_restore_are_exact_and_fit(page: Page, client: Client, tmp_path: Path) -> None:
+    """The command that `raftctl backup export` prints raises the revision to the Unix time in microseconds."""
+    client.admin.save_snapshot(tmp_path / "saved.db")
+    bump = ("--bump-revision", "1798291268123457", "--mark-compacted")
+    fits = "box => box.scrollWidth <= box.clientWidth"
+    with (
+        restored(tmp_path, 1, tmp_path / "saved.db", *bump) as running,
+        running.client() as writer,
+        console(running.endpoints) as url,
+    ):
+        first = writer.put("k", "first")
+        page.goto(url)
+        expect(figure(page, "Revision")).to_have_text(f"{first:,}")
+        assert named(page, "group", "Revision").evaluate(fits)
+        page.goto(url + "#keys?key=k")
+        edit(page, "first", "second")
+        save(page)
+        page.get_by_role("button", name=f"Revision {first + 1:,}").click()
+        expect(page.locator("del, ins")).to_have_text(["-first", "+second"])
+        check_usable(page)
+        assert named(page, "navigation", "History").evaluate(fits)
