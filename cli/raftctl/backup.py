@@ -1,0 +1,249 @@
+"""backup list, verify and export: the commands that read the archive of a continuous backup."""
+
+import contextlib
+import os
+import shlex
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from raftctl import golang
+from raftctl.failure import BAD_ARGUMENTS, Failure
+from raftctl.flags import UINT, CommandGroup, GoType, switch
+from raftctl.moments import parse_time
+from raftctl.progress import waiting
+from raftctl.session import session
+from raftctl.signals import unwinding_on_signals
+from raftkv.observe.progress_bars import progress_bars
+
+# The archive is imported in the functions, because the help and each completion by the shell do not need it.
+if TYPE_CHECKING:
+    from raftkv.archive import Exported, Moment, Span
+    from raftkv.archive.bucket import Bucket
+    from raftkv.archive.sealing import Opener
+
+_RESTORE_ADVICE = """\
+To restore it, stop the old cluster. Then run this for each member, adding its --name, --data-dir, --initial-cluster
+and --initial-advertise-peer-urls:
+
+  {command}
+
+`etcdutl snapshot restore` takes the same arguments.
+All members must use the same command, and only for one restore. It raises the revision to the current time in
+microseconds, so that clients never see it go back. For another restore, export again.
+The locks, users and passwords of that moment return. Kubernetes also needs its encryption keys of that time."""
+
+backup = CommandGroup(
+    "backup",
+    help="""List, verify and export a continuous backup.
+
+    URL is the --backup-url of the cluster: file:///PATH or s3://BUCKET/PREFIX. The credentials and the endpoint of S3
+    come from the AWS_* variables. These commands need no running member.
+
+    \b
+    Example:
+      raftctl backup list s3://backups/production
+    """,
+)
+
+_identity = click.option(
+    "--identity",
+    type=click.Path(readable=False),
+    metavar="FILE",
+    help="Private keys of an encrypted archive, as age-keygen writes them.",
+)
+
+
+@backup.command("list", arguments="URL")
+def list_spans(url: str) -> None:
+    """Print the times and revisions that can be restored.
+
+    Every moment from the beginning to the end of a span can be restored. Only the names of the objects are read, so no
+    key is needed, and damage is not detected. The exit status is 1 if nothing can be restored.
+
+    \b
+    Examples:
+      raftctl backup list file:///mnt/backup
+      raftctl backup list s3://backups/production -w table
+    """
+    from raftkv.archive import Catalog, format_time
+
+    printer = session().printer("json", "simple", "table")
+    with _opened(url) as bucket, waiting("listing"):
+        catalog = Catalog.read(bucket)
+    notes = list(catalog.incomplete)
+    if catalog.foreign:
+        more = f" and {len(catalog.foreign) - 1} more" if len(catalog.foreign) > 1 else ""
+        notes.append(f"ignoring what is not part of a backup: {catalog.foreign[0]!r}{more}")
+    _print_notes(notes)
+    if not catalog.spans:
+        raise Failure(f"{bucket.url} holds no complete backup: check the URL, and the log of the cluster's leader")
+    if session().form == "simple":
+        _print_spans(catalog.spans)
+        return
+    rows = [
+        (
+            span.timeline,
+            f"{span.first.revision} to {span.last.revision}",
+            format_time(span.first.time_us),
+            format_time(span.last.time_us),
+            str(span.copies),
+            golang.humanize(span.size_bytes),
+        )
+        for span in catalog.spans
+    ]
+    record = {
+        "spans": [_span_record(span) for span in catalog.spans],
+        "incomplete": catalog.incomplete,
+        "foreign": catalog.foreign,
+        "totalSize": catalog.size_bytes,
+    }
+    printer.table(("TIMELINE", "REVISIONS", "FROM", "TO", "FULL COPIES", "SIZE"), rows, record)
+
+
+@backup.command("verify", arguments="URL")
+@_identity
+@click.option("--timeline", metavar="ID", help="Timeline to verify.  [default: the newest]")
+def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> None:
+    """Restore an archive into a temporary directory, and compare it with the hashes that the cluster recorded.
+
+    The directory is created in $TMPDIR, which needs about as much free space as a member's data. A success is recorded
+    in the archive, and the cluster then keeps what was verified until a later verification succeeds.
+
+    \b
+    Examples:
+      raftctl backup verify file:///mnt/backup
+      raftctl backup verify s3://backups/production --identity backup.key
+    """
+    from raftkv.archive import verify
+
+    printer = session().printer("json", "simple")
+    with _opened(url) as bucket, _working() as progress:
+        done = verify(bucket, _opener(identity), timeline=timeline, progress=progress)
+    _print_notes(done.notes)
+    if session().form == "json":
+        spans = [_span_record(span) for span in done.spans]
+        printer.table((), (), {"spans": spans, "objects": done.objects, "hashes": done.hashes})
+        return
+    _print_spans(done.spans)
+    print(f"Verified {_count(done.objects, 'object', 'objects')} and {_count(done.hashes, 'hash', 'hashes')}")
+
+
+@backup.command("export", arguments="URL FILE")
+@click.option("--rev", type=UINT, metavar="N", help="Revision to export.")
+@click.option(
+    "--time",
+    type=GoType("time", parse_time),
+    metavar="TIME",
+    help='Time to export: RFC 3339, local time without a zone, or "10m ago".',
+)
+@click.option("--timeline", metavar="ID", help="Timeline to export from, as `raftctl backup list` prints it.")
+@_identity
+@switch("--force", help="Replace FILE if it exists.")
+def export_snapshot(
+    url: str, path: str, *, rev: int | None, time: int | None, timeline: str | None, identity: str | None, force: bool
+) -> None:
+    """Write a snapshot of one moment to FILE, and print the command that restores it.
+
+    Without --rev and --time, export the newest moment. The snapshot has etcd's format, so raftkv and etcd both restore
+    it. FILE is created when it is complete. Until then, its directory also needs space for a member's data.
+
+    \b
+    Examples:
+      raftctl backup export file:///mnt/backup newest.db
+      raftctl backup export file:///mnt/backup before.db --rev 41200
+      raftctl backup export file:///mnt/backup before.db --time "10m ago"
+      raftctl backup export s3://backups/production before.db --time 2026-03-01T14:05:00Z --identity backup.key
+    """
+    from raftkv.archive import Target, export
+
+    printer = session().printer("json", "simple")
+    if rev is not None and time is not None:
+        raise Failure("--rev and --time cannot be used together", BAD_ARGUMENTS)
+    if os.path.isdir(path):
+        raise Failure(f"{path} is a directory: give the name of the file to create", BAD_ARGUMENTS)
+    if os.path.lexists(path) and not force:
+        raise Failure(f"{path} exists: choose another name, or replace it with --force")
+    target = Target(revision=rev, time_us=time, timeline=timeline)
+    with _opened(url) as bucket, _working() as progress:
+        done = export(bucket, _opener(identity), target, path, progress=progress)
+    _print_notes(done.notes)
+    advice = _RESTORE_ADVICE.format(command=_restore_command(path, done))
+    if session().form == "json":
+        record = {"file": path, "timeline": done.timeline, **_moment_record(done.moment)}
+        sizes = {"totalKey": done.keys, "totalSize": done.size_bytes}
+        restoring = {"bumpRevision": done.bump_revision, "restoreCommand": _restore_command(path, done)}
+        printer.table((), (), record | sizes | restoring)
+        print(advice, file=sys.stderr)
+        return
+    print(f"Exported {_moment(done.moment)} of timeline {done.timeline}")
+    print(f"Snapshot saved at {path}: {_count(done.keys, 'key', 'keys')}, {golang.humanize(done.size_bytes)}")
+    print(f"\n{advice}")
+
+
+def _restore_command(path: str, done: "Exported") -> str:
+    file = os.path.join(os.curdir, path) if path.startswith("-") else path
+    # A token of its own gives the new cluster other IDs, so that members of the old one cannot join it.
+    token = f"restored-{done.moment.revision + done.bump_revision}"
+    flags = f"--bump-revision {done.bump_revision} --mark-compacted --initial-cluster-token {token}"
+    return f"raftctl snapshot restore {shlex.quote(file)} {flags}"
+
+
+@contextlib.contextmanager
+def _opened(url: str) -> Iterator["Bucket"]:
+    """Open an archive, and turn its errors into a Failure until the block ends."""
+    from raftkv.archive.errors import ArchiveError
+    from raftkv.archive.urls import open_bucket
+
+    try:
+        yield open_bucket(url)
+    except ArchiveError as error:
+        raise Failure(str(error)) from error
+
+
+def _opener(identity: str | None) -> "Opener":
+    from raftkv.archive.sealing import Opener, read_identities
+
+    return Opener(() if identity is None else read_identities(identity))
+
+
+@contextlib.contextmanager
+def _working() -> Iterator[Callable[[str, int, int], None]]:
+    """Show a bar for each stage of work on temporary files, and let a signal end it cleanly."""
+    with unwinding_on_signals(), progress_bars() as bars:
+        yield lambda stage, done, total: bars.counter(stage, golang.humanize)(done, total)
+
+
+def _print_notes(notes: Sequence[str]) -> None:
+    for note in notes:
+        print(f"Note: {note}", file=sys.stderr)
+
+
+def _print_spans(spans: Sequence["Span"]) -> None:
+    for span in spans:
+        copies = _count(span.copies, "full copy", "full copies")
+        print(f"Timeline {span.timeline}: {copies}, {golang.humanize(span.size_bytes)}")
+        print(f"  from {_moment(span.first)}\n  to   {_moment(span.last)}")
+
+
+def _count(number: int, one: str, several: str) -> str:
+    return f"{number} {one if number == 1 else several}"
+
+
+def _moment(moment: "Moment") -> str:
+    from raftkv.archive import format_time
+
+    return f"revision {moment.revision} at {format_time(moment.time_us)}"
+
+
+def _moment_record(moment: "Moment") -> dict[str, object]:
+    from raftkv.archive import format_time
+
+    return {"revision": moment.revision, "time": format_time(moment.time_us)}
+
+
+def _span_record(span: "Span") -> dict[str, object]:
+    ends = {"first": _moment_record(span.first), "last": _moment_record(span.last)}
+    return {"timeline": span.timeline, **ends, "fullCopies": span.copies, "size": span.size_bytes}
