@@ -261,10 +261,10 @@ def test_api_servers_go_on_with_a_restored_store(kubernetes: Kubernetes, tmp_pat
         client.admin.save_snapshot(backup)
     _, lost = kubernetes.cached.call("POST", widgets, widget("lost"))
 
+    bump = ("--bump-revision", str(time.time_ns() // 1000), "--mark-compacted")
     for place, member in enumerate(cluster.members):
         member.kill()
         member.set_flag("--data-dir", str(tmp_path / member.name))
-        bump = ("--bump-revision", "1000000000", "--mark-compacted")
         done = raftctl("snapshot", "restore", str(backup), *restore_flags(cluster, place), *bump)
         assert done.returncode == 0, done.stderr
     cluster.start()
