@@ -20,9 +20,7 @@ from raftkv.observe.progress_bars import progress_bars
 
 # The archive is imported in the functions, because the help and each completion by the shell do not need it.
 if TYPE_CHECKING:
-    from raftkv.archive import Exported, Moment, Span
-    from raftkv.archive.bucket import Bucket
-    from raftkv.archive.sealing import Opener
+    from raftkv.archive import Bucket, Exported, Moment, Opener, Span
 
 _RESTORE_ADVICE = """\
 To restore it, stop the old cluster. Then run this for each member, adding its --name, --data-dir, --initial-cluster
@@ -105,7 +103,7 @@ def list_spans(url: str) -> None:
 
 @backup.command("verify", arguments="URL")
 @_identity
-@click.option("--timeline", metavar="ID", help="Timeline to verify.  [default: the newest]")
+@click.option("--timeline", metavar="ID", help="Timeline to verify.  [default: all]")
 def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> None:
     """Restore an archive into a temporary directory, and compare it with the hashes that the cluster recorded.
 
@@ -178,7 +176,7 @@ def export_snapshot(
         printer.table((), (), record | sizes | restoring)
         print(advice, file=sys.stderr)
         return
-    print(f"Exported {_moment(done.moment)} of timeline {done.timeline}")
+    print(f"Exported {done.moment} of timeline {done.timeline}")
     print(f"Snapshot saved at {path}: {_count(done.keys, 'key', 'keys')}, {golang.humanize(done.size_bytes)}")
     print(f"\n{advice}")
 
@@ -194,8 +192,7 @@ def _restore_command(path: str, done: "Exported") -> str:
 @contextlib.contextmanager
 def _opened(url: str) -> Iterator["Bucket"]:
     """Open an archive, and turn its errors into a Failure until the block ends."""
-    from raftkv.archive.errors import ArchiveError
-    from raftkv.archive.urls import open_bucket
+    from raftkv.archive import ArchiveError, open_bucket
 
     try:
         yield open_bucket(url)
@@ -204,7 +201,7 @@ def _opened(url: str) -> Iterator["Bucket"]:
 
 
 def _opener(identity: str | None) -> "Opener":
-    from raftkv.archive.sealing import Opener, read_identities
+    from raftkv.archive import Opener, read_identities
 
     return Opener(() if identity is None else read_identities(identity))
 
@@ -225,17 +222,11 @@ def _print_spans(spans: Sequence["Span"]) -> None:
     for span in spans:
         copies = _count(span.copies, "full copy", "full copies")
         print(f"Timeline {span.timeline}: {copies}, {golang.humanize(span.size_bytes)}")
-        print(f"  from {_moment(span.first)}\n  to   {_moment(span.last)}")
+        print(f"  from {span.first}\n  to   {span.last}")
 
 
 def _count(number: int, one: str, several: str) -> str:
     return f"{number} {one if number == 1 else several}"
-
-
-def _moment(moment: "Moment") -> str:
-    from raftkv.archive import format_time
-
-    return f"revision {moment.revision} at {format_time(moment.time_us)}"
 
 
 def _moment_record(moment: "Moment") -> dict[str, object]:

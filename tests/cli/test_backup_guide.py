@@ -1,0 +1,180 @@
+"""Runs the commands of docs/backup.md in a shell, and compares their output.
+
+Times, IDs and revisions differ in each run. A value in the page's output stands for the one that was really printed,
+which then replaces it in later commands, as if the reader had copied it.
+"""
+
+import contextlib
+import json
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.testing import until
+from tests.support import zygote
+from tests.support.etcd_programs import find, required
+from tests.support.processes import CALL_SECONDS, free_ports
+from tests.support.raftctl import BOUND_SECONDS, ROOT, environment
+from tests.support.s3_server import CREDENTIALS, s3_server
+
+PAGE = (ROOT / "docs" / "backup.md").read_text()
+BLOCK = re.compile(r"^```(sh|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+COPIED = r"\d{4}-\d\d-\d\dT[\d:.]+Z|\b[0-9a-f]{16}\b|\b\d{10,}\b"
+COUNTED = r"[\d.]+ (?:k?B|objects?|hash(?:es)?|full cop(?:y|ies))\b"
+WALK = (
+    "To a directory",
+    "See what can be restored",
+    "Verify the archive",
+    "Restore an earlier moment",
+    "Timelines",
+    "Recover from a lost site",
+    "Restore into etcd",
+    "If a moment cannot be restored",
+)
+"""Headings of the sections that continue one another."""
+
+
+def examples(heading: str) -> Iterator[tuple[str, str | None]]:
+    """Yield the commands of a section, with their output if the page shows it."""
+    section = re.split(r"^#+ ", PAGE.split(f"# {heading}\n")[1], flags=re.MULTILINE)[0]
+    for kind, block in BLOCK.findall(section):
+        if kind == "sh":
+            yield from ((line, None) for line in block.replace("\\\n", "").splitlines())
+        else:
+            for part in f"\n{block.rstrip()}".split("\n$ ")[1:]:
+                command, _, printed = part.partition("\n")
+                yield command, printed
+
+
+class Reader:
+    """Follows the page in a directory. A command that starts a server kills the previous one."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.replacements = {"/mnt/backup": str(directory / "archive")}
+        client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
+        self._endpoint = client
+        self._server: subprocess.Popen[bytes] | None = None
+        self._archiving = False
+        self._exported: dict[str, str] = {}
+        self._listening = {"ETCD_LISTEN_PEER_URLS": peer} | dict.fromkeys(
+            ("ETCD_LISTEN_CLIENT_URLS", "ETCD_ADVERTISE_CLIENT_URLS"), client
+        )
+
+    def follow(self, heading: str) -> None:
+        for documented, printed in examples(heading):
+            command = re.sub(
+                "|".join(map(re.escape, self.replacements)), lambda old: self.replacements[old[0]], documented
+            )
+            program, *words = command.split()
+            if program == "export":
+                self._exported.update(word.split("=", 1) for word in words)
+            elif program in ("raftkv", "etcd"):
+                self._serve(command)
+            else:
+                if command.startswith("raftctl backup") and self._archiving:
+                    until(lambda url=words[2]: self._is_archived(url), "the archive has every change")
+                output = self.run(command)
+                if printed is not None:
+                    self._compare(printed, output.rstrip("\n").replace(self.replacements["/mnt/backup"], "/mnt/backup"))
+
+    def _variables(self, **more: str) -> dict[str, str]:
+        path = os.pathsep.join((os.path.dirname(find("etcd")), os.environ["PATH"]))
+        settings = {"ETCDCTL_ENDPOINTS": self._endpoint, "ETCDCTL_COMMAND_TIMEOUT": "60s"}
+        return environment(PATH=path, **settings, **self._exported, **more)
+
+    def run(self, command: str) -> str:
+        done = subprocess.run(
+            ["sh", "-c", f'raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}\n{command}'],
+            cwd=self.directory,
+            env=self._variables(),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=BOUND_SECONDS,
+            check=False,
+        )
+        assert done.returncode == 0, f"{command}\n{done.stdout}"
+        return done.stdout
+
+    def _compare(self, printed: str, output: str) -> None:
+        parts = re.split(f"({COPIED}|{COUNTED})", printed)
+        pattern = "".join(
+            re.escape(part) if place % 2 == 0 else f"({COUNTED})" if " " in part else r"([\w:.-]+)"
+            for place, part in enumerate(parts)
+        )
+        found = re.fullmatch(pattern, output)
+        assert found is not None, f"the page has\n{printed}\nbut the output is\n{output}"
+        self.replacements.update(pair for pair in zip(parts[1::2], found.groups(), strict=True) if " " not in pair[0])
+
+    def _serve(self, command: str) -> None:
+        self.close()
+        self._archiving = "--backup-url" in command
+        command = re.sub("^raftkv", lambda _: f'"{sys.executable}" -m raftkv', command)
+        with (self.directory / "server.log").open("ab") as log:
+            self._server = subprocess.Popen(
+                ["sh", "-c", f"exec {command}"],
+                cwd=self.directory,
+                env=self._variables(**self._listening),
+                stdout=log,
+                stderr=log,
+            )
+        until(self._revision, f"`{command}` is ready")
+
+    def _revision(self) -> int:
+        assert self._server is not None
+        assert self._server.poll() is None, (self.directory / "server.log").read_text()
+        with Client(self._endpoint, timeout=1.0) as client:
+            return client.range("any").revision
+
+    def _is_archived(self, url: str) -> bool:
+        listed = zygote.raftctl("backup", "list", url, "-w", "json", **self._exported)
+        return listed.status == 0 and json.loads(listed.stdout)["spans"][-1]["last"]["revision"] == self._revision()
+
+    def close(self) -> None:
+        if self._server is not None:
+            self._server.kill()
+            self._server.wait(CALL_SECONDS)
+
+
+@pytest.fixture
+def reader(tmp_path: Path) -> Iterator[Reader]:
+    with contextlib.closing(Reader(tmp_path)) as opened:
+        yield opened
+
+
+@required
+def test_the_recoveries(reader: Reader) -> None:
+    for heading in WALK:
+        reader.follow(heading)
+
+
+def test_encryption(reader: Reader) -> None:
+    reader.follow("Encryption")
+    assert "is encrypted" in zygote.raftctl("backup", "verify", f"file://{reader.directory}/archive").stderr
+
+
+def test_no_section_is_left_out() -> None:
+    headings = re.findall(r"^#+ (.*)", PAGE.partition("\n## Back up\n")[0], re.MULTILINE)
+    assert {heading for heading in headings if any(examples(heading))} == {*WALK, "Encryption", "To S3"}
+
+
+@pytest.mark.soak
+def test_s3(reader: Reader, tmp_path: Path) -> None:
+    with s3_server(tmp_path / "s3") as server:
+        reader.replacements |= {
+            "https://s3.example.com": server.endpoint,
+            "=KEY_ID": f"={CREDENTIALS['AWS_ACCESS_KEY_ID']}",
+            "=SECRET": f"={CREDENTIALS['AWS_SECRET_ACCESS_KEY']}",
+        }
+        # Only the page's commands may set the variables.
+        with pytest.MonkeyPatch.context() as patch:
+            for name in ("AWS_ENDPOINT_URL", *CREDENTIALS):
+                patch.delenv(name)
+            reader.follow("To S3")
