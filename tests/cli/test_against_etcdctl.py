@@ -314,7 +314,6 @@ CASES = [
     both("downgrade enable"),
     both("downgrade enable 3.6 4"),
     both("downgrade enable 3.5"),
-    Case("downgrade enable 3.6 -w json"),
     both("downgrade cancel"),
     Case("downgrade cancel extra"),
     Case("--endpoints http://{live} endpoint status"),
@@ -354,6 +353,8 @@ OWN_ENDPOINTS = [
     # These leases expire soon, so they come after all cases that print the Raft index.
     Case("--endpoints {live} lease grant 0"),
     Case("--endpoints {live} lease grant -- -5"),
+    # etcd lowers its version at some time in the next 4 s, so no later case may print a version or the Raft index.
+    Case("--endpoints {live} downgrade enable 3.6 -w json"),
     # These come last because etcdctl sends the request before it finds that it cannot print the response (listing
     # alarms also adds a log entry). raftctl checks this first.
     Case("--endpoints {live} alarm list -w table"),
