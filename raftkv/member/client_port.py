@@ -30,7 +30,7 @@ from raftkv.member.backup import Backup
 from raftkv.member.listeners import Listeners
 from raftkv.member.repair import calls_for_repair
 from raftkv.member.repair_status import RepairStatus
-from raftkv.member.run import Run
+from raftkv.member.run import Run, completed
 from raftkv.observe.histogram import Histogram
 from raftkv.peer import PeerTransport
 from raftkv.replica.api import ReplicaApi
@@ -62,6 +62,7 @@ class ClientPort:
         self._clock = clock
         self._diversion = ClientDiversion(listeners.send_away)
         self._serving: ReplicaApi | None = None
+        self._without_replica = False
         self._replica_metrics: Callable[[], bytes] = starting_metrics
         self._checks = HealthChecks(lambda: self._serving, repairs.absence)
 
@@ -120,7 +121,10 @@ class ClientPort:
             replica.parts.availability.damaged()
 
     async def serve_without_replica(self) -> None:
-        """Serve health checks and metrics on the client port, and send gRPC clients to the other members."""
+        """Serve health checks and metrics on the client port, and send gRPC clients to the other members.
+
+        This lasts until `stop`, because a repair or a rejoin takes several runs. Safe to call twice.
+        """
         pages = Router(client_pages(self._checks, self._render_metrics, debug=self._config.enable_pprof))
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
@@ -131,6 +135,13 @@ class ClientPort:
             else:
                 await pages(scope, receive, send)
 
-        self._run.closing.push_async_callback(self._listeners.stop)
-        await self._listeners.serve(app)
+        if not self._without_replica:
+            self._without_replica = True
+            await self._listeners.serve(app)
         self._diversion.begin(self._repairs.absence(), served_without_replica)
+
+    async def stop(self) -> None:
+        """End `serve_without_replica`, if it was called. New connections then wait for `serve`."""
+        if self._without_replica:
+            self._without_replica = False
+            await completed(self._listeners.stop())

@@ -42,6 +42,7 @@ from raftkv.member.known_peers import KnownPeers
 from raftkv.member.peer_port import PeerPort
 from raftkv.member.run import Run
 from raftkv.mvcc import Store
+from raftkv.observe.failpoints import failpoint
 from raftkv.observe.histogram import Histogram
 from raftkv.pb import rpc_pb2
 from raftkv.peer import PeerClient, PeerTransport
@@ -118,8 +119,9 @@ class Launcher:
         self._known_peers = KnownPeers(self._disk, self._data_dir.path)
         wal, contents, store = await self._open(also_check)
         # Not earlier, because a refused start must not change anything.
-        wal.repair()
-        store.backend.tidy()
+        await self._run.blocking(wal.repair)
+        await self._run.blocking(store.backend.tidy)
+        await self._clients.stop()
         identity, membership = self.identity, Membership(store)
         self._known_peers.mend(membership, contents)
         if contents is not None:
@@ -155,11 +157,12 @@ class Launcher:
         if not self._data_dir.has_log():
             wal, store = await self._first_start(also_check)
             return wal, None, store
-        wal, contents = self.open_log()
-        return wal, contents, self._later_start(contents)
+        wal, contents = await self._run.blocking(self.open_log)
+        return wal, contents, await self._run.blocking(partial(self._later_start, contents))
 
     def open_log(self) -> tuple[Wal, WalContents]:
-        """Open the log for this run, and take the identity from it. Errors are those of `first_start.open_log`."""
+        """Open the log for this run, and take the identity from it, with the errors of `first_start.open_log`.
+        Blocks."""
         wal, contents = open_log(self._disk, self._data_dir)
         self._run.closing.callback(wal.close)
         if contents.repaired:
@@ -168,10 +171,11 @@ class Launcher:
         return wal, contents
 
     def check_store_unused(self) -> None:
-        """Raise DataLost if there is a used store, although there is no log."""
+        """Raise DataLost if there is a used store, although there is no log. Blocks."""
         check_store_unused(self._data_dir, self._open_store(None))
 
     def _open_store(self, contents: WalContents | None) -> Store:
+        failpoint("store-open")
         store = open_store(OsDisk("store"), self._data_dir, contents)
         # An installed snapshot replaces the backend.
         self._run.closing.callback(lambda: store.backend.close())

@@ -159,6 +159,7 @@ class Member:
             clock=self._clock,
         )
         self._exit.push_async_callback(self._run.end)
+        self._exit.push_async_callback(self._client_port.stop)
         self._exit.push_async_callback(monitors.stop)
         for listeners in (clients, peers, monitors):
             # First, so that connections are refused while the member stops.
@@ -196,6 +197,7 @@ class Member:
         self._repairs.left(error.problem if isinstance(error, StoreDamaged) else problem)
         # Also during a stop: the next start must not serve a store that has differed.
         await completed(self._end_replica(error))
+        await self._client_port.serve_without_replica()
         if isinstance(error, StateDiffers):
             await self._begin_replica()
         elif isinstance(error, StoreDamaged):
@@ -257,7 +259,7 @@ class Member:
         config, data_dir, disk = self.config, self._data_dir, OsDisk("store")
         if not data_dir.has_log():
             raise DataLost(f"{damage.problem}, and the log is missing", str(DamagedStore(damage)))
-        wal, contents = self._launcher.open_log()
+        wal, contents = await self._run.blocking(self._launcher.open_log)
         urls = other_urls(disk, config, data_dir, contents)
         if urls is None or self._forcing:
             raise DamagedStore(damage)
@@ -303,7 +305,7 @@ class Member:
 
     async def _check_first_start(self) -> None:
         """Raise DataLost if the files or the other members show that a missing log is a loss."""
-        self._launcher.check_store_unused()
+        await self._run.blocking(self._launcher.check_store_unused)
         await self._serve_without_identity()
         rejoiner = self._rejoiner()
         await rejoiner.wait_for_cluster()

@@ -16,7 +16,7 @@ from raftkv.member.contacts import CallUrl
 from raftkv.observe.histogram import Histogram
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
-from raftkv.replica.background import Blocking, WorkerThread
+from raftkv.replica.background import Blocking, WorkerThread, in_thread
 
 T = TypeVar("T")
 
@@ -42,6 +42,17 @@ class Run:
         connections = ConnectionPool(self.dial)
         self.closing.callback(connections.close)
         return connections.call
+
+    async def blocking(self, work: Callable[[], T]) -> T:
+        """Do one long piece of work in a thread, so that health checks are answered meanwhile.
+
+        A cancellation waits for the work. It may therefore add what it opens to `closing`.
+        """
+        worker = WorkerThread("open")
+        try:
+            return await completed(in_thread(worker.run, work))
+        finally:
+            worker.stop()
 
     def thread(self, name: str, seconds: Histogram | None = None) -> Blocking:
         """Start a thread for one kind of blocking work; `seconds` observes how long each job takes."""

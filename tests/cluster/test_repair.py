@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -142,6 +143,31 @@ def test_a_crash_during_a_repair_loses_nothing(three: Cluster, step: str) -> Non
     victim.start()
     # After the log has recorded the new store, a start installs it, if the old manifest is still there.
     check_returned(three, victim, repairs + (step != "repair-recorded"))
+
+
+def test_livez_succeeds_while_the_new_store_is_opened(three: Cluster) -> None:
+    """That takes many seconds for a large store, and a failed liveness probe would restart the member."""
+    victim = follower_of(three)
+    repairs, armed = victim.log().count(REPAIRED), victim.directory / "failpoints"
+    victim.stop()
+    victim.set_variable("RAFTKV_FAILPOINTS", f"@{armed}")
+    victim.start()
+    victim.wait_ready()
+    armed.write_text("store-open=delay(600)")
+    try:
+        damage_value(victim)
+        with victim.client() as client, pytest.raises(ClientError):
+            client.get("bad")
+        wait_log(victim, REPAIRED, repairs + 1)
+        # No event shows that the failpoint has been reached, which takes a few milliseconds.
+        for _ in range(10):
+            time.sleep(0.05)
+            assert (page(victim, "/livez")[0], page(victim, "/readyz")[0]) == (200, 503)
+    finally:
+        victim.kill()
+        victim.set_variable("RAFTKV_FAILPOINTS", "")
+        victim.start()
+    check_returned(three, victim, repairs + 1)
 
 
 @pytest.mark.parametrize("damage", [damage_value, lambda member: segments(member)[0].unlink()], ids=["bit", "file"])

@@ -103,6 +103,32 @@ def test_a_stop_waits_for_a_store_that_has_arrived(stopped: Process, monkeypatch
         loop.run_until_complete(run())
 
 
+def test_a_stop_waits_for_a_store_that_is_being_opened(stopped: Process, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the thread would use the data directory after its lock is gone, and nothing would close the store."""
+    opening, released = threading.Event(), threading.Event()
+
+    def hold(name: str) -> None:
+        if name == "store-open":
+            opening.set()
+            released.wait(SECONDS)
+
+    async def run() -> None:
+        member = Member(config_of(stopped))
+        await member.start()
+        monkeypatch.setattr(failpoints, "on_reached", hold)
+        damage(member)
+        await until(opening.is_set)
+        assert await asyncio.to_thread(stopped.responds, "/livez", SECONDS)
+        stopping = asyncio.ensure_future(member.stop())
+        early, _ = await asyncio.wait([stopping], timeout=0.3)
+        released.set()
+        await stopping
+        assert not early
+        assert not await asyncio.to_thread(stopped.responds, "/livez")
+
+    asyncio.run(run())
+
+
 def test_a_stop_does_not_leave_a_store_that_differs_in_place(stopped: Process) -> None:
     async def run() -> None:
         member = Member(config_of(stopped))
