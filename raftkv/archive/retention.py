@@ -34,19 +34,34 @@ def expired(timeline: Timeline, now_us: int, options: ArchiveOptions) -> list[st
     """
     horizon_us = now_us - options.retention_seconds * MICROSECONDS
     oldest = max((copy.moment.index for copy in timeline.copies if copy.moment.time_us <= horizon_us), default=0)
-    *outdated, proof = sorted(timeline.verified, key=lambda one: one.last.time_us) or [None]
-    proven = range(0) if proof is None else range(proof.first, proof.last.index + 1)
-    names = [one.name for one in outdated if one is not None]
-    for copy in timeline.copies:
-        if copy.moment.index < oldest and copy.moment.index not in proven[:1]:
-            names += copy.names
-    for copy, parts in timeline.partial.items():
+    proofs = sorted(timeline.verified, key=lambda one: one.last.time_us)
+    proven = range(proofs[-1].first, proofs[-1].last.index + 1) if proofs else range(0)
+    names = [one.name for one in proofs[:-1]]
+    for copy, parts in ({copy: copy.names for copy in timeline.copies} | timeline.partial).items():
         if copy.moment.index < oldest and copy.moment.index not in proven[:1]:
             names += parts
     # From the newest, so that what is left after an interruption has no gap.
     for changes in reversed(timeline.changes):
         if changes.last.index < oldest and not (changes.first < proven.stop and changes.last.index > proven.start):
             names.append(changes.name)
+    return names
+
+
+def merged(timeline: Timeline) -> list[str]:
+    """Return the names of objects that an interrupted merge has left, in the order in which to delete them.
+
+    Its result ends at exactly the same moment as its last part, which is deleted last.
+    """
+    by_end = {changes.last.index: changes for changes in sorted(timeline.changes, key=lambda one: one.first)}
+    names = []
+    for whole in timeline.changes:
+        part = by_end[whole.last.index]
+        if part.last == whole.last and part.first > whole.first:
+            left = [part.name]
+            while (before := by_end.get(part.first - 1)) is not None and before.first >= whole.first:
+                part = before
+                left.append(part.name)
+            names += reversed(left)
     return names
 
 

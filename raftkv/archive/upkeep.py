@@ -62,8 +62,8 @@ class Upkeep:
         self.exposed_since_us = mark.exposed_since_us
         """Since when changes cannot be restored, although they are uploaded; 0: they can."""
         self._wanted = asyncio.Event()
-        self._abandoned: list[str] = []
-        """Parts of a copy that will never be complete."""
+        self._attempted: Copy | None = None
+        """The copy in progress, or one that has failed."""
 
     def lost_changes(self, since_us: int) -> None:
         """Look at the archive soon, because changes from that time on never got there."""
@@ -105,10 +105,13 @@ class Upkeep:
             self.exposed_since_us = 0
         needs_copy = not covered or retention.copy_is_due(timeline, now_us, self._options)
         # First, because the archive may be full.
-        obsolete = [*self._abandoned, *retention.expired(timeline, now_us, self._options)]
+        obsolete = retention.expired(timeline, now_us, self._options) + retention.merged(timeline)
+        # Nothing depends on a copy that has failed, unless it has become complete after all.
+        if self._attempted is not None and all(one.stem != self._attempted.stem for one in timeline.copies):
+            obsolete += self._attempted.names
         try:
             await self._call(partial(self._bucket.delete, obsolete))
-            self._abandoned = []
+            self._attempted = None
         except ArchiveError:
             # Credentials that may not delete must not prevent a copy.
             if not needs_copy:
@@ -129,11 +132,10 @@ class Upkeep:
         # It is not closed: after a cancellation, the thread may still be reading it.
         tables = await self._feed.read(self._ports.store_thread, packer.tables)
         moment = Moment(applied_position(tables)[0], stored_revision(tables), self._ports.now_us())
-        copy = Copy(self._timeline, moment, -(-packer.size_bytes // self._options.object_bytes))
+        copy = self._attempted = Copy(self._timeline, moment, -(-packer.size_bytes // self._options.object_bytes))
         for number, name in enumerate(copy.names):
-            # After the last upload has begun, the copy may be complete even if that seems to fail.
-            self._abandoned = copy.names[: number + 1] if number + 1 < copy.parts else []
             await self._upload_part(packer, copy, name, number * self._options.object_bytes)
+        self._attempted = None
         self._status.copies += 1
         logger.info("archived a full copy of %s: %d bytes before compression", moment, packer.size_bytes)
 
