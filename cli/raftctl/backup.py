@@ -46,7 +46,7 @@ backup = CommandGroup(
     """,
 )
 
-_identity = click.option(
+identity_option = click.option(
     "--identity",
     type=click.Path(readable=False),
     metavar="FILE",
@@ -69,7 +69,7 @@ def list_spans(url: str) -> None:
     from raftkv.archive import Catalog, format_time
 
     printer = session().printer("json", "simple", "table")
-    with _opened(url) as bucket, waiting("listing"):
+    with opened_archive(url) as bucket, waiting("listing"):
         catalog = Catalog.read(bucket)
     notes = list(catalog.incomplete)
     if catalog.foreign:
@@ -102,7 +102,7 @@ def list_spans(url: str) -> None:
 
 
 @backup.command("verify", arguments="URL")
-@_identity
+@identity_option
 @click.option("--timeline", metavar="ID", help="Timeline to verify.  [default: all]")
 def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> None:
     """Restore an archive into a temporary directory, and compare it with the hashes that the cluster recorded.
@@ -118,8 +118,8 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> N
     from raftkv.archive import verify
 
     printer = session().printer("json", "simple")
-    with _opened(url) as bucket, _working() as progress:
-        done = verify(bucket, _opener(identity), timeline=timeline, progress=progress)
+    with opened_archive(url) as bucket, _working() as progress:
+        done = verify(bucket, make_opener(identity), timeline=timeline, progress=progress)
     _print_notes(done.notes)
     if session().form == "json":
         spans = [_span_record(span) for span in done.spans]
@@ -138,7 +138,7 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> N
     help='Time to export: RFC 3339, local time without a zone, or "10m ago".',
 )
 @click.option("--timeline", metavar="ID", help="Timeline to export from, as `raftctl backup list` prints it.")
-@_identity
+@identity_option
 @switch("--force", help="Replace FILE if it exists.")
 def export_snapshot(
     url: str, path: str, *, rev: int | None, time: int | None, timeline: str | None, identity: str | None, force: bool
@@ -165,8 +165,8 @@ def export_snapshot(
     if os.path.lexists(path) and not force:
         raise Failure(f"{path} exists: choose another name, or replace it with --force")
     target = Target(revision=rev, time_us=time, timeline=timeline)
-    with _opened(url) as bucket, _working() as progress:
-        done = export(bucket, _opener(identity), target, path, progress=progress)
+    with opened_archive(url) as bucket, _working() as progress:
+        done = export(bucket, make_opener(identity), target, path, progress=progress)
     _print_notes(done.notes)
     advice = _RESTORE_ADVICE.format(command=_restore_command(path, done))
     if session().form == "json":
@@ -190,7 +190,7 @@ def _restore_command(path: str, done: "Exported") -> str:
 
 
 @contextlib.contextmanager
-def _opened(url: str) -> Iterator["Bucket"]:
+def opened_archive(url: str) -> Iterator["Bucket"]:
     """Open an archive, and turn its errors into a Failure until the block ends."""
     from raftkv.archive import ArchiveError, open_bucket
 
@@ -200,7 +200,12 @@ def _opened(url: str) -> Iterator["Bucket"]:
         raise Failure(str(error)) from error
 
 
-def _opener(identity: str | None) -> "Opener":
+def make_opener(identity: str | None) -> "Opener":
+    """Return an opener with the keys in the file of --identity.
+
+    Raises:
+        ArchiveError: the file cannot be read, or holds no valid key.
+    """
     from raftkv.archive import Opener, read_identities
 
     return Opener(() if identity is None else read_identities(identity))

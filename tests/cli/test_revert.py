@@ -11,9 +11,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from pyrage.x25519 import Identity
 
+from raftkv.archive import Catalog, Moment, format_time, open_bucket
 from raftkv.client import Client, Put
-from tests.support import zygote
+from raftkv.testing import until
+from tests.support import secrets, zygote
 from tests.support.interceptor import Interceptor, Send
 from tests.support.processes import CALL_SECONDS
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, ROOT, Result, environment, run
@@ -325,11 +328,63 @@ def test_progress_is_shown_on_a_terminal(keys: Keys) -> None:
     [
         ((), "give the moment"),
         (("--rev", "0"), "give the moment"),
+        (("--rev", "2", "--time", "1m ago"), "cannot be used together"),
+        (("--time", "1m ago"), "--time needs an archive"),
+        (("--time", "1m ago", "--from", "backup.db"), "--time needs an archive"),
+        (("--rev", "2", "--identity", "backup.key"), "--identity needs an archive"),
+        (("--rev", "2", "--from", str(ROOT)), f"use --from file://{ROOT}"),
     ],
 )
 def test_invalid_flags_are_refused_before_connecting(flags: tuple[str, ...], error: str) -> None:
     result = zygote.raftctl("--endpoints", "127.0.0.1:1", "revert", "key", "--yes", *flags)
     assert (result.status, error in result.stderr) == (128, True), result.stderr
+
+
+def archived(url: str, revision: int) -> Moment:
+    """Wait until an archive ends with a revision, and return its last moment."""
+
+    def last() -> Moment | None:
+        return next(
+            (span.last for span in Catalog.read(open_bucket(url)).spans if span.last.revision == revision), None
+        )
+
+    return until(last, f"revision {revision} is archived")
+
+
+def test_keys_come_back_from_an_encrypted_archive(tmp_path: Path) -> None:
+    url, identity, scratch = f"file://{tmp_path}/archive", Identity.generate(), tmp_path / "scratch"
+    secrets.register(str(identity))
+    (tmp_path / "key").write_text(f"{identity}\n")
+    scratch.mkdir()
+    flags = ("--backup-url", url, "--backup-recipient", str(identity.to_public()))
+    with serve("raftkv", tmp_path, flags=flags) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
+        keys = Keys(endpoint, client, "/app/")
+        archived(url, 1)
+        then = archived(url, keys.put(b="first", a="second"))
+        keys.delete()
+        client.admin.compact(keys.revision())
+        newest = archived(url, keys.revision())
+
+        def revert(*more: str, at: str = endpoint) -> Result:
+            arguments = ("--endpoints", at, *LONG_TIMEOUTS, "revert", "/app/", "--prefix", "--from", url, "--yes")
+            result = zygote.raftctl(*arguments, *more, TMPDIR=str(scratch))
+            assert not list(scratch.iterdir())
+            return result
+
+        key = ("--identity", str(tmp_path / "key"))
+        assert "is encrypted" in revert("--rev", "2").stderr
+        assert f"can be restored is revision {newest.revision} " in revert("--rev", "1000", *key).stderr
+        assert "has no timeline 0123" in revert("--rev", "2", "--timeline", "0123", *key).stderr
+        assert keys.values() == {}
+
+        with Interceptor(endpoint) as proxy:
+            proxy.intercept(b"second", lambda _: None)
+            cut = revert("--time", format_time(then.time_us), "--max-txn-ops", "1", *key, at=proxy.endpoint)
+        assert (cut.status, keys.values()) == (1, {"b": b"first"})
+        assert cut.stderr.startswith(f"Read revision {then.revision} at ")
+        advice = re.search(r"\(with (--rev \d+ --timeline \w+) instead of --time\)", cut.stderr)
+        assert revert(*advice[1].split(), *key).status == 0
+        assert keys.values() == {"b": b"first", "a": b"second"}
 
 
 def test_the_examples_of_the_guide(tmp_path: Path) -> None:
@@ -338,8 +393,16 @@ def test_the_examples_of_the_guide(tmp_path: Path) -> None:
     commands = [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
     assert len(commands) >= 10
     start = f'cd "{tmp_path}"; exec 2>&1; raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}'
-    with serve("raftkv", tmp_path) as endpoint:
-        done = run(
-            ["sh", "-c", "\n".join([start, *commands])], RAFTCTL_ENDPOINTS=endpoint, RAFTCTL_COMMAND_TIMEOUT="60s"
-        )
-    assert done.stdout.decode().splitlines() == [line for line in lines if not line.startswith("$ ")]
+    url = f"file://{tmp_path}/archive"
+    with serve("raftkv", tmp_path, flags=("--backup-url", url)) as endpoint:
+
+        def shell(*script: str) -> list[str]:
+            variables = {"RAFTCTL_ENDPOINTS": endpoint, "RAFTCTL_COMMAND_TIMEOUT": "60s"}
+            return run(["sh", "-c", "\n".join([start, *script])], **variables).stdout.decode().splitlines()
+
+        archived(url, 1)
+        assert shell(*commands) == [line for line in lines if not line.startswith("$ ")]
+        (command,) = re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+        time = format_time(archived(url, 8).time_us)
+        command = command.replace("file:///mnt/backup", url).replace("2026-03-01T14:05:00Z", time)
+        assert shell("raftctl del /app/ --prefix", command)[-1] == "Reverted 2 keys at revision 10."

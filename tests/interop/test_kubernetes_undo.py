@@ -5,10 +5,12 @@ import pty
 import re
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
+from raftkv.archive import format_time
 from raftkv.client import Client
 from raftkv.testing import until
 from tests.support.control_plane import ControlPlane
@@ -136,8 +138,12 @@ class Namespace:
 
 
 def test_a_deleted_namespace_comes_back(tmp_path: Path) -> None:
-    find, wait, from_history, check = BLOCKS
-    with serve("raftkv", tmp_path) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
+    find, wait, from_history, from_archive, check = BLOCKS
+    url = f"file://{tmp_path}/archive"
+    with (
+        serve("raftkv", tmp_path, flags=("--backup-url", url)) as endpoint,
+        Client(endpoint, timeout=CALL_SECONDS) as client,
+    ):
         plane = ControlPlane(tmp_path / "kubernetes", endpoint)
         shop, neighbour = (Namespace(plane, name, tmp_path, endpoint) for name in ("shop", "shop2"))
 
@@ -173,8 +179,23 @@ def test_a_deleted_namespace_comes_back(tmp_path: Path) -> None:
             with plane.controller_manager():
                 shop.check_controllers(before)
 
-            def port_is_reserved() -> bool:
-                rival = ("service", "nodeport", "rival", "--tcp=80", "--node-port=30080", "--dry-run=server")
-                return "already allocated" in plane.attempt("create", *rival).stderr
+                # The second deletion is undone from the archive, after another Service has taken the address and port.
+                time_before = format_time(time.time_ns() // 1000)
+                address = plane.get("-n", neighbour.name, "service/web")["spec"]["clusterIP"]
+                plane.kubectl("delete", "namespace", neighbour.name, "--wait=false")
+                neighbour.shell(wait)
+            rival = {"type": "NodePort", "clusterIP": address, "ports": [{"port": 80, "nodePort": 30081}]}
+            service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "rival"}, "spec": rival}
+            plane.kubectl("create", "--filename=-", stdin=json.dumps(service))
+            print(*neighbour.shell(from_archive, BACKUP_URL=url, BEFORE=time_before)[-3:], sep="\n")
+            assert neighbour.shell(check) == ["Active", address, "30081"]
+            plane.kubectl("delete", "service", "rival")
+            with plane.controller_manager():
+                neighbour.check_controllers(others)
 
-            until(port_is_reserved, "the node port is reserved again", PORT_REPAIR_SECONDS + CALL_SECONDS, pause=5)
+            def ports_are_reserved() -> bool:
+                create = ("create", "service", "nodeport", "rival", "--tcp=80", "--dry-run=server")
+                attempts = (plane.attempt(*create, f"--node-port={port}") for port in (30080, 30081))
+                return all("already allocated" in attempt.stderr for attempt in attempts)
+
+            until(ports_are_reserved, "the node ports are reserved again", PORT_REPAIR_SECONDS + CALL_SECONDS, pause=5)

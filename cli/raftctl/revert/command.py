@@ -1,13 +1,17 @@
 """The flags of `raftctl revert`, and its steps: read, show, ask and write."""
 
 import contextlib
+import os
 import sys
+from collections.abc import Iterable
 
 import click
 
+from raftctl.backup import identity_option
 from raftctl.failure import BAD_ARGUMENTS, Failure
-from raftctl.flags import INT, Command, switch
+from raftctl.flags import INT, Command, GoType, switch
 from raftctl.golang import raw
+from raftctl.moments import parse_time
 from raftctl.printers import write_line
 from raftctl.revert import sources
 from raftctl.revert.diff import describe
@@ -16,6 +20,7 @@ from raftctl.revert.writing import write
 from raftctl.session import session
 from raftkv.diagnosis.wording import plural
 from raftkv.observe.progress_bars import progress_bars
+from raftkv.pb.kv_pb2 import KeyValue
 
 MAX_TXN_OPS = 128
 MAX_TXN_BYTES = 1_500_000
@@ -31,8 +36,20 @@ _POSITIVE = click.IntRange(min=1)
 )
 @click.option("--rev", type=INT, metavar="N", help="Revision to go back to.")
 @click.option(
-    "--from", "source", type=click.Path(), metavar="URL_OR_FILE", help="Read the old values from a snapshot file."
+    "--time",
+    type=GoType("time", parse_time),
+    metavar="TIME",
+    help='Time to go back to, in an archive: RFC 3339, local time without a zone, or "10m ago".',
 )
+@click.option(
+    "--from",
+    "source",
+    type=click.Path(readable=False),
+    metavar="URL_OR_FILE",
+    help="Read the old values from an archive or a snapshot file.",
+)
+@click.option("--timeline", metavar="ID", help="Timeline of the archive, as `raftctl backup list` prints it.")
+@identity_option
 @switch("--delete-new", help="Also delete keys that were created since.")
 @switch("--dry-run", help="Print the diff, and change nothing.")
 @switch("--yes", "-y", help="Do not ask.")
@@ -56,7 +73,10 @@ def revert(
     prefix: bool,
     globs: tuple[str, ...],
     rev: int | None,
+    time: int | None,
     source: str | None,
+    timeline: str | None,
+    identity: str | None,
     delete_new: bool,
     dry_run: bool,
     yes: bool,
@@ -75,9 +95,10 @@ def revert(
       raftctl revert /app/config --rev 1200
       raftctl revert /app/ --prefix --match '*.json' --rev 1200 --dry-run
       raftctl revert /app/ --prefix --rev 1200 --from backup.db --delete-new --yes
+      raftctl revert /app/ --prefix --time "10m ago" --from s3://backups/production --identity backup.key
     """
-    if rev is None or rev < 1:
-        raise Failure("give the moment to go back to: --rev with a revision of 1 or more", BAD_ARGUMENTS)
+    _check_moment(rev, time)
+    url = _archive_url(source, time=time, timeline=timeline, identity=identity)
     if not (dry_run or yes or sys.stdin.isatty()):
         raise Failure("cannot ask, because standard input is not a terminal: use --dry-run or --yes", BAD_ARGUMENTS)
     selection = Selection(raw(key), prefix, [raw(glob) for glob in globs])
@@ -86,10 +107,20 @@ def revert(
         # Reading a backup can take minutes, so a wrong endpoint or password should fail first.
         sources.current_revision(client, selection)
         with progress_bars(transient=True) as bars, contextlib.ExitStack() as stack:
-            if source is None:
-                past = stack.enter_context(sources.from_cluster(client, selection, rev, bars))
+            past: Iterable[KeyValue]
+            if url is not None:
+                past, rev, timeline = sources.from_archive(
+                    url, selection, bars, revision=rev, time_us=time, timeline=timeline, identity=identity
+                )
+                if time is not None:
+                    # "10m ago" would be another moment in the next run.
+                    repeat += f" (with --rev {rev} --timeline {timeline} instead of --time)"
             else:
-                past = sources.from_file(source, selection, rev, bars)
+                assert rev is not None
+                if source is None:
+                    past = stack.enter_context(sources.from_cluster(client, selection, rev, bars))
+                else:
+                    past = sources.from_file(source, selection, rev, bars)
             present = stack.enter_context(sources.from_cluster(client, selection, 0, bars))
             plan = make_plan(past, present, delete_new=delete_new)
         batches = split(plan.writes, max_ops=max_txn_ops, max_bytes=max_txn_bytes)
@@ -102,6 +133,26 @@ def revert(
             if not yes:
                 _confirm(f"Revert {keys}?")
             write_line(f"Reverted {keys} at revision {write(client, batches, repeat=repeat)}.")
+
+
+def _check_moment(revision: int | None, time_us: int | None) -> None:
+    if revision is not None and time_us is not None:
+        raise Failure("--rev and --time cannot be used together", BAD_ARGUMENTS)
+    if time_us is None and (revision is None or revision < 1):
+        raise Failure("give the moment to go back to: --rev with a revision of 1 or more, or --time", BAD_ARGUMENTS)
+
+
+def _archive_url(source: str | None, **archive_flags: object) -> str | None:
+    """Return `source` if it is a URL. Otherwise refuse the flags that only an archive can serve."""
+    if source is not None and "://" in source:
+        return source
+    if source is not None and os.path.isdir(source):
+        url = f"file://{os.path.abspath(source)}"
+        raise Failure(f"--from {source} is a directory: if it is an archive, use --from {url}", BAD_ARGUMENTS)
+    for name, value in archive_flags.items():
+        if value is not None:
+            raise Failure(f"--{name} needs an archive: give --from with the cluster's --backup-url", BAD_ARGUMENTS)
+    return None
 
 
 def _confirm(question: str) -> None:

@@ -1,13 +1,17 @@
-"""Reads the selected keys from a cluster or a snapshot file, sorted by key."""
+"""Reads the selected keys from a cluster, a snapshot file or an archive, sorted by key."""
 
 import bisect
 import contextlib
+import os
 from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from raftctl import golang
+from raftctl.backup import make_opener, opened_archive
 from raftctl.failure import Failure
 from raftctl.ranges import fetch
 from raftctl.revert.plan import Selection
+from raftctl.signals import unwinding_on_signals
 from raftkv import errors
 from raftkv.backup import EtcdFile, OfflineError
 from raftkv.client import Client
@@ -118,3 +122,46 @@ def from_file(path: str, selection: Selection, revision: int, bars: ProgressBars
             f"{path} has revisions {oldest} to {newest}, but not {revision}: use --rev {nearest}, or another backup"
         )
     return [found[key] for key in sorted(found)]
+
+
+class Archived(NamedTuple):
+    """Keys of an archive, and the moment that was found there."""
+
+    keys: list[KeyValue]
+    revision: int
+    timeline: str
+
+
+def from_archive(
+    url: str,
+    selection: Selection,
+    bars: ProgressBars,
+    *,
+    revision: int | None,
+    time_us: int | None,
+    timeline: str | None,
+    identity: str | None,
+) -> Archived:
+    """Export a revision or a time (Unix microseconds) to a temporary file, and return its keys.
+
+    Raises:
+        Failure: the moment cannot be restored, or there is no room for the temporary files.
+    """
+    # Imported here because it is slow, and the other sources do not need it.
+    from raftkv.archive import Target, export, format_time
+    from raftkv.archive.exporting import scratch_directory
+
+    def progress(stage: str, done: int, total: int) -> None:
+        bars.counter(stage, golang.humanize)(done, total)
+
+    # The files are not encrypted, so a signal must not leave them behind.
+    with opened_archive(url) as bucket, unwinding_on_signals(), scratch_directory(None) as directory:
+        path = os.path.join(directory, "snapshot.db")
+        done = export(bucket, make_opener(identity), Target(revision, time_us, timeline), path, progress=progress)
+        keys = from_file(path, selection, done.moment.revision, bars)
+    for note in done.notes:
+        bars.print(f"Note: {note}")
+    bars.print(
+        f"Read revision {done.moment.revision} at {format_time(done.moment.time_us)} of timeline {done.timeline}"
+    )
+    return Archived(keys, done.moment.revision, done.timeline)
