@@ -4,6 +4,7 @@ This is offline and has no clock, so no lease expires on the way. Compactions ar
 much space as a member did. All functions block.
 """
 
+import contextlib
 import hashlib
 import heapq
 from collections import deque
@@ -309,16 +310,22 @@ def restore(
                 raise ArchiveError(f"{error}; {nearest(replay.moment, named)}") from error
             raise
         return replay
-    raise ArchiveError(f"{problems[0]}; {_other_copy(catalog, span, target, named)}")
+    raise ArchiveError(f"{problems[0]}; {other_copy(bucket, opener, timeline, span, target, named)}")
 
 
-def _other_copy(catalog: Catalog, span: Span, target: Target, named: str | None) -> str:
-    """Return what is left when no full copy before a target can be used."""
-    timeline = catalog.timelines[span.timeline]
-    moments = [one.last for one in timeline.spans() if one.last.index < span.first.index]
-    moments += [copy.moment for copy in timeline.copies if target.offset(copy.moment) > 0]
-    if not moments:
-        return "no other full copy of this timeline is left, so nothing of it can be restored without that one"
-    return "with another full copy, " + nearest(
-        min(moments, key=lambda one: (abs(target.offset(one)), -one.index)), named
-    )
+def other_copy(
+    bucket: Bucket, opener: Opener, timeline: Timeline, span: Span, target: Target, named: str | None = None
+) -> str:
+    """Return the end of the error's message when a span has no usable full copy before a target.
+
+    A copy is read before it is suggested, because a wrong key, for example, opens none of them.
+    """
+    earlier = [one for one in timeline.spans() if one.last.index < span.first.index]
+    choices = [(one.last, timeline.copies_of(one)[-1]) for one in earlier]
+    choices += [(copy.moment, copy) for copy in timeline.copies if target.offset(copy.moment) > 0]
+    for moment, copy in sorted(choices, key=lambda one: (abs(target.offset(one[0])), -one[0].index)):
+        with contextlib.suppress(ArchiveError):
+            for name in copy.names:
+                deque(opener.open(name, bucket.get(name)), maxlen=0)
+            return f"with another full copy, {nearest(moment, named)}"
+    return "no other full copy of this timeline can be used instead"

@@ -11,7 +11,7 @@ from raftkv.archive.catalog import Catalog, Span, Timeline
 from raftkv.archive.errors import ArchiveError
 from raftkv.archive.exporting import scratch_directory
 from raftkv.archive.names import VERIFIED, Moment, Stretch
-from raftkv.archive.replay import Progress, Replay, Unusable, no_progress
+from raftkv.archive.replay import Progress, Replay, Unusable, no_progress, other_copy
 from raftkv.archive.sealing import Opener
 from raftkv.archive.targets import Target, choose_span, nearest
 from raftkv.disk import Disk, OsDisk
@@ -96,7 +96,9 @@ def verify_span(
         try:
             replay = Replay(bucket, opener, copy, disk, place, progress)
         except Unusable as error:
-            raise ArchiveError(f"{error}; {nearest(reached[0])}" if reached else str(error)) from error
+            target = Target(time_us=copy.moment.time_us)
+            left = nearest(reached[0]) if reached else other_copy(bucket, opener, timeline, span, target)
+            raise ArchiveError(f"{error}; {left}") from error
         with contextlib.closing(replay):
             if reached is not None and replay.hash() != reached[1]:
                 raise ArchiveError(f"the full copy {copy.stem} differs from the changes that lead to it")

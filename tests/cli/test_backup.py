@@ -143,12 +143,12 @@ def refused(archive: Archive, file: Path, *flags: str, status: int = 1) -> str:
     return done.stderr
 
 
-def check_nearest(archive: Archive, file: Path, error: str) -> int:
+def check_nearest(archive: Archive, file: Path, error: str, *flags: str) -> int:
     """Check that the moment in an error can be restored, by its flags and by its time. Return its revision."""
     named = NEAREST.search(error)
     assert named is not None, error
-    assert exported(archive, file, *named[3].split())[0] == int(named[1])
-    assert exported(archive, file, "--time", named[2])[0] == int(named[1])
+    assert exported(archive, file, *named[3].split(), *flags)[0] == int(named[1])
+    assert exported(archive, file, "--time", named[2], *flags)[0] == int(named[1])
     return int(named[1])
 
 
@@ -329,10 +329,9 @@ def test_nothing_can_be_restored_without_the_only_full_copy(
     spoil, message = DAMAGES[damage]
     spoil(archive.full_copy, encrypted.full_copy)
     key = ("--identity", str(encrypted.key))
-    assert re.search(f"({message}).*nothing.* can be restored", refused(archive, file, *key))
-    verified = raftctl("backup", "verify", archive.url, *key)
-    assert verified.status == 1
-    assert re.search(message, verified.stderr)
+    error = refused(archive, file, *key)
+    assert re.search(f"({message}).*(nothing can be restored|no other full copy)", error)
+    assert raftctl("backup", "verify", archive.url, *key) == (1, b"", error)
 
 
 def test_an_encrypted_archive_needs_its_key(encrypted: Archive, file: Path, tmp_path: Path) -> None:
@@ -348,6 +347,25 @@ def test_an_encrypted_archive_needs_its_key(encrypted: Archive, file: Path, tmp_
     for key in (encrypted.key, both):
         assert exported(encrypted, file, "--identity", str(key), "--rev", "3")[0] == 3
         assert "Verified" in succeeded(raftctl("backup", "verify", encrypted.url, "--identity", str(key)))
+
+
+def test_another_full_copy_is_suggested_only_if_it_can_be_opened(file: Path, tmp_path: Path) -> None:
+    archive, key = Archive(tmp_path / "archive"), ("--identity", str(tmp_path / "key"))
+    with cluster(tmp_path, 1, "--backup-url", archive.url, "--backup-recipient", new_key(tmp_path / "key")) as running:
+        until(lambda: archive.reaches(1), "the first full copy is archived")
+        first = archive.full_copy
+        with running.client() as client:
+            client.put("a", "1")
+        until(lambda: archive.reaches(2), "the change is archived")
+        running.stop()
+        archive.changes(2).unlink()
+        running.start()
+        until(lambda: len(list(archive.path.glob("*-base-*"))) == 2, "a second full copy follows the gap")
+    for revision in "12":
+        assert NEAREST.search(refused(archive, file, "--rev", revision)) is None
+    first.write_text("damaged")
+    for error in (refused(archive, file, "--rev", "1", *key), raftctl("backup", "verify", archive.url, *key).stderr):
+        assert check_nearest(archive, file, error, *key) == 2
 
 
 # Progress and signals
