@@ -5,10 +5,8 @@ Both use their common defaults: a heartbeat interval of 100 ms and an election t
 
 import argparse
 import contextlib
-import json
 import statistics
 import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
@@ -18,12 +16,11 @@ from rich.console import Console
 from rich.progress import MofNCompleteColumn, Progress
 
 from benchmarks.clients.grpc_protocol import PUT
-from benchmarks.machine.description import describe
-from benchmarks.servers.contenders import ETCD, PLAIN, Contender, missing, versions
+from benchmarks.comparison import CONTENDERS, Report, run
+from benchmarks.servers.contenders import ETCD, PLAIN, Contender
 from benchmarks.servers.engines import Engine, EngineError, Member, running
 from raftkv.pb import rpc_pb2 as pb
 
-CONTENDERS = (ETCD, PLAIN)
 ATTEMPT_SECONDS = 0.25
 """Timeout of a write, which is then retried."""
 PAUSE_SECONDS = 0.01
@@ -84,41 +81,34 @@ def percentile(values: list[float], share: float) -> float:
     return ranked[max(0, -int(-share * len(ranked) // 1) - 1)]
 
 
-def main() -> int:
-    """Measure both engines and print a table, or JSON."""
-    parser = argparse.ArgumentParser(prog="make failover", description=__doc__)
-    parser.add_argument("--times", type=int, default=50, help="number of times that the leader is killed (50)")
-    parser.add_argument("--members", type=int, nargs="+", default=[3, 5], help="sizes of the clusters (3 5)")
-    parser.add_argument("--json", action="store_true", help="print all results as JSON")
-    options = parser.parse_args()
-    if absent := missing(CONTENDERS):
-        print(absent, file=sys.stderr)
-        return 1
-    with tempfile.TemporaryDirectory(prefix="raftkv-failover-") as base:
-        machine = describe(Path(base), versions(CONTENDERS))
-        figures = {
-            f"{one.name}, {size} members": measure(one, size, options.times, Path(base) / f"{one.name}{size}")
-            for size in options.members
-            for one in CONTENDERS
-        }
+def compare(options: argparse.Namespace, base: Path) -> Report:
+    """Measure both engines."""
+    figures = {
+        f"{one.name}, {size} members": measure(one, size, options.times, base / f"{one.name}{size}")
+        for size in options.members
+        for one in CONTENDERS
+    }
     medians = {name: statistics.median(found) for name, found in figures.items()}
     ratios = {
         size: medians[f"{PLAIN.name}, {size} members"] / medians[f"{ETCD.name}, {size} members"]
         for size in options.members
     }
-    if options.json:
-        print(json.dumps({"machine": machine, "seconds": figures, "median_ratios": ratios}, indent=1))
-        return 0
-    for name, value in machine.items():
-        print(f"{name}: {value}")
-    for name, found in figures.items():
-        print(
-            f"{name}: p50 {medians[name]:.3f} s, p99 {percentile(found, 0.99):.3f} s, "
-            f"maximum {max(found):.3f} s, {len(found)} times"
-        )
+    lines = [
+        f"{name}: p50 {medians[name]:.3f} s, p99 {percentile(found, 0.99):.3f} s, "
+        f"maximum {max(found):.3f} s, {len(found)} times"
+        for name, found in figures.items()
+    ]
     for size, ratio in ratios.items():
-        print(f"{size} members: the median is {ratio:.3f} of etcd's (target: at most {TARGET_RATIO})")
-    return 0
+        lines.append(f"{size} members: the median is {ratio:.3f} of etcd's (target: at most {TARGET_RATIO})")
+    return {"seconds": figures, "median_ratios": ratios}, lines
+
+
+def main() -> int:
+    """Run the command."""
+    parser = argparse.ArgumentParser(prog="make failover", description=__doc__)
+    parser.add_argument("--times", type=int, default=50, help="number of times that the leader is killed (50)")
+    parser.add_argument("--members", type=int, nargs="+", default=[3, 5], help="sizes of the clusters (3 5)")
+    return run(parser, compare)
 
 
 if __name__ == "__main__":

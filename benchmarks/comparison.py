@@ -1,0 +1,34 @@
+"""What the commands share that compare etcd and raftkv in one situation: `failover`, `distant_reads` and `outage`."""
+
+import argparse
+import json
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from benchmarks.machine.description import describe
+from benchmarks.servers.contenders import ETCD, PLAIN, missing, versions
+
+CONTENDERS = (ETCD, PLAIN)
+
+Report = tuple[dict[str, Any], list[str]]
+"""The results as fields of a JSON object, and as lines of text."""
+
+
+def run(parser: argparse.ArgumentParser, compare: Callable[[argparse.Namespace, Path], Report]) -> int:
+    """Call `compare` with the options and a temporary directory, and print its results. Return the exit status."""
+    parser.add_argument("--json", action="store_true", help="print all results as JSON")
+    options = parser.parse_args()
+    if absent := missing(CONTENDERS):
+        print(absent, file=sys.stderr)
+        return 1
+    with tempfile.TemporaryDirectory(prefix="raftkv-benchmark-") as base:
+        machine = describe(Path(base), versions(CONTENDERS))
+        fields, lines = compare(options, Path(base))
+    if options.json:
+        print(json.dumps({"machine": machine, **fields}, indent=1))
+    else:
+        print(*(f"{name}: {value}" for name, value in machine.items()), *lines, sep="\n")
+    return 0
