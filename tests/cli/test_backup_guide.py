@@ -80,6 +80,8 @@ class Reader:
             else:
                 if command.startswith("raftctl backup") and self._archiving:
                     until(lambda url=words[2]: self._is_archived(url), "the archive has every change")
+                if command.startswith("raftctl backup verify") and printed is not None:
+                    until(lambda words=words: not zygote.raftctl(*words).stderr, "the cluster has recorded a hash")
                 output = self.run(command)
                 if printed is not None:
                     self._compare(printed, output.rstrip("\n").replace(self.replacements["/mnt/backup"], "/mnt/backup"))
