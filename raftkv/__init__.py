@@ -3,7 +3,7 @@
 import os
 import sys
 
-__version__ = "0.1.0"
+__version__ = "1.0.0rc1"
 ETCD_API_VERSION = "3.7.0"
 """Version of the etcd API that raftkv implements, as reported in `Status.version`."""
 
