@@ -3,6 +3,7 @@
 import contextlib
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -43,6 +44,11 @@ class S3Server:
         with self._log.open("ab") as log:
             self._process = spawn(self._command, CREDENTIALS, log)
 
+    def freeze(self) -> None:
+        """Pause the server until it is killed. Connections succeed, but get no response."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGSTOP)
+
     def kill(self) -> None:
         """Kill the server, like a crash."""
         if self._process is not None:
@@ -53,7 +59,10 @@ class S3Server:
                 socket.unlink()
 
     def wait_writable(self) -> None:
-        """Wait until a write succeeds. The first one creates `BUCKET`."""
+        """Wait until a write succeeds. The first one creates `BUCKET`.
+
+        For about 20 seconds after each start, the server may still delay later writes.
+        """
 
         def writable() -> bool:
             assert self._process is not None
