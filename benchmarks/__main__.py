@@ -6,7 +6,8 @@ import shlex
 import signal
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 from benchmarks.argument_types import count, counts, loads, some_of
@@ -14,6 +15,7 @@ from benchmarks.generators import go_client
 from benchmarks.generators.load import CheckFailed
 from benchmarks.machine.description import describe
 from benchmarks.reports import json_file, plots, table
+from benchmarks.runner.archive import ARCHIVE, measure_archive
 from benchmarks.runner.cell import Cell
 from benchmarks.runner.phases import CLI, FAN_OUT, NAMES, PYTHON, RESTART, measure
 from benchmarks.runner.plan import CURVE, Plan
@@ -22,8 +24,8 @@ from benchmarks.scenarios.storage import STEPS, Workload
 from benchmarks.servers.contenders import ETCD, FORMS, missing, versions
 from benchmarks.servers.engines import EngineError
 
-WORKS = (STORAGE, *NAMES)
-USUAL = (STORAGE, "put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART, PYTHON)
+WORKS = (STORAGE, ARCHIVE, *NAMES)
+USUAL = (STORAGE, ARCHIVE, "put", "txn", "range", "page", "list", FAN_OUT, CLI, RESTART, PYTHON)
 TLS = ("off", "on")
 ENGINES = {ETCD.name: ETCD, **FORMS}
 
@@ -59,7 +61,8 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--write", action="store_true", help="write the tables to benchmarks/README.md")
     storage = parser.add_argument_group(
         "storage workload",
-        "It runs with the last of --forms and the first of --tls, and ignores --load to --let-sleep.",
+        "It runs with the last of --forms and the first of --tls, and ignores --load to --let-sleep. "
+        "So does --work archive, but without TLS and steps, and with a 25th of the keys.",
     )
     storage.add_argument("--steps", type=some_of(STEPS), default=STEPS, help=f"some of {', '.join(STEPS)} (all)")
     storage.add_argument("--keys", type=count, help="number of keys; three members get a tenth (500000; quick: 20000)")
@@ -99,7 +102,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     argv = sys.argv[1:] if argv is None else argv
     arguments = _parser().parse_args(argv)
     plan = _plan(arguments)
-    if absent := missing(plan.contenders) or (STORAGE in plan.works and go_client.missing()):
+    if absent := missing(plan.contenders) or ({STORAGE, ARCHIVE} & {*plan.works} and go_client.missing()):
         print(absent, file=sys.stderr)
         return 2
     command = f"make bench ARGS={shlex.quote(shlex.join(argv))}" if argv else "make bench"
@@ -110,12 +113,18 @@ def main(argv: Sequence[str] | None = None) -> int:
         storage: list[Cell] = []
         cells: list[Cell] = []
         complete = False
+        workloads: dict[str, Callable[[Plan, Workload, Path], list[Cell]]] = {
+            STORAGE: measure_storage,
+            ARCHIVE: partial(measure_archive, until_copied=not arguments.quick),
+        }
         try:
-            if STORAGE in plan.works and (storage := measure_storage(plan, _workload(arguments), directory)):
-                storage_text = table.storage_markdown(storage, properties, command)
-                print(storage_text, end="\n\n", flush=True)
-                if arguments.write:
-                    table.write_readme(storage_text, markers=table.STORAGE_MARKERS)
+            for work, run in workloads.items():
+                if work in plan.works and (rows := run(plan, _workload(arguments), directory)):
+                    storage += rows
+                    storage_text = table.storage_markdown(rows, properties, command)
+                    print(storage_text, end="\n\n", flush=True)
+                    if arguments.write:
+                        table.write_readme(storage_text, markers=table.markers(work))
             properties["CPUs"] = "may sleep" if arguments.let_sleep else "kept awake"
             cells.extend(measure(plan, directory))
             complete = True

@@ -9,7 +9,11 @@ from benchmarks.runner.cell import Cell
 
 README = ROOT / "benchmarks" / "README.md"
 BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
-STORAGE_MARKERS = "<!-- storage: begin -->", "<!-- storage: end -->"
+
+
+def markers(work: str) -> tuple[str, str]:
+    """Return the lines of README.md that enclose the table of a workload."""
+    return f"<!-- {work}: begin -->", f"<!-- {work}: end -->"
 
 
 def markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
@@ -22,7 +26,7 @@ def markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
 
 
 def storage_markdown(cells: list[Cell], machine: dict[str, str], command: str) -> str:
-    """Return the command, the properties of the machine, and the storage workload's results with their targets."""
+    """Return the command, the properties of the machine, and a workload's results with their targets."""
     kinds = cells[0].kinds
     head = ["measurement", "cluster", *kinds]
     if len(kinds) > 1:
