@@ -6,6 +6,7 @@
     calls       gRPC calls over these links
     machine     one member: assembled from the production code, killed and restarted
     cluster     all members, and the invariants that are checked after every event
+    archivers   the continuous backup, with its `bucket`; `archive_checks` restores it
     limits      small limits for the store
     faults      what goes wrong, and when; also `staged` and `store_faults`
     clients     random operations, and the history of their results

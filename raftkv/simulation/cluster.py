@@ -12,11 +12,12 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import Message, NodeId, Role
 from raftkv.replica.changes import EntryChanges
 from raftkv.replica.failures import StateDiffers
+from raftkv.simulation.archivers import Archivers
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.invariants import VOTES, Invariants
 from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.network import Network
-from raftkv.simulation.options import REJOINS, Options
+from raftkv.simulation.options import BACKUP, REJOINS, Options
 from raftkv.simulation.repair_checks import BeyondRepair, RepairChecks
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
 from raftkv.simulation.trigger import Trigger
@@ -38,6 +39,9 @@ class SimulatedCluster:
         self.network = Network(self.scheduler, random.Random(f"{options.seed}/network"), options.conditions)
         self.invariants = Invariants(self.scheduler)
         self.repair_checks = RepairChecks()
+        self.archivers: Archivers | None = None
+        if BACKUP in options.faults:
+            self.archivers = Archivers(options.seed, self.scheduler, self.invariants.committed_at, self.fail)
         self.beyond_repair = False
         """Whether the run has ended because faults have left no healthy majority."""
         self._trace = trace
@@ -198,6 +202,8 @@ class SimulatedCluster:
     def member_started(self, process: Process) -> None:
         if self.options.compares_changes:
             process.replica.state.subscribe(partial(self._entry_applied, process))
+        if self.archivers is not None:
+            self.archivers.attach(process)
 
     def _entry_applied(self, process: Process, changes: EntryChanges) -> None:
         try:

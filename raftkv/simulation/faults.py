@@ -14,6 +14,7 @@ from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import SYNC_SECONDS, Process
 from raftkv.simulation.options import (
     ADDRESS_CHANGES,
+    BACKUP,
     CLOCK_SKEW,
     LEADER_DEATH,
     LONG_STALL,
@@ -26,7 +27,7 @@ from raftkv.simulation.scheduler import ITERATION_NS
 from raftkv.simulation.staged import FAULTS, fault
 from raftkv.wal import votes
 
-STATIC = frozenset({ADDRESS_CHANGES, CLOCK_SKEW, LEADER_DEATH, LONG_STALL, MEMBER_CHANGES})
+STATIC = frozenset({ADDRESS_CHANGES, BACKUP, CLOCK_SKEW, LEADER_DEATH, LONG_STALL, MEMBER_CHANGES})
 """Fault types that are a property of the whole run instead of events."""
 
 OnFault = Callable[[str, int, float], None]
@@ -100,6 +101,8 @@ class Nemesis(RepairFaults):
         cluster.network.cuts.clear()
         cluster.network.held.clear()
         cluster.network.calm()
+        if cluster.archivers is not None:
+            cluster.archivers.bucket.calm()
         for machine in cluster.machines:
             machine.calm()
             if machine.flipped is not None:
@@ -117,6 +120,15 @@ class Nemesis(RepairFaults):
         member = FAULTS[planned.kind](self, rng, planned.seconds)
         if self._trace is not None:
             self._trace(planned.kind, member, planned.seconds)
+
+    @fault
+    def failing_archive(self, rng: random.Random, seconds: float) -> int:
+        """Let the archive fail, be slow, or list what it held earlier."""
+        assert self._cluster.archivers is not None
+        bucket = self._cluster.archivers.bucket
+        bucket.disturb(rng)
+        self._later(seconds * rng.choice((1, 3)), bucket.calm)
+        return -1
 
     # Processes
 

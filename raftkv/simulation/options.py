@@ -34,6 +34,12 @@ LONG_STALL = "long-stall"
 """Fault type: after all other faults and checks, disks stall, and the cluster must keep serving."""
 LEADER_DEATH = "leader-death"
 """Fault type: after all other faults and checks, the leader's process dies, and clients must hardly notice."""
+BACKUP = "backup"
+"""Fault type: the members have --backup-url, and the archive is restored at the end."""
+FAILING_ARCHIVE = "failing-archive"
+"""Fault type that needs a backup."""
+SEEDS_WITHOUT_BACKUP = 2000
+"""The seeds up to this one draw no backup. Its entries would change the runs that are known to find the mutants."""
 SECONDS = 20.0
 """Default duration of the phase with faults."""
 
@@ -141,6 +147,8 @@ PROBABILITIES = {
     OVERLOAD: 0.15,
     LONG_STALL: 0.15,
     LEADER_DEATH: 0.15,
+    BACKUP: 0.15,
+    FAILING_ARCHIVE: 0.1,
     **dict.fromkeys(REJOINS, 0.15),
     **dict.fromkeys(REPAIRS, 0.1),
 }
@@ -173,6 +181,10 @@ def draw(
         faults = frozenset(
             kind for kind in kinds if generator(seed, f"with/{kind}").random() < PROBABILITIES.get(kind, 1 / 3)
         )
+        if seed <= SEEDS_WITHOUT_BACKUP:
+            faults -= {BACKUP, FAILING_ARCHIVE}
+    if FAILING_ARCHIVE in faults:
+        faults |= {BACKUP}
     if faults & {PARTITIONED_CHANGE, ADDRESS_CHANGES}:
         faults |= {MEMBER_CHANGES}
     if nodes is None:

@@ -18,6 +18,7 @@ from raftkv.mvcc.hashing import hash_history
 from raftkv.pb import rpc_pb2
 from raftkv.raft import EntryKind, Message
 from raftkv.replica.replica import Replica
+from raftkv.simulation.archive_checks import ArchiveChecks
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.failover import FailoverTrial
@@ -75,6 +76,8 @@ class Simulation:
         self.history = History()
         self.clients = Clients(self.cluster, self.history)
         self.nemesis = Nemesis(self.cluster, self.plan, self.clients, on_fault)
+        archivers = self.cluster.archivers
+        self._archive = None if archivers is None else ArchiveChecks(self.cluster, archivers)
         self._undecided = 0
 
     def run(self) -> Result:
@@ -90,9 +93,13 @@ class Simulation:
             cluster.client_loop.run_in(self.clients.start)
             self.nemesis.start()
             cluster.run_for(self.options.seconds)
+            if self._archive is not None:
+                self._archive.keep()
             self.nemesis.heal()
             self.recover()
             self._check()
+            if self._archive is not None:
+                self._archive.run()
             if LONG_STALL in self.options.faults:
                 StallTrial(cluster).run(generator(self.options.seed, LONG_STALL))
             elif LEADER_DEATH in self.options.faults:
@@ -137,6 +144,7 @@ class Simulation:
             "differences": cluster.repair_checks.differences,
             # Runs that ended early, because lasting damage left no healthy majority.
             "beyond_repair": int(cluster.beyond_repair),
+            **({} if self._archive is None else self._archive.statistics()),
             "entries": len(cluster.invariants.committed),
             # Keys for which the linearizability checker exceeded its step limit.
             "undecided": self._undecided,

@@ -14,6 +14,12 @@ from typing import Any
 from unittest.mock import patch
 
 from raftkv.api.lock_queue import QueuePlace
+from raftkv.archive import ArchiveOptions, Archiver, Target, retention, upkeep
+from raftkv.archive.bucket import Bucket
+from raftkv.archive.catalog import Timeline
+from raftkv.archive.names import Stretch
+from raftkv.archive.replay import Replay
+from raftkv.archive.upkeep import Upkeep
 from raftkv.lease import Lessor
 from raftkv.member.kept import Kept
 from raftkv.member.known_peers import KnownPeers
@@ -22,7 +28,7 @@ from raftkv.mvcc.keyspace import Keyspace
 from raftkv.mvcc.store import Store
 from raftkv.mvcc.txn import Txn
 from raftkv.mvcc.view import ReadView
-from raftkv.pb import log_pb2, peer_pb2
+from raftkv.pb import archive_pb2, log_pb2, peer_pb2
 from raftkv.peer.addresses import AddressBook
 from raftkv.raft import ConfState, Entry, EntryKind, InstallSnapshot, RaftNode, RequestVoteResponse
 from raftkv.raft.leader import Leader
@@ -51,7 +57,7 @@ from raftkv.simulation import machine
 from raftkv.simulation.command import main
 from raftkv.simulation.disk import FaultyFile
 from raftkv.status import StatusError
-from raftkv.storage import META, Backend, Flush, Rewrite, StoreDamaged
+from raftkv.storage import AUTH, META, Backend, Flush, Rewrite, StoreDamaged
 from raftkv.storage.files import Files
 from raftkv.storage.segment import Segment
 from raftkv.wal import Wal
@@ -1121,6 +1127,77 @@ def hands_over_without_quorum(original: Any) -> Any:
             original(self, blocked_ticks)
 
     return tick
+
+
+# Continuous backup
+
+
+@_replaces(Archiver, "_follow")
+def followers_trim_too_much(original: Any) -> Any:
+    """At a mark, a follower forgets its whole backlog, including what is not archived yet."""
+
+    def follow(self: Any, mark: log_pb2.ArchiveMark) -> None:
+        original(self, mark)
+        if not self._feed.leads(self._term):
+            self._backlog.trim(self._feed.index)
+
+    return follow
+
+
+@_replaces(Archiver, "_help")
+def followers_do_not_help(original: Any) -> Any:
+    """Nobody uploads the changes that a new leader lacks."""
+    return lambda self, mark: None
+
+
+@_replaces(Upkeep, "_copy")
+def copies_only_once(original: Any) -> Any:
+    """No full copy follows a gap."""
+    return lambda self: asyncio.sleep(0) if any("-base-" in name for name in self._bucket.list()) else original(self)
+
+
+@_replaces(Replay, "_repeat")
+def cuts_take_all_table_changes(original: Any) -> Any:
+    """A restore that ends inside an entry takes all of its changes of leases and users."""
+
+    def repeat(self: Any, entry: archive_pb2.ArchivedEntry, target: Target) -> bool:
+        whole: bool = original(self, entry, target)
+        if not whole and self.moment.index == entry.index:
+            for item in entry.items:
+                if item.table != META:
+                    self._change(item)
+        return whole
+
+    return repeat
+
+
+@_replaces(Replay, "_change")
+def restores_forget_users(original: Any) -> Any:
+    """A restore does not repeat the changes of users and roles, which a watch would not report either."""
+    return lambda self, item: None if item.table == AUTH else original(self, item)
+
+
+@_replaces(retention, "expired")
+def expires_copies_by_age(original: Any) -> Any:
+    """The last full copy before the retention period is deleted, although the changes after it need it."""
+
+    def expired(timeline: Timeline, now_us: int, options: ArchiveOptions) -> list[str]:
+        old = [one for one in timeline.copies[:-1] if now_us - one.moment.time_us > options.retention_seconds * 1e6]
+        return [*original(timeline, now_us, options), *(name for copy in old for name in copy.names)]
+
+    return expired
+
+
+@_replaces(upkeep, "merge")
+def merges_delete_first(original: Any) -> Any:
+    """Objects are deleted before the one that replaces them is stored."""
+
+    def merge(bucket: Bucket, run: list[Stretch]) -> None:
+        merged = b"".join(bucket.get(one.name) for one in run)
+        bucket.delete([one.name for one in run])
+        bucket.put(run[-1]._replace(first=run[0].first).name, merged)
+
+    return merge
 
 
 if __name__ == "__main__":

@@ -1,0 +1,32 @@
+"""Runs with a backup restore what the log says, reach the rare paths of the archiver, and are deterministic."""
+
+import json
+
+from raftkv.simulation.faults import KINDS
+from raftkv.simulation.options import BACKUP, SEEDS_WITHOUT_BACKUP, draw
+from tests.simulation.searching import sim
+
+FAULTS = ("--faults", "failing-archive,crash,crash-all", "--seconds", "8", "--jobs", "1")
+
+
+def test_restores_equal_the_model_after_crashes_and_failures_of_the_archive() -> None:
+    done = sim("--seeds", "6", *FAULTS)
+    assert done.returncode == 0, done.stderr
+    summary = json.loads(done.stdout)
+    for count in ("elections", "restores", "archived_hashes", "full_copies"):
+        assert summary[count] > 6, count
+    assert summary["archive_failures"] > 0
+    assert summary["archive_gaps"] > 0
+
+
+def test_a_seed_with_a_backup_has_the_same_events_under_any_hash_seed() -> None:
+    first, second = (json.loads(sim("--seed", "2", *FAULTS, hash_seed=one).stdout) for one in ("1", "4711"))
+    assert first["restores"] > 0
+    assert first == second
+
+
+def test_only_later_seeds_draw_a_backup() -> None:
+    def drawn(first: int) -> int:
+        return sum(BACKUP in draw(seed, kinds=KINDS).faults for seed in range(first, first + 40))
+
+    assert drawn(1) == 0 < drawn(SEEDS_WITHOUT_BACKUP + 1) < 20
