@@ -10,6 +10,7 @@ import heapq
 from collections import deque
 from collections.abc import Callable, Iterator
 
+from raftkv import levels
 from raftkv.archive.blocks import decode_changes, decode_piece
 from raftkv.archive.bucket import Bucket
 from raftkv.archive.catalog import Catalog, Span, Timeline
@@ -51,7 +52,7 @@ class Replay:
 
         Raises:
             Unusable: a part cannot be used. The directory is empty again.
-            ArchiveError, OSError: the archive or the disk fails.
+            ArchiveError, OSError: the archive or the disk fails, or the copy is too new for this version.
         """
         self._bucket = bucket
         self._opener = opener
@@ -97,7 +98,10 @@ class Replay:
                 except ArchiveError as error:
                     raise Unusable(str(error)) from error
             backend = unpacker.finish()
-        except (ValueError, StoreDamaged, UnsupportedFormat) as error:
+        except UnsupportedFormat as error:
+            unpacker.discard()
+            raise ArchiveError(f"the full copy {copy.stem} is from another version: {error}") from error
+        except (ValueError, StoreDamaged) as error:
             unpacker.discard()
             raise Unusable(f"the full copy {copy.stem} cannot be used: {error}") from error
         except BaseException:
@@ -127,7 +131,7 @@ class Replay:
 
         Raises:
             Unusable: an object is needed, and cannot be used. `moment` is the last one before it.
-            ArchiveError: two objects disagree, a hash differs, or the archive fails.
+            ArchiveError: two objects disagree, a hash differs, an entry is too new, or the archive fails.
             OSError: the disk fails.
         """
         for _ in range(LISTINGS):
@@ -223,6 +227,10 @@ class Replay:
         """Repeat an entry, or its part before the target. Return whether it was all of it."""
         if target.time_us is not None and entry.time_us > target.time_us:
             return False
+        if problem := _too_new(entry):
+            if target.revision == self.store.revision:
+                return False
+            raise ArchiveError(f"{problem}; with this version, {nearest(self.moment)}")
         store, importer, items = self.store, self._importer, deque(entry.items)
         last = _NO_END if target.revision is None else target.revision
         writing = sub = 0
@@ -271,6 +279,14 @@ class Replay:
             while (rewrite := backend.begin_rewrite()) is not None:
                 rewrite.write()
                 backend.end_rewrite(rewrite)
+
+
+def _too_new(entry: archive_pb2.ArchivedEntry) -> str | None:
+    """Return cause and remedy if an entry puts a protocol level into force that this version does not support."""
+    for item in entry.items:
+        if (item.table, item.key) == (META, levels.LEVEL_KEY):
+            return levels.too_new(f"entry {entry.index} of the archive", levels.decode_level(item.value))
+    return None
 
 
 def restore(

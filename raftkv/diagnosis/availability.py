@@ -151,9 +151,11 @@ def membership(facts: Facts) -> Iterator[Finding]:
             summary = f"{one.name} is a learner: it does not vote, and serves no linearizable reads."
             commands = [f"raftctl member promote {one.member.id:x}"]
             yield Finding("note", "learner", [one.name], summary, [], "Promote it once it has caught up.", commands)
-    versions = {one.name: one.seen.status.version for one in facts.members if one.seen.status}
+    versions = {one.name: one.seen.version for one in facts.members if one.seen.version}
     if len(set(versions.values())) > 1:
         evidence = [f"{name} runs {version}." for name, version in versions.items()]
+        if level := max(one.seen.after.total("raftkv_protocol_level") for one in facts.members):
+            evidence.append(f"Protocol level {level:g} is in force.")
         yield Finding("note", "versions", [], "The members run different versions.", evidence, "Finish the upgrade.")
     for seen in facts.strangers:
         # An endpoint that is silent may be another name of a member that was reported already.

@@ -102,6 +102,7 @@ class Metrics:
             *(self._watches_and_leases(), self._membership_and_auth(), self._calls(), self._limits(), self._peers()),
             _snapshots("send", "To", self._parts.outgoing.sent),
             _snapshots("receive", "From", self._parts.incoming.received),
+            self._versions(),
             self._process(),
         )
         return "".join(chain(map(_library_metric, self._registry.collect()), own)).encode()
@@ -226,6 +227,15 @@ class Metrics:
         earlier = self._parts.state.membership.lineage(self._parts.node.id).predecessors
         yield counter("raftkv_rejoins_total", "Times this member has rejoined with a new ID.", len(earlier))
         yield gauge("etcd_debugging_auth_revision", "Auth revision.", self._parts.state.auth.revision)
+
+    def _versions(self) -> Iterator[str]:
+        versions = self._parts.state.membership.versions
+        yield gauge("raftkv_protocol_level", "Protocol level in force.", versions.level)
+        members = (
+            ({"member_id": f"{member:x}", "version": version}, level)
+            for member, (version, level) in versions.published.items()
+        )
+        yield gauge("raftkv_member_protocol_level", "Highest level that each member supports.", members)
 
     def _calls(self) -> Iterator[str]:
         versions = (

@@ -7,8 +7,9 @@ import asyncio
 import logging
 from collections.abc import Coroutine
 
-from raftkv import errors
+from raftkv import errors, levels
 from raftkv.api.messages import decode
+from raftkv.auth import MEMBER
 from raftkv.config import Config
 from raftkv.member.identity import Identity
 from raftkv.mvcc import Store
@@ -29,6 +30,8 @@ logger = logging.getLogger(__name__)
 REQUEST_OVERHEAD_BYTES = 512 << 10
 """etcd accepts this much more than --max-request-bytes on the wire, so that it can respond with its own error."""
 PUBLISH_RETRY_SECONDS = 1.0
+CONFIRM_SECONDS = 0.5
+"""Interval at which a member looks for a higher protocol level to confirm."""
 REJOIN = "/raftkvpb.Peer/Rejoin"
 
 
@@ -98,7 +101,12 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
         founders=replica.state.membership.founders,
         lineages=replica.state.membership.lineages.values(),
         leading=replica.node.role is Role.LEADER,
+        level=_above_base(replica.state.membership.versions.level),
     )
+
+
+def _above_base(level: int) -> int:
+    return 0 if level == levels.BASE_LEVEL else level
 
 
 async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) -> bytes:
@@ -139,10 +147,17 @@ def watch_for_damage(
     ]
 
 
-async def publish(config: Config, replica: Replica) -> None:
-    """Publish this member's name and client URLs to the cluster: retry until they have been applied."""
+async def publish(config: Config, replica: Replica, version: str = "") -> None:
+    """Publish this member's name, client URLs, version and protocol level: retry until they have been applied.
+
+    The simulation gives no version, because its length would change the runs of all seeds.
+    """
     attributes = log_pb2.MemberAttributes(
-        member_id=replica.node.id, name=config.name, client_urls=config.advertise_client_urls
+        member_id=replica.node.id,
+        name=config.name,
+        client_urls=config.advertise_client_urls,
+        version=version,
+        level=_above_base(levels.SUPPORTED_LEVEL),
     )
     while True:
         await replica.api.leadership.wait()
@@ -155,3 +170,18 @@ async def publish(config: Config, replica: Replica) -> None:
             # Scripts and test containers wait for this phrase of etcd.
             logger.info("ready to serve client requests")
             return
+
+
+async def confirm_levels(replica: Replica) -> None:
+    """After `publish`, confirm each higher protocol level that all members offer, until this version's is in force."""
+    member, state = replica.node.id, replica.state
+    versions = state.membership.versions
+    while versions.level < levels.SUPPORTED_LEVEL:
+        # What an earlier process of this member has published may have been applied late.
+        if versions.awaits(member, state.term) and versions.offered <= levels.SUPPORTED_LEVEL:
+            confirmation = log_pb2.LevelConfirmation(member_id=member, level=versions.offered)
+            try:
+                await replica.api.consensus.propose("level_confirmation", confirmation.SerializeToString(), MEMBER)
+            except StatusError as error:
+                logger.info("could not confirm protocol level %d yet: %s", confirmation.level, error.message)
+        await asyncio.sleep(CONFIRM_SECONDS)

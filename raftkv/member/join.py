@@ -8,6 +8,7 @@ import logging
 
 from google.protobuf.message import DecodeError
 
+from raftkv import levels
 from raftkv.config.settings import Config, StartError, check_first_start
 from raftkv.member.assembly import replica_options
 from raftkv.member.host_names import RESOLVE_SECONDS, with_known_urls
@@ -36,12 +37,19 @@ def fits(config: Config, known: peer_pb2.KnownMembers) -> bool:
     return described == sorted(sorted(member.peerURLs) for member in known.members)
 
 
+def check_level(known: peer_pb2.KnownMembers) -> None:
+    """Raise StartError if this version does not support the protocol level of a cluster."""
+    if problem := levels.too_new(f"cluster {known.cluster_id:x}", known.level):
+        raise StartError(problem)
+
+
 def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
     """Return this member's identity, found by its peer URLs among the members that another one knows.
 
     Raises:
-        StartError: the members differ from the settings, or this one has started before.
+        StartError: the members differ from the settings, or this one has started before, or is too old for them.
     """
+    check_level(known)
     if not fits(config, known):
         listed = ", ".join(",".join(sorted(member.peerURLs)) for member in known.members)
         count = " member count is unequal," if len(known.members) != len(config.initial_cluster) else ""

@@ -13,6 +13,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable
 
+from raftkv import __version__
 from raftkv.api.audit_log import AuditLog, RotatingFile
 from raftkv.api.rate_limits import check_rate_limits
 from raftkv.config import Config, StartError
@@ -20,6 +21,7 @@ from raftkv.config.tls import check_files, dial_tls, make_files
 from raftkv.disk import OsDisk
 from raftkv.member import rejoin
 from raftkv.member.assembly import (
+    confirm_levels,
     publish,
     watch_for_damage,
 )
@@ -358,8 +360,9 @@ class Member:
         self._run.task(api.member_changes.promote_learners(every=config.auto_promote_learners))
 
     async def _publish(self, replica: Replica) -> None:
-        await publish(self.config, replica)
+        await publish(self.config, replica, __version__)
         self._ready.set()
+        await confirm_levels(replica)
 
     async def stop(self) -> None:
         """Transfer leadership, finish the calls in progress, flush and close. Safe to call twice."""

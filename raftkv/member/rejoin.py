@@ -22,7 +22,7 @@ from raftkv.member.contacts import CallUrl
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap, open_store
 from raftkv.member.identity import DataLost, Identity
-from raftkv.member.join import MEMBERS
+from raftkv.member.join import MEMBERS, check_level
 from raftkv.member.kept import LOST, Kept
 from raftkv.observe.failpoints import failpoint
 from raftkv.pb.peer_pb2 import KnownMembers, MembersRequest, RejoinRequest, RejoinResponse
@@ -127,6 +127,7 @@ class Rejoiner:
 
         Raises:
             StaysOut: this member was removed, another process runs in its place, or it knows no other member.
+            StartError: it is too old for the cluster.
         """
         logger.warning("%s; this member will rejoin its cluster with a new ID", lost.problem)
         failpoint("rejoin-asking")
@@ -180,6 +181,7 @@ class Rejoiner:
         if url is None:
             reason = f"there is no leader at {', '.join(self._peers()) or 'any known address'}"
             return RejoinResponse(outcome=RejoinResponse.NO_MAJORITY, reason=reason)
+        check_level(answers[url])
         # Only a first start needs the flag.
         omitted = former is not None and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS
         request = RejoinRequest(

@@ -43,7 +43,7 @@ from raftkv.replica.snapshot_transfer import IncomingSnapshot
 from raftkv.replica.timings import TransferTimings
 from raftkv.rpc import Context, Method, Requests
 from raftkv.status import Code, StatusError
-from raftkv.storage import MANIFEST, StoreDamaged, read_tables, unused_generation
+from raftkv.storage import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables, unused_generation
 from raftkv.wal import Log, WalContents
 
 logger = logging.getLogger(__name__)
@@ -114,7 +114,8 @@ class StoreRepair:
         self._idle.set()
         self._replaced = False
         self._failure: Exception | None = None
-        """An error that ends the member: a conflict, or one after the log may have recorded the new store."""
+        """An error that ends the member: a conflict, a store that is too new, or one after the log may have recorded
+        the new store."""
         self.methods = {
             MESSAGES: Method.client_stream(self._refuse_messages, limited=False),
             SNAPSHOT: Method.client_stream(self._receive, limited=False),
@@ -125,7 +126,7 @@ class StoreRepair:
 
         Raises:
             DataLost: this member was removed from its cluster.
-            StartError: it has differed before, or has committed entries that the others lack.
+            StartError: it has differed before, has committed entries that the others lack, or is too old for them.
             OSError, WalError: the disk fails.
         """
         await in_thread(self._thread, self._check_history)
@@ -219,8 +220,11 @@ class StoreRepair:
         self._idle.clear()
         install = partial(self._install, confirmed.hash)
         return IncomingSnapshot(
-            receiver, TransferTimings(), install=install, thread=self._thread, on_end=self._idle.set
+            receiver, TransferTimings(), install=install, thread=self._thread, fail=self._refuse, on_end=self._idle.set
         )
+
+    def _refuse(self, error: UnsupportedFormat) -> None:
+        self._failure = StartError(str(error))
 
     def _prepare(self, receiver: SnapshotReceiver) -> None:
         self._disk.make_directory(self._data_dir.store)

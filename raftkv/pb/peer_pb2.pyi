@@ -59,20 +59,22 @@ class MembersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class KnownMembers(_message.Message):
-    __slots__ = ("cluster_id", "cluster_token", "members", "founders", "lineages", "leading")
+    __slots__ = ("cluster_id", "cluster_token", "members", "founders", "lineages", "leading", "level")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     FOUNDERS_FIELD_NUMBER: _ClassVar[int]
     LINEAGES_FIELD_NUMBER: _ClassVar[int]
     LEADING_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     cluster_token: str
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     founders: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     lineages: _containers.RepeatedCompositeFieldContainer[_log_pb2.Lineage]
     leading: bool
-    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ...) -> None: ...
+    level: int
+    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., level: _Optional[int] = ...) -> None: ...
 
 class RejoinRequest(_message.Message):
     __slots__ = ("cluster_id", "name", "peer_urls", "former_id")

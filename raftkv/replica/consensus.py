@@ -4,6 +4,7 @@ import asyncio
 
 from raftkv import errors
 from raftkv.auth import Caller
+from raftkv.levels import BASE_LEVEL, OPERATION_LEVELS
 from raftkv.raft import RaftNode
 from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.proposals import Proposal, Proposals
@@ -44,6 +45,7 @@ class Consensus:
 
         Raises:
             RequestTooManyRequests: too many bytes of proposals are waiting.
+            StatusError: the operation needs a higher protocol level than the cluster has.
             Stopped: this member has failed or is closed.
         """
         return self.submit(self._proposals.prepare(operation, request, caller))
@@ -60,6 +62,8 @@ class Consensus:
         """Replicate a prepared request, like `propose`."""
         if self._lifecycle.stopped:
             raise errors.Stopped
+        if OPERATION_LEVELS[proposal.operation] > BASE_LEVEL:
+            self._state.membership.versions.require(proposal.operation)
         future = self._proposals.add(proposal)
         self._wakeup.set()
         return future

@@ -7,7 +7,7 @@ the cause and the remedy instead of a traceback. Every other error is a bug, and
 
 from raftkv.mvcc import RevisionRegression
 from raftkv.raft import ConflictingHistories, LostEntries, NodeId
-from raftkv.storage import StoreDamaged
+from raftkv.storage import StoreDamaged, UnsupportedFormat
 from raftkv.wal import WalError
 
 AUTO_REJOIN_HINT = "With --auto-rejoin, a member replaces itself"
@@ -62,6 +62,8 @@ def explain(error: BaseException, member: NodeId) -> str | None:
             f"the log holds {error} that this version of raftkv does not know. A newer version has written it: "
             "upgrade this member, and start it with the same data directory"
         )
+    if isinstance(error, UnsupportedFormat):
+        return str(error)
     if isinstance(error, StoreDamaged):
         return f"{error.problem}. Check the disk. Unless other members can repair this one, {replacement(member)}"
     if isinstance(error, StateDiffers):

@@ -207,6 +207,7 @@ class MemberChanges:
             raise errors.Timeout
 
     async def _through_the_log(self, change: log_pb2.ConfChange) -> None:
+        self._membership.versions.require(change.WhichOneof("change") or "")
         change.id = self._rng.getrandbits(63) | 1
         applied = self._conf_changes.expect(change.id)
         try:

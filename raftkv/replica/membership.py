@@ -13,6 +13,7 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.peer.addresses import AddressBook, Announcement
 from raftkv.raft import ChangeRefused, ConfState, Entry, EntryKind, NodeId
 from raftkv.replica.failures import UnknownEntry
+from raftkv.replica.versions import Versions
 from raftkv.storage import META, Tables
 
 _MEMBERS = b"members"
@@ -96,6 +97,8 @@ class Membership:
         """The configurations since the start of the log, each with the index from which it is in force."""
         self.changed_at = 0
         """Log index of the last membership change."""
+        self.versions = Versions(store)
+        """The versions of the members, and the protocol level."""
         self.load()
 
     def load(self) -> None:
@@ -111,6 +114,7 @@ class Membership:
         self.lineages = {lineage.member: lineage for lineage in history.lineages}
         self.changed_at = history.changed_at
         self.points = [(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
+        self.versions.load(self._members)
 
     def bootstrap(self, founders: Iterable[rpc_pb2.Member], introduced: Iterable[rpc_pb2.Member] = ()) -> None:
         """Start with the founders of the cluster, on every member alike: the log contains all later changes.
@@ -124,6 +128,7 @@ class Membership:
         self.lineages = {}
         self.changed_at = 0
         self.points = [(0, ConfState(voters=tuple(sorted(self._members))))]
+        self.versions.set_members(self._members, anew=True)
         self._save()
 
     def _save(self) -> None:
@@ -210,11 +215,12 @@ class Membership:
     # Changes
 
     def publish(self, attributes: log_pb2.MemberAttributes) -> None:
-        """Apply the name and client URLs that a member has published; ignored if the member is unknown."""
+        """Apply the name, client URLs and version that a member has published; ignored if the member is unknown."""
         member = self._members.get(attributes.member_id)
         if member is not None:
             member.name = attributes.name
             member.clientURLs[:] = attributes.client_urls
+            self.versions.publish(attributes)
             self._save()
 
     def compact(self, index: int) -> None:
@@ -235,6 +241,7 @@ class Membership:
         if conf_state != self.conf_state:
             self.points.append((index, conf_state))
         self.changed_at = index
+        self.versions.set_members(self._members)
         self._save()
 
     def _changed(self, change: log_pb2.ConfChange) -> ConfState:

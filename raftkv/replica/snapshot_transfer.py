@@ -35,6 +35,8 @@ SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaita
 """The type of `Ports.send_snapshot`."""
 Install = Callable[[InstallSnapshot, LoadedStore], Awaitable[bool]]
 """The type of `SnapshotInstaller.install`."""
+Fail = Callable[[UnsupportedFormat], None]
+"""Stops a member that is too old for a snapshot. It could never catch up."""
 
 
 class OutgoingSnapshots:
@@ -148,8 +150,9 @@ class OutgoingSnapshots:
 class IncomingSnapshots:
     """The snapshots that one member receives, one at a time."""
 
-    def __init__(self, store: Store, *, install: Install, thread: Blocking) -> None:
+    def __init__(self, store: Store, *, install: Install, thread: Blocking, fail: Fail) -> None:
         """A snapshot is written to the directory of `store`."""
+        self._fail = fail
         self._store = store
         self._install = install
         self._thread = thread
@@ -171,7 +174,9 @@ class IncomingSnapshots:
         files = self._store.backend.files
         receiver = SnapshotReceiver(files.disk, files.directory, files.generation + 1, message)
         times = self.received[message.sender]
-        return IncomingSnapshot(receiver, times, install=self._install, thread=self._thread, on_end=self._idle.set)
+        return IncomingSnapshot(
+            receiver, times, install=self._install, thread=self._thread, fail=self._fail, on_end=self._idle.set
+        )
 
     async def close(self) -> None:
         """Wait until no transfer changes the store's directory any more. The peer port must have been stopped."""
@@ -188,6 +193,7 @@ class IncomingSnapshot:
         *,
         install: Install,
         thread: Blocking,
+        fail: Fail,
         on_end: Callable[[], None],
     ) -> None:
         """`on_end` is called once the snapshot has been installed or discarded."""
@@ -195,6 +201,7 @@ class IncomingSnapshot:
         self._times = times
         self._install = install
         self._thread = thread
+        self._fail = fail
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
@@ -250,4 +257,6 @@ class IncomingSnapshot:
             return await in_thread(self._thread, work)
         except (OSError, ValueError, StoreDamaged, UnsupportedFormat) as error:
             logger.error("cannot install a snapshot: %s", error)
+            if isinstance(error, UnsupportedFormat):
+                self._fail(error)
             raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot install the snapshot: {error}") from error

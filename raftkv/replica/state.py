@@ -142,6 +142,7 @@ class ReplicatedState:
             "lease_grant": self._grant_lease,
             "lease_checkpoints": self._checkpoint_leases,
             "member_attributes": membership.publish,
+            "level_confirmation": self._confirm_level,
             "state_check": self._check_state,
             "archive_mark": self._mark_archive,
             "log_in": lambda request: apply_login(auth, tokens, request, self.index + 1).encode(),
@@ -220,7 +221,7 @@ class ReplicatedState:
         """Apply the next committed entry. After any error, the member must stop.
 
         Raises:
-            RuntimeError, UnknownEntry: the entry is out of order, or holds an unknown operation.
+            RuntimeError, UnknownEntry: the entry is out of order, or holds an unknown operation or level.
             StoreDamaged: a value that the entry needs cannot be read. Other members may be able to apply it.
         """
         if entry.index != self.index + 1 or self._applying is not None:
@@ -321,6 +322,10 @@ class ReplicatedState:
         except StatusError as refused:
             error = refused
         self._on_conf_change(change, entry.index, error)
+
+    def _confirm_level(self, confirmation: log_pb2.LevelConfirmation) -> None:
+        assert self._applying is not None, "no entry is in progress"
+        self.membership.versions.confirm(confirmation, self._applying.term)
 
     def _check_state(self, request: log_pb2.StateCheck) -> bytes:
         """Return the index of the entry in progress."""

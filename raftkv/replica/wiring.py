@@ -297,7 +297,7 @@ def connect(
     installer = SnapshotInstaller(
         state, writer, offer=inbox.offer_snapshot, on_received=ports.on_snapshot_received, on_restored=restored
     )
-    incoming = IncomingSnapshots(store, install=installer.install, thread=ports.background_thread)
+    incoming = IncomingSnapshots(store, install=installer.install, thread=ports.background_thread, fail=lifecycle.fail)
 
     availability = Availability(node, disk, lambda: state.index)
 

@@ -11,10 +11,11 @@ from collections.abc import Mapping
 import google_crc32c
 from google.protobuf.message import DecodeError
 
+from raftkv import levels
 from raftkv.disk import Disk
 from raftkv.pb import storage_pb2
 from raftkv.storage.files import StoreDamaged
-from raftkv.storage.view import Tables
+from raftkv.storage.view import META, Tables
 
 FORMAT_VERSION = 1
 _MAGIC = b"raftkvdb"
@@ -37,7 +38,7 @@ def decode_manifest(path: str, data: bytes) -> storage_pb2.Manifest:
 
     Raises:
         StoreDamaged: they fail their checksum, or are not a manifest.
-        UnsupportedFormat: they are intact, but have another version.
+        UnsupportedFormat: they are intact, but have another version, or a protocol level that is too high.
     """
     start = _HEAD.size + _CHECKSUM.size
     head, checksum, body = data[: _HEAD.size], data[_HEAD.size : start], data[start:]
@@ -54,7 +55,16 @@ def decode_manifest(path: str, data: bytes) -> storage_pb2.Manifest:
         raise StoreDamaged(path, "is malformed") from error
     if any(len(table.keys) != len(table.values) for table in manifest.tables):
         raise StoreDamaged(path, "is malformed")
+    if problem := levels.too_new(path, _level(manifest)):
+        raise UnsupportedFormat(problem)
     return manifest
+
+
+def _level(manifest: storage_pb2.Manifest) -> int:
+    for table in manifest.tables:
+        if table.name == META:
+            return levels.decode_level(dict(zip(table.keys, table.values, strict=True)).get(levels.LEVEL_KEY))
+    return levels.BASE_LEVEL
 
 
 def _checksum(head: bytes, body: bytes) -> bytes:

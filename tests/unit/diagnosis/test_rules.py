@@ -134,6 +134,22 @@ def test_a_learner_is_no_problem_and_no_voter() -> None:
     assert (report.health, report.voters, report.working_voters) == ("healthy", 3, 3)
 
 
+def test_mixed_versions_of_raftkv(world: World) -> None:
+    def publish(n: int, version: str, level: int) -> None:
+        world.metric(n, f'raftkv_member_protocol_level{{member_id="{n:x}",version="{version}"}}', level)
+        world.metric(n, "raftkv_protocol_level", 1)
+
+    publish(1, "1.0.0", 1)
+    publish(2, "1.0.0", 1)
+    assert world.found() == []
+    publish(3, "1.1.0", 2)
+    assert world.found() == ["note versions"]
+    assert list(world.findings()[0].evidence[2:]) == [
+        "m3 runs raftkv 1.1.0, which supports protocol level 2.",
+        "Protocol level 1 is in force.",
+    ]
+
+
 @pytest.mark.parametrize(("error", "code"), [("connection refused", "down"), ("no response", "unresponsive")])
 def test_a_silent_member(world: World, error: str, code: str) -> None:
     world.kill(3, error)

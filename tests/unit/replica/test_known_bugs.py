@@ -245,7 +245,7 @@ def test_a_snapshot_is_refused_while_another_one_arrives(directories: tuple[Path
         with copy_of(leader) as copy:
             message = InstallSnapshot(LEADER, FOLLOWER, TERM, copy.metadata())
             part = copy.read(0, copy.size_bytes - 1)
-        transfers = IncomingSnapshots(Store(backend), install=Mock(), thread=Thread().run)
+        transfers = IncomingSnapshots(Store(backend), install=Mock(), thread=Thread().run, fail=Mock())
         first = transfers.begin(message)
         await first.write(part)
         with pytest.raises(StatusError) as refused:
