@@ -151,7 +151,9 @@ def membership(facts: Facts) -> Iterator[Finding]:
             summary = f"{one.name} is a learner: it does not vote, and serves no linearizable reads."
             commands = [f"raftctl member promote {one.member.id:x}"]
             yield Finding("note", "learner", [one.name], summary, [], "Promote it once it has caught up.", commands)
-    versions = {one.name: one.seen.version for one in facts.members if one.seen.version}
+    # The status has the version of etcd, which is the same in all versions of raftkv.
+    published = {one.name: one.seen.published_version for one in facts.members if one.seen.published_version}
+    versions = published or {one.name: one.seen.status.version for one in facts.members if one.seen.status}
     if len(set(versions.values())) > 1:
         evidence = [f"{name} runs {version}." for name, version in versions.items()]
         if level := max(one.seen.after.total("raftkv_protocol_level") for one in facts.members):

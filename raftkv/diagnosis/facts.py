@@ -106,14 +106,13 @@ class Observation:
         return bool(self.status.leader_id if self.status else self.after.total("etcd_server_has_leader"))
 
     @property
-    def version(self) -> str:
-        """The version of raftkv that the member has published, or else etcd's; empty if it is unknown."""
+    def published_version(self) -> str:
+        """The version of raftkv that the member has published, with its protocol level; empty if it is unknown."""
         published = self.after.samples("raftkv_member_protocol_level")
         for labels, level in published:
             if labels["member_id"] == f"{self.id:x}" and labels["version"]:
                 return f"raftkv {labels['version']}, which supports protocol level {level:g}"
-        # Every version of raftkv reports the same version of etcd.
-        return self.status.version if self.status and not self.is_raftkv else ""
+        return ""
 
     @property
     def is_raftkv(self) -> bool:

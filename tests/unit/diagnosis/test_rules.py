@@ -142,6 +142,9 @@ def test_mixed_versions_of_raftkv(world: World) -> None:
     publish(1, "1.0.0", 1)
     publish(2, "1.0.0", 1)
     assert world.found() == []
+    hidden, world.metrics[3] = world.metrics[3], {}
+    assert "note versions" not in world.found()
+    world.metrics[3] = hidden
     publish(3, "1.1.0", 2)
     assert world.found() == ["note versions"]
     assert list(world.findings()[0].evidence[2:]) == [
