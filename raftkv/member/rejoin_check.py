@@ -7,8 +7,8 @@ a leader without entries that this member helped to commit. So it first asks the
 - `took_part`: I have accepted messages from you (this is recorded durably before the first message, and never removed);
 - neither: I have never accepted a message from you.
 
-One `took_part` is enough to refuse the start. Otherwise `may_start` decides whether enough members have answered;
-docs/decisions/0001 explains the rule.
+One `took_part` is enough to refuse the start. Otherwise `may_start` decides whether enough members have answered, or
+`may_found` with --auto-rejoin; docs/decisions/0001 explains the rules.
 """
 
 import asyncio
@@ -51,6 +51,15 @@ def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
     return len(answers) >= majority - 1 and all(answer.blank for answer in answers)
 
 
+def may_found(voters: int, answers: Collection[Acquaintance]) -> bool:
+    """Like `may_start`, for an initial member of a cluster in which any number of members may have lost their data.
+
+    A blank member may be one of those, so its denial does not count. The cluster is new only if all members are blank.
+    """
+    denials = [answer for answer in answers if not answer.blank]
+    return len(denials) > voters - (voters // 2 + 1) or (len(answers) == voters - 1 and not denials)
+
+
 async def check_rejoin(
     config: Config,
     identity: Identity,
@@ -69,6 +78,9 @@ async def check_rejoin(
     peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
     timeout = replica_options(config).request_seconds
     connections = ConnectionPool(dial)
+    # Where members replace themselves, no operator looks at an empty directory before the member starts.
+    cautious = config.auto_rejoin and config.initial_cluster_state == "new"
+    enough = may_found if cautious else may_start
 
     async def ask(peer: NodeId) -> Acquaintance | str:
         """Return the answer of a member, or why there is none."""
@@ -100,12 +112,14 @@ async def check_rejoin(
                     raise DataLost(problem, f"{problem}: {FORGOTTEN}")
             if also_check is not None:
                 await also_check()
-            if may_start(len(peers) + 1, answers.values()):
+            if enough(len(peers) + 1, answers.values()):
                 return
             if clock() >= log_at:
                 log_at = clock() + LOG_SECONDS[1]
                 missing = "; ".join(problem for problem in outcomes.values() if isinstance(problem, str))
-                logger.warning("waiting for other members before the first start: no answer yet from %s", missing)
+                reason = f"no answer yet from {missing}" if missing else "only some of them have data"
+                advice = ". With --auto-rejoin, a new cluster needs all initial members" if cautious else ""
+                logger.warning("waiting for other members before the first start: %s%s", reason, advice)
             await asyncio.sleep(pause)
             pause = min(2 * pause, longest)
     finally:

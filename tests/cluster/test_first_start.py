@@ -21,7 +21,7 @@ from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap
 from raftkv.member.identity import first_members
 from raftkv.member.known_peers import KnownPeers, note_heard
-from raftkv.member.rejoin_check import check_rejoin, may_start
+from raftkv.member.rejoin_check import check_rejoin, may_found, may_start
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.pb.peer_pb2 import Acquaintance
@@ -153,6 +153,29 @@ BLANK, STRANGER = Acquaintance(blank=True), Acquaintance()
 )
 def test_a_member_starts_after_enough_answers(voters: int, answers: list[Acquaintance], allowed: bool) -> None:
     assert may_start(voters, answers) is allowed
+
+
+@pytest.mark.parametrize(
+    ("voters", "answers", "allowed"),
+    [
+        (1, [], True),
+        (2, [], False),
+        (2, [BLANK], True),
+        (2, [STRANGER], True),
+        (3, [BLANK], False),
+        (3, [BLANK, BLANK], True),
+        (3, [BLANK, STRANGER], False),
+        (3, [STRANGER, STRANGER], True),
+        (5, [BLANK] * 3, False),
+        (5, [BLANK] * 4, True),
+        (5, [BLANK, BLANK, STRANGER, STRANGER], False),
+        (5, [STRANGER] * 3, True),
+    ],
+)
+def test_with_auto_rejoin_blank_answers_count_only_if_all_members_are_blank(
+    voters: int, answers: list[Acquaintance], allowed: bool
+) -> None:
+    assert may_found(voters, answers) is allowed
 
 
 def test_a_quick_blank_answer_does_not_overtake_a_slow_one_that_knows_the_member(
