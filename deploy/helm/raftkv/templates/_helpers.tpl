@@ -1,0 +1,59 @@
+{{/* The name of all objects. A StatefulSet with more than 52 characters cannot create pods. */}}
+{{- define "raftkv.name" -}}
+{{- ternary .Release.Name (printf "%s-raftkv" .Release.Name) (contains "raftkv" .Release.Name) | trunc 52 | trimSuffix "-" -}}
+{{- end }}
+
+{{- define "raftkv.selector" -}}
+app.kubernetes.io/name: raftkv
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "raftkv.labels" -}}
+{{ include "raftkv.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* The domain in which each pod has its name. */}}
+{{- define "raftkv.domain" -}}
+{{ include "raftkv.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The scheme of a port, given tls.client or tls.peer. */}}
+{{- define "raftkv.scheme" -}}
+{{ if .secretName }}https{{ else }}http{{ end }}
+{{- end }}
+
+{{- define "raftkv.initialCluster" -}}
+{{- range $ordinal := until (int .Values.members) -}}
+{{- $pod := printf "%s-%d" (include "raftkv.name" $) $ordinal -}}
+{{ if $ordinal }},{{ end }}{{ $pod }}={{ include "raftkv.scheme" $.Values.tls.peer }}://{{ $pod }}.{{ include "raftkv.domain" $ }}:2380
+{{- end -}}
+{{- end }}
+
+{{/* The rules that values.schema.json cannot express, or cannot explain. */}}
+{{- define "raftkv.check" -}}
+{{- if not .Values.image.repository -}}
+  {{- fail "image.repository is empty: no image is published, so build the Dockerfile, push the image, and name it here" -}}
+{{- end -}}
+{{- if and (hasPrefix "file:" .Values.backup.url) (not .Values.backup.claimName) -}}
+  {{- fail "backup.url is a directory, but backup.claimName is empty: name a ReadWriteMany claim for the archive" -}}
+{{- end -}}
+{{- if and (eq .Values.compaction.mode "revision") (regexMatch "[hms]" (toString .Values.compaction.retention)) -}}
+  {{- fail "compaction.retention is a duration, but compaction.mode is revision: give a number of revisions" -}}
+{{- end -}}
+{{- range .Values.extraArgs -}}
+  {{- if hasPrefix "--force-new-cluster" . -}}
+    {{- fail "extraArgs has --force-new-cluster, which would split the members into separate clusters: restore a snapshot instead" -}}
+  {{- end -}}
+  {{- if regexMatch "^--(name|data-dir|auto-rejoin|initial-cluster.*|.*-urls|auto-compaction-.*)(=|$)" . -}}
+    {{- fail (printf "extraArgs has %s, but the chart sets this flag: remove it" .) -}}
+  {{- end -}}
+{{- end -}}
+{{- /* The members keep the list of their first start. With other pods or URLs, they would lose their quorum. */ -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftkv.name" .) -}}
+{{- $members := dig "metadata" "annotations" "raftkv/initial-cluster" "" $installed -}}
+{{- if and $members (ne $members (include "raftkv.initialCluster" .)) (not .Values.maintenance) -}}
+  {{- fail (printf "the members are %s: to change members, clusterDomain or the use of tls.peer, restore a snapshot with maintenance=true" $members) -}}
+{{- end -}}
+{{- end }}

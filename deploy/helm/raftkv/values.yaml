@@ -1,0 +1,82 @@
+# docs/guides/kubernetes-deployment.md explains these values.
+
+image:
+  # Required. No image is published: build the Dockerfile, push the image to your registry, and name it here.
+  repository: ""
+  # Default: the appVersion of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with credentials for the registry.
+  pullSecrets: []
+
+# Number of members: 3 survive the loss of one, and 5 the loss of two. Fixed at the installation.
+members: 3
+
+# new: the members found an empty cluster if all of them run, and none has data.
+# existing: they never found one, even if all volumes are lost. Set it only after the installation.
+initialClusterState: new
+
+# Part of the cluster's ID. Default: NAMESPACE.NAME. After a restore, set the token of the restore.
+clusterToken: ""
+
+# DNS domain of the Kubernetes cluster. Fixed at the installation.
+clusterDomain: cluster.local
+
+# The volume of each member. Fixed at the installation.
+storage:
+  # Three times the quota, plus 1 GiB.
+  size: 8Gi
+  # Default: the default class of the Kubernetes cluster.
+  className: ""
+
+# Size of the data in use at which writes are refused.
+quotaBytes: 2147483648
+
+# History that automatic compaction keeps: a duration such as 30m (periodic), or a number of revisions (revision).
+compaction:
+  mode: periodic
+  retention: 1h
+
+# Each Secret has the keys tls.crt, tls.key and ca.crt. Without a name, the port does not use TLS.
+tls:
+  client:
+    secretName: ""
+    # Admit only clients with a certificate from ca.crt.
+    requireCertificates: true
+  peer:
+    # Members always require certificates from each other. Turning this on or off needs a restore.
+    secretName: ""
+
+# Continuous backup.
+backup:
+  # s3://BUCKET/PREFIX, or file:///backup with claimName. Empty: no backup.
+  url: ""
+  # How far back the archive can be restored.
+  retention: 168h
+  # Public keys (age1...) for which the archive is encrypted.
+  recipients: []
+  # Secret whose keys become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL.
+  secretName: ""
+  # Existing ReadWriteMany claim, which all members mount at /backup.
+  claimName: ""
+
+# required: each member has a node of its own. preferred: members share nodes if they must, and can then fail together.
+spreading: required
+
+# There are no limits, because a throttled leader misses heartbeats and memory grows with the number of keys.
+resources:
+  requests:
+    cpu: 500m
+    memory: 512Mi
+
+# Further flags of raftkv, each as --NAME=VALUE.
+extraArgs: []
+
+# Replace raftkv with an idle process in every pod, to restore the volumes. The cluster is down meanwhile.
+maintenance: false
+
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+serviceAccountName: ""
+podAnnotations: {}

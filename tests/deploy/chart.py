@@ -1,0 +1,70 @@
+"""Runs Helm on the chart. `.ci/run` installs it."""
+
+import json
+import shutil
+import subprocess
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+import yaml
+
+from benchmarks.servers.etcd_build import CACHE
+from tests.support.processes import START_SECONDS
+from tests.support.raftctl import ROOT
+
+HELM = shutil.which("helm", path=CACHE / "helm-4.2.0/bin") or shutil.which("helm")
+needs_helm = pytest.mark.skipif(HELM is None, reason="helm is not installed")
+CHART = ROOT / "deploy/helm/raftkv"
+GUIDE = ROOT / "docs/guides/kubernetes-deployment.md"
+NAMESPACE = "store"
+TLS = {"client": {"secretName": "client-secret"}, "peer": {"secretName": "peer-secret"}}
+EVERYTHING: dict[str, Any] = {
+    "image": {"repository": "registry.example.com/raftkv", "tag": "7", "pullSecrets": ["registry"]},
+    "members": 5,
+    "initialClusterState": "existing",
+    "clusterToken": "a: token",
+    "clusterDomain": "example.internal",
+    "storage": {"size": "32Gi", "className": "fast"},
+    "quotaBytes": 8 << 30,
+    "compaction": {"mode": "revision", "retention": 5_000_000},
+    "tls": TLS,
+    "backup": {"url": "s3://backups/a", "recipients": ["age1a", "age1b"], "secretName": "s3", "claimName": "archive"},
+    "spreading": "preferred",
+    "resources": {"limits": {"memory": "2Gi"}},
+    "extraArgs": ["--log-format=json"],
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "storage", "operator": "Exists"}],
+    "priorityClassName": "system-cluster-critical",
+    "serviceAccountName": "default",
+    "podAnnotations": {"prometheus.io/port": "2381"},
+}
+"""Values that use every optional part of the templates."""
+
+
+def helm(
+    *arguments: str, values: Mapping[str, Any], variables: Mapping[str, str] | None = None
+) -> subprocess.CompletedProcess[str]:
+    """Run a command of Helm, which may fail, on the chart. The values name an image unless `values` does."""
+    return subprocess.run(
+        [str(HELM), *arguments, str(CHART), f"--namespace={NAMESPACE}", "--values=-"],
+        input=json.dumps({"image": {"repository": "registry.example.com/raftkv"}, **values}),
+        env=variables,
+        capture_output=True,
+        text=True,
+        timeout=START_SECONDS,
+        check=False,
+    )
+
+
+def render(release: str = "raftkv", **values: Any) -> list[Any]:
+    """Return the objects of a release."""
+    done = helm("template", release, values=values)
+    assert done.returncode == 0, done.stderr
+    return list(yaml.safe_load_all(done.stdout))
+
+
+def the(kind: str, objects: list[Any]) -> Any:
+    """Return the only object of a kind."""
+    (found,) = (one for one in objects if one["kind"] == kind)
+    return found
