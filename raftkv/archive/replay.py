@@ -149,12 +149,17 @@ class Replay:
         beyond = next((one.last.index for one in wanted if target.offset(one.last) > 0), end)
         done, whole = 0, sum(one.size_bytes for one in wanted if one.first <= beyond)
         ready: list[tuple[int, Stretch]] = []
+        # Objects in which the entry after this index is too late. Another member may have applied it in time.
+        late: dict[Stretch, int] = {}
         problem: Unusable | None = None
         while target.time_us != self.moment.time_us:
+            for one in [one for one, index in late.items() if index < self.moment.index]:
+                heapq.heappush(ready, (one.last.index, one))
+                del late[one]
             while waiting and waiting[0].first <= self.moment.index + 1:
                 heapq.heappush(ready, (waiting[0].last.index, waiting.popleft()))
             if not ready:
-                if self.moment.index >= end:
+                if late or self.moment.index >= end:
                     break
                 raise problem or Unusable(f"the changes after entry {self.moment.index} are missing")
             # The shortest first: of two leaders, the earlier one has the more exact times.
@@ -164,7 +169,9 @@ class Replay:
             done += changes.size_bytes
             try:
                 if self._read(changes, target, end, shared_from, strict):
-                    break
+                    if target.time_us is None:
+                        break
+                    late[changes] = self.moment.index
             except Unusable as error:
                 if strict:
                     raise

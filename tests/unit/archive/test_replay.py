@@ -16,6 +16,8 @@ from raftkv.pb import archive_pb2
 from tests.unit.archive.world import World, keys_of
 from tests.unit.replica.alone import in_virtual_time
 
+HOUR_US = 3_600_000_000
+
 
 def put(key: bytes, **fields: object) -> dict[str, object]:
     return {"put": {"key": key, **fields}}
@@ -66,6 +68,30 @@ async def test_a_time_means_the_writes_until_then_and_no_lease_expires_in_a_repl
             with world.restored(time_us=time_us) as found:
                 assert (found.moment.revision, bool(found.store.newest(b"leased"))) == (revision, True)
                 assert found.moment.time_us <= time_us
+
+
+@in_virtual_time
+async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(tmp_path: Path) -> None:
+    """A member that catches up an hour after a new leader has asked for help still uploads those entries."""
+
+    def delay(block: archive_pb2.ArchivedChanges) -> None:
+        for entry in block.entries:
+            entry.time_us += HOUR_US
+
+    async with World(tmp_path) as world:
+        await world.write(6, pause=1)
+        revision, time_us = world.store.revision, world.now_us()
+        await world.write(2, pause=1)
+        helped = holding(world, 3)
+        data = rewritten(world.bucket.objects[helped.name], delay)
+        merge(world.bucket, [one for one in world.timeline.changes if helped.first <= one.first][:4])
+        late = helped._replace(last=helped.last._replace(time_us=helped.last.time_us + HOUR_US))
+        world.bucket.objects[late.name] = data
+        with world.restored(time_us=time_us - 1) as found:
+            assert found.moment.revision == revision
+        flip(world, holding(world, revision).name)
+        with pytest.raises(ArchiveError, match="is damaged"), world.restored(time_us=time_us - 1):
+            pass
 
 
 @pytest.mark.plain_python("replaces a constant")
