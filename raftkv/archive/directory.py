@@ -53,12 +53,18 @@ class DirectoryBucket:
                 raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
 
     def list(self, after: str = "") -> dict[str, int]:
-        sizes = {}
+        sizes, changed = self._list(after)
+        # A merge deletes its parts after it has stored the whole, so a second listing has that.
+        return self._list(after)[0] if changed else sizes
+
+    def _list(self, after: str) -> tuple[dict[str, int], bool]:
+        """Return a listing, and whether the leader has deleted one of the files meanwhile."""
+        sizes, changed = {}, False
         with self._explained("list", "check that it is mounted and readable"):
             try:
                 names = os.listdir(self._path)
             except FileNotFoundError:
-                return {}
+                return {}, False
             for name in sorted(names):
                 path = self._path / name
                 if name.startswith(_UNFINISHED):
@@ -67,12 +73,14 @@ class DirectoryBucket:
                         if time.time() - os.stat(path).st_mtime > _ABANDONED_SECONDS:
                             os.remove(path)
                 elif name > after and not name.startswith("."):
-                    # The leader may have deleted it meanwhile.
-                    with contextlib.suppress(FileNotFoundError):
+                    try:
                         status = os.stat(path)
-                        if stat.S_ISREG(status.st_mode):
-                            sizes[name] = status.st_size
-        return sizes
+                    except FileNotFoundError:
+                        changed = True
+                        continue
+                    if stat.S_ISREG(status.st_mode):
+                        sizes[name] = status.st_size
+        return sizes, changed
 
     def delete(self, names: Sequence[str]) -> None:
         # The directory is not synced: an object that returns after a crash is deleted again.

@@ -101,3 +101,17 @@ def test_credentials_in_a_url_are_refused_without_showing_them(url: str) -> None
     with pytest.raises(ArchiveError, match="must not contain credentials") as raised:
         open_bucket(url)
     assert "s3cret" not in str(raised.value)
+
+
+def test_a_merge_during_a_listing_does_not_look_like_a_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    bucket, listdir = open_bucket(f"file://{tmp_path}"), os.listdir
+    bucket.put("part", b"1")
+
+    def list_and_merge(path: Path) -> list[str]:
+        names = listdir(path)
+        bucket.put("whole", b"12")
+        bucket.delete(["part"])
+        return names
+
+    monkeypatch.setattr(os, "listdir", list_and_merge)
+    assert bucket.list() == {"whole": 2}
