@@ -106,11 +106,12 @@ class Archiver:
     @property
     def age_seconds(self) -> float:
         """Age of the oldest write that this member does not know to be restorable; 0 if there is none."""
-        uploaded, backlog = self._uploaded, self._backlog
-        pending_us = uploaded.time_us if backlog.start > uploaded.index else backlog.first_write_us(uploaded.index)
-        exposed_us = (self._upkeep or self._feed.mark).exposed_since_us
-        now_us = self._ports.now_us()
-        return (now_us - min(filter(None, (now_us, pending_us, exposed_us)))) / MICROSECONDS
+        uploaded, now_us = self._uploaded, self._ports.now_us()
+        lost_us = uploaded.time_us if self._backlog.start > uploaded.index else now_us
+        exposed_us = (self._upkeep or self._feed.mark).exposed_since_us or now_us
+        waiting = self._backlog.first_write(uploaded.index)
+        waited = 0.0 if waiting is None else self._loop.time() - waiting.applied_at
+        return max(waited, (now_us - min(lost_us, exposed_us)) / MICROSECONDS)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(work)
@@ -122,7 +123,7 @@ class Archiver:
 
     def _applied(self, changes: EntryChanges) -> None:
         self._time_us = max(self._ports.now_us(), self._time_us + 1)
-        self._backlog.add(changes, self._time_us)
+        self._backlog.add(changes, self._time_us, self._loop.time())
         if changes.term != self._term:
             self._term = changes.term
             self._begin_term(changes.term, changes.applied_index)

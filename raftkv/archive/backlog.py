@@ -22,6 +22,8 @@ class Applied:
 
     changes: EntryChanges
     time_us: int
+    applied_at: float
+    """Loop time (seconds). Unlike `time_us`, it does not depend on the clock of an earlier leader."""
     size_bytes: int
     is_write: bool
     """Whether it has changed more than the mark."""
@@ -49,7 +51,7 @@ class Backlog:
         """The newest entry."""
         return self._entries[-1] if self._entries else None
 
-    def add(self, changes: EntryChanges, time_us: int) -> None:
+    def add(self, changes: EntryChanges, time_us: int, applied_at: float) -> None:
         """Append an entry, and drop the oldest ones that no longer fit."""
         if changes.applied_index != self.start + len(self._entries) + 1:
             self.trim(changes.applied_index - 1)
@@ -62,7 +64,7 @@ class Backlog:
             is_write = is_write or not is_mark(table, key)
         # The deletion of a million keys must not cause a gap. Its journal shares the keys with the store.
         size = min(size, self._max_bytes // 2)
-        self._entries.append(Applied(changes, time_us, size, is_write))
+        self._entries.append(Applied(changes, time_us, applied_at, size, is_write))
         self.size_bytes += size
         while self.size_bytes > self._max_bytes:
             self.trim(self.start + 1)
@@ -83,7 +85,7 @@ class Backlog:
                 break
         return found
 
-    def first_write_us(self, index: int) -> int | None:
-        """Return the time of the first write after an index, if there is one."""
+    def first_write(self, index: int) -> Applied | None:
+        """Return the first write after an index, if there is one."""
         later = islice(self._entries, max(0, index - self.start), None)
-        return next((entry.time_us for entry in later if entry.is_write), None)
+        return next((entry for entry in later if entry.is_write), None)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
+from raftkv import errors
 from raftkv.archive import retention
 from raftkv.archive.blocks import encode_pieces
 from raftkv.archive.bucket import Bucket
@@ -58,7 +59,7 @@ class Upkeep:
         self._status = status
         self._uploaded = uploaded
         mark = feed.mark
-        self._timeline = mark.timeline
+        self._timeline, self._term = mark.timeline, mark.term
         self.exposed_since_us = mark.exposed_since_us
         """Since when changes cannot be restored, although they are uploaded; 0: they can."""
         self._wanted = asyncio.Event()
@@ -94,6 +95,9 @@ class Upkeep:
 
     async def _round(self) -> bool:
         """Take a full copy if one is needed, or else merge. Return whether a copy was taken."""
+        # A copy of a stale state would claim that nothing has happened since.
+        if not self._feed.leads(self._term):
+            raise errors.NotLeader
         uploaded = self._uploaded()
         timeline = await self._call(lambda: Catalog.read(self._bucket).timeline(self._timeline))
         self._status.verified_us = max((one.last.time_us for one in timeline.verified), default=0)

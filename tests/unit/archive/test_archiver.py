@@ -184,6 +184,9 @@ async def test_times_do_not_follow_a_clock_that_is_set_back(tmp_path: Path) -> N
         await world.write(3)
         times = [changes.last.time_us for changes in world.timeline.changes]
         assert min(times) == times[0]
+        world.bucket.fail("put")
+        await world.write(10)
+        assert world.archiver.age_seconds == pytest.approx(5)
 
 
 @in_virtual_time
