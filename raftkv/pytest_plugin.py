@@ -1,4 +1,4 @@
-"""The fixtures `raftkv` and `raftkv_cluster` (docs/testing.md).
+"""The fixtures `raftkv` and `raftkv_cluster` (docs/guides/testing.md).
 
 pytest imports this module in every project that has raftkv installed, so only the fixtures import the rest of raftkv.
 """

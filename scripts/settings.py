@@ -1,4 +1,4 @@
-"""Update the tables of settings in docs/configuration.md, or check that they are up to date (--check).
+"""Update the tables of settings in docs/reference/configuration.md, or check that they are up to date (--check).
 
 Flag, default and meaning of each row follow from the settings. Text after `<br>` is written by hand, and kept.
 """
@@ -10,7 +10,7 @@ from pathlib import Path
 from raftkv.config.flags import SETTINGS
 from raftkv.config.help import groups, shown_default
 
-FILE = Path(__file__).parent.parent / "docs" / "configuration.md"
+FILE = Path(__file__).parent.parent / "docs" / "reference" / "configuration.md"
 
 
 def main() -> int:
@@ -26,7 +26,7 @@ def main() -> int:
     if "--check" not in sys.argv[1:]:
         FILE.write_text(text)
     elif text != before:
-        print(f"docs/{FILE.name} is out of date: run `make docs`", file=sys.stderr)
+        print(f"docs/reference/{FILE.name} is out of date: run `make docs`", file=sys.stderr)
         return 1
     return 0
 

@@ -1,4 +1,5 @@
-"""Continuous backup: an archive of full copies and changes, from which any moment can be restored (docs/backup.md).
+"""Continuous backup: an archive of full copies and changes, from which any moment can be restored
+(docs/guides/backup.md).
 
 Writing, in every member, through `raftkv.replica.feed`:
     archiver    keeps applied changes, and uploads them while this member leads

@@ -1,4 +1,4 @@
-"""Checks of what clients observe against the guarantees in docs/guarantees.md.
+"""Checks of what clients observe against the guarantees in docs/explanations/guarantees.md.
 
     history          the requests of all clients, their responses, and the times of both
     model            the state that follows from the committed log

@@ -1,4 +1,4 @@
-"""The Python client: `Client` for threads, `AsyncClient` for asyncio. docs/client.md is the guide."""
+"""The Python client: `Client` for threads, `AsyncClient` for asyncio. docs/guides/client.md is the guide."""
 
 from raftkv.client import codecs
 from raftkv.client.aio.admin import AsyncAdmin

@@ -39,7 +39,7 @@ def _setting(default: T, help: str, kind: kinds.FlagType | None = None, *, shown
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """The settings of one member, checked and complete. URLs have the form `http://host:port`; port 0 lets the system
-    choose one, in listen URLs only. docs/configuration.md describes some settings in more detail."""
+    choose one, in listen URLs only. docs/reference/configuration.md describes some settings in more detail."""
 
     name: str = _setting(
         "default",

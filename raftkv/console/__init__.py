@@ -1,4 +1,4 @@
-"""A browser UI for any etcd v3 cluster. It reaches the cluster through `raftkv.client`; see docs/console.md."""
+"""A browser UI for any etcd v3 cluster. It reaches the cluster through `raftkv.client`; see docs/guides/console.md."""
 
 from pathlib import Path
 

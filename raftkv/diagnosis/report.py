@@ -14,7 +14,7 @@ class Finding:
 
     severity: Severity
     code: str
-    """Name of the rule, for scripts. docs/troubleshooting.md lists them."""
+    """Name of the rule, for scripts. docs/guides/troubleshooting.md lists them."""
     members: list[str]
     """Names of the members concerned; empty: the whole cluster."""
     summary: str

@@ -1,4 +1,4 @@
-"""`raftkv lab`: a real cluster with faults, in the browser (docs/lab.md).
+"""`raftkv lab`: a real cluster with faults, in the browser (docs/guides/lab.md).
 
 command     starts everything
 probe       a member that reports its Raft state

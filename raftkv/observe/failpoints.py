@@ -1,8 +1,8 @@
 """Failpoints: places where a test can kill, delay or fail a member, with `RAFTKV_FAILPOINTS=name=action,other=action`.
 
 With `RAFTKV_FAILPOINTS=@FILE`, the file is read at every failpoint, so a change takes effect immediately without a port
-or a signal. docs/formats.md lists the actions and the names, which are not checked. The simulation instead arms
-failpoints with a function, which may raise.
+or a signal. docs/reference/formats.md lists the actions and the names, which are not checked. The simulation instead
+arms failpoints with a function, which may raise.
 """
 
 import errno

@@ -2,7 +2,7 @@
 
 Each module is one part. Apart from the running event loop and its logger, a part receives what it uses through its
 constructor, so it can be read and tested alone. `wiring` builds the parts in the order of their dependencies.
-docs/architecture.md has a picture.
+docs/explanations/architecture.md has a picture.
 
 From the outside:
     replica             `Replica`: start and close

@@ -1,4 +1,4 @@
-"""Real clusters with faults, for tests of applications and of raftkv itself (docs/testing.md).
+"""Real clusters with faults, for tests of applications and of raftkv itself (docs/guides/testing.md).
 
     with Cluster(members=3) as cluster:
         a, b, c = cluster.members

@@ -18,7 +18,7 @@ FILES = {
     "manifest": f"store/{MANIFEST}",
     "segment": "store/*.seg",
 }
-"""Every kind of file in `member/` (docs/formats.md), and the pattern of its paths."""
+"""Every kind of file in `member/` (docs/reference/formats.md), and the pattern of its paths."""
 FAULTS = ("flip", "zero", "stale", "truncate", "delete")
 BLOCK_BYTES = 4096
 _END_PROBABILITY = 0.3

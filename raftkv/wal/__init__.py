@@ -1,6 +1,6 @@
 """The write-ahead log: segments, group commit, repair of torn writes and two copies of the vote.
 
-See docs/formats.md.
+See docs/reference/formats.md.
 """
 
 from raftkv.wal.format import CorruptLog, LostVote, RefusedLog, UnsupportedLog, WalError

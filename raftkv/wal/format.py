@@ -92,7 +92,7 @@ class CorruptLog(RefusedLog):
 
 
 class RecordType(IntEnum):
-    """Types of records; docs/formats.md describes their payloads."""
+    """Types of records; docs/reference/formats.md describes their payloads."""
 
     SEGMENT = 1
     STATE = 2

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/backup.md in a shell, and compares their output.
+"""Runs the commands of docs/guides/backup.md in a shell, and compares their output.
 
 Times, IDs and revisions differ in each run. A value in the page's output stands for the one that was really printed,
 which then replaces it in later commands, as if the reader had copied it.
@@ -23,7 +23,7 @@ from tests.support.processes import CALL_SECONDS, free_ports
 from tests.support.raftctl import BOUND_SECONDS, ROOT, environment
 from tests.support.s3_server import CREDENTIALS, s3_server
 
-PAGE = (ROOT / "docs" / "backup.md").read_text()
+PAGE = (ROOT / "docs" / "guides" / "backup.md").read_text()
 BLOCK = re.compile(r"^```(sh|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COPIED = r"\d{4}-\d\d-\d\dT[\d:.]+Z|\b[0-9a-f]{16}\b|\b\d{10,}\b"
 COUNTED = r"[\d.]+ (?:k?B|objects?|hash(?:es)?|full cop(?:y|ies))\b"

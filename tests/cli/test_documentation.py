@@ -1,5 +1,5 @@
-"""Runs the examples of docs/cli.md in order and compares their output. Examples without output are only parsed. The
-Python code of README.md is run as well."""
+"""Runs the examples of docs/reference/cli.md in order and compares their output. Examples without output are only
+parsed. The Python code of README.md is run as well."""
 
 import re
 import shlex
@@ -33,7 +33,7 @@ VARYING = [
 def examples() -> list[tuple[str, str]]:
     """Return the command lines with their output."""
     found = []
-    for block in BLOCK.findall((ROOT / "docs" / "cli.md").read_text()):
+    for block in BLOCK.findall((ROOT / "docs" / "reference" / "cli.md").read_text()):
         for part in block.removeprefix("$ ").split("\n$ "):
             command, _, printed = part.partition("\n")
             found.append((command, printed.rstrip("\n")))
@@ -103,7 +103,9 @@ def test_the_client_example_of_the_readme(live: str, tmp_path: Path) -> None:
 def test_examples_without_output_have_valid_commands_and_flags() -> None:
     """--help prints the help only if all arguments before it are valid."""
     lines = [
-        line for block in WITHOUT_OUTPUT.findall((ROOT / "docs" / "cli.md").read_text()) for line in block.splitlines()
+        line
+        for block in WITHOUT_OUTPUT.findall((ROOT / "docs" / "reference" / "cli.md").read_text())
+        for line in block.splitlines()
     ]
     assert len(lines) >= 10
     for line in lines:

@@ -70,7 +70,7 @@ def test_the_help_of_every_command_has_an_example(path: str) -> None:
 
 @pytest.mark.parametrize("path", COMMANDS)
 def test_every_command_is_in_the_documentation(path: str) -> None:
-    document = (ROOT / "docs" / "cli.md").read_text()
+    document = (ROOT / "docs" / "reference" / "cli.md").read_text()
     assert f"`{path}" in document
     options = (option for option in COMMANDS[path].params if isinstance(option, click.Option))
     for name in (name for option in options for name in option.opts if name.startswith("--")):
@@ -78,7 +78,7 @@ def test_every_command_is_in_the_documentation(path: str) -> None:
 
 
 def test_global_flags_are_listed_and_documented() -> None:
-    document, listed = (ROOT / "docs" / "cli.md").read_text(), run("options").stdout.decode()
+    document, listed = (ROOT / "docs" / "reference" / "cli.md").read_text(), run("options").stdout.decode()
     for option in GLOBAL_OPTIONS:
         name = max(option.opts, key=len)
         assert f"`{name}" in document

@@ -388,7 +388,12 @@ def test_keys_come_back_from_an_encrypted_archive(tmp_path: Path) -> None:
 
 
 def test_the_examples_of_the_guide(tmp_path: Path) -> None:
-    section = (ROOT / "docs" / "backup.md").read_text().split("\n## Undo changes of some keys\n")[1].split("\n## ")[0]
+    section = (
+        (ROOT / "docs" / "guides" / "backup.md")
+        .read_text()
+        .split("\n## Undo changes of some keys\n")[1]
+        .split("\n## ")[0]
+    )
     lines = "".join(re.findall(r"^```console\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)).splitlines()
     commands = [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
     assert len(commands) >= 10

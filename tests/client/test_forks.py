@@ -13,7 +13,7 @@ from tests.client.programs import PATIENCE, eventually, forks, greenlets, run, s
 from tests.support.processes import STABLE_LEADER, Process, cluster, free_ports
 from tests.support.servers import serve
 
-GUIDE = (Path(__file__).parents[2] / "docs" / "client.md").read_text()
+GUIDE = (Path(__file__).parents[2] / "docs" / "guides" / "client.md").read_text()
 
 
 def example(section: str) -> str:

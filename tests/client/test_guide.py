@@ -1,4 +1,4 @@
-"""The examples of docs/client.md run in order, and print what their comments say."""
+"""The examples of docs/guides/client.md run in order, and print what their comments say."""
 
 import re
 import shutil
@@ -10,7 +10,7 @@ import pytest
 from tests.support.certificates import Authority
 from tests.support.servers import serve
 
-GUIDE = (Path(__file__).parents[2] / "docs" / "client.md").read_text()
+GUIDE = (Path(__file__).parents[2] / "docs" / "guides" / "client.md").read_text()
 # These two sections have programs that need a process of their own.
 IN_PROCESS = re.sub(r"^## (Forks|gevent)\n.*?(?=^## )", "", GUIDE, flags=re.MULTILINE | re.DOTALL)
 EXAMPLES = re.findall(r"^```python\n(.*?)^```$", IN_PROCESS, re.MULTILINE | re.DOTALL)
@@ -30,7 +30,7 @@ def test_the_examples_print_what_their_comments_say(
         monkeypatch.chdir(tmp_path)
         try:
             for example in EXAMPLES:
-                exec(compile(example, "docs/client.md", "exec"), names)
+                exec(compile(example, "docs/guides/client.md", "exec"), names)
                 assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", example), example
         finally:
             names["client"].close()

@@ -1,6 +1,6 @@
 """Long fuzzing runs: `python -m tests.fuzz [TARGET …] --inputs 1000000`. The exit status is 1 if a problem was found.
 
-With --guided, the package `atheris` chooses inputs by the code that they reach (docs/fuzzing.md).
+With --guided, the package `atheris` chooses inputs by the code that they reach (docs/guides/fuzzing.md).
 """
 
 import argparse

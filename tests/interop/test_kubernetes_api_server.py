@@ -253,7 +253,7 @@ def changes(server: ApiServer, path: str, version: int) -> list[Change]:
 
 
 def test_api_servers_go_on_with_a_restored_store(kubernetes: Kubernetes, tmp_path: Path) -> None:
-    """The steps of docs/kubernetes.md. The API servers are not even restarted."""
+    """The steps of docs/guides/kubernetes.md. The API servers are not even restarted."""
     widgets, cluster = WIDGETS.format("restored"), kubernetes.cluster
     assert kubernetes.cached.call("POST", widgets, widget("saved"))[0] == 201
     backup = tmp_path / "backup.db"

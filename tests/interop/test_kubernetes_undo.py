@@ -1,4 +1,5 @@
-"""Runs the recipe "Undo `kubectl delete namespace`" of docs/backup.md under an API server and a controller manager."""
+"""Runs the recipe "Undo `kubectl delete namespace`" of docs/guides/backup.md under an API server and a controller
+manager."""
 
 import json
 import pty
@@ -20,7 +21,12 @@ from tests.support.servers import serve
 
 pytestmark = pytest.mark.soak
 
-SECTION = (ROOT / "docs" / "backup.md").read_text().split("\n## Undo `kubectl delete namespace`\n")[1].split("\n## ")[0]
+SECTION = (
+    (ROOT / "docs" / "guides" / "backup.md")
+    .read_text()
+    .split("\n## Undo `kubectl delete namespace`\n")[1]
+    .split("\n## ")[0]
+)
 BLOCKS = re.findall(r"^```sh\n(.*?)^```$", SECTION, re.MULTILINE | re.DOTALL)
 KINDS = "deployments,replicasets,pods,services,configmaps,secrets,serviceaccounts,persistentvolumeclaims,widgets"
 OWNED = 140

@@ -1,6 +1,6 @@
 """Real processes with network partitions. The checkers of the simulation verify what clients observed.
 
-`make partition` runs all scenarios. `docs/guarantees.md` describes the checks.
+`make partition` runs all scenarios. `docs/explanations/guarantees.md` describes the checks.
 """
 
 import os

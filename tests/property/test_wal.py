@@ -163,7 +163,7 @@ def test_a_flipped_bit_is_detected(made: Groups, data: st.DataObject, tmp_path_f
         assert path.read_bytes() == image, "a refused log must not be changed"
         return
     if number == len(places) - 1 and (entries, state) != (replay(made), (len(made), 7, len(made))):
-        # With a damaged marker, the last group looks like a torn write (see docs/formats.md).
+        # With a damaged marker, the last group looks like a torn write (see docs/reference/formats.md).
         assert at >= end - 40
         assert entries == replay(made[:-1])
         return

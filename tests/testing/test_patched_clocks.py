@@ -1,4 +1,4 @@
-"""The fixtures keep real time, whatever a test does to the clock of its process (docs/testing.md)."""
+"""The fixtures keep real time, whatever a test does to the clock of its process (docs/guides/testing.md)."""
 
 import contextlib
 from collections.abc import Iterator

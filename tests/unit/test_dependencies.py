@@ -1,4 +1,4 @@
-"""docs/dependencies.md names every dependency, and raftkv declares exactly those that it imports."""
+"""docs/reference/dependencies.md names every dependency, and raftkv declares exactly those that it imports."""
 
 import ast
 import re
@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = PROJECT["optional-dependencies"]
 AT_RUN_TIME = PROJECT["dependencies"] + EXTRAS["age"] + EXTRAS["s3"]
-PAGE = (ROOT / "docs/dependencies.md").read_text().lower()
+PAGE = (ROOT / "docs/reference/dependencies.md").read_text().lower()
 
 
 def names(requirements: Iterable[str]) -> set[str]:

@@ -7,7 +7,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 SOURCES = {path: path.read_text() for tree in ("raftkv", "cli") for path in (ROOT / tree).rglob("*.py")}
-PAGES = ("README.md", "CONTRIBUTING.md", "docs/architecture.md")
+PAGES = ("README.md", "CONTRIBUTING.md", "docs/explanations/architecture.md")
 
 
 @pytest.mark.parametrize("page", PAGES)

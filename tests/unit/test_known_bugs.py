@@ -13,7 +13,7 @@ PATH = re.compile(r"`(tests/[\w/]+(?:\.py|/))`")
 
 
 def test_every_listed_bug_names_an_existing_test() -> None:
-    text = (ROOT / "docs" / "known-bugs.md").read_text()
+    text = (ROOT / "docs" / "explanations" / "known-bugs.md").read_text()
     numbers = [int(number) for number in re.findall(r"^\| (\d+) \|", text, re.MULTILINE)]
     assert numbers == list(range(1, 31))
     place, found = "", 0
@@ -28,12 +28,12 @@ def test_every_listed_bug_names_an_existing_test() -> None:
 
 @pytest.mark.parametrize("page", ["known-bugs.md", "proofs.md"])
 def test_every_named_file_exists(page: str) -> None:
-    named = PATH.findall((ROOT / "docs" / page).read_text())
+    named = PATH.findall((ROOT / "docs" / "explanations" / page).read_text())
     assert named
     assert [path for path in named if not (ROOT / path).exists()] == []
 
 
 def test_the_table_of_mutants_is_complete() -> None:
-    text = (ROOT / "docs" / "guarantees.md").read_text()
+    text = (ROOT / "docs" / "explanations" / "guarantees.md").read_text()
     assert sorted(re.findall(r"^\| `([a-z-]+)` \|", text, re.MULTILINE)) == sorted(MUTANTS)
     assert f"All {len(MUTANTS)} are found" in text

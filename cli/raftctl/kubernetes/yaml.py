@@ -1,7 +1,8 @@
 """YAML that Kubernetes reads as we do, and that looks like the output of kubectl.
 
 Kubernetes uses go-yaml v2. Like PyYAML it follows YAML 1.1, in which a plain `no` is a boolean, but the two disagree
-about other plain scalars and about the order of keys. docs/kubernetes.md lists where the output differs from kubectl's.
+about other plain scalars and about the order of keys. docs/guides/kubernetes.md lists where the output differs from
+kubectl's.
 """
 
 import functools

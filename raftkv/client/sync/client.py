@@ -20,7 +20,7 @@ class Client(Namespace[bytes]):
     """A client of a raftkv or etcd cluster, with one connection to each endpoint that it has used.
 
     A request that only reads, or that was certainly not carried out, moves on to another endpoint. Any other write is
-    never sent twice (`raftkv.client.failover`). Several threads may share a client. docs/client.md is the guide.
+    never sent twice (`raftkv.client.failover`). Several threads may share a client. docs/guides/client.md is the guide.
     """
 
     def __init__(

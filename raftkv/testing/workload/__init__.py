@@ -1,4 +1,5 @@
-"""Clients that record their operations during faults, and the checks of what they recorded (docs/guarantees.md)."""
+"""Clients that record their operations during faults, and the checks of what they recorded
+(docs/explanations/guarantees.md)."""
 
 from raftkv.testing.workload.recorder import Recorder
 from raftkv.testing.workload.verdict import WorkloadSummary, verify

@@ -158,6 +158,6 @@ def test_every_other_known_bug_is_found(mutant: str) -> None:
 
 
 def test_every_mutant_is_searched_for() -> None:
-    """docs/guarantees.md says why the search cannot find these."""
+    """docs/explanations/guarantees.md says why the search cannot find these."""
     searched = {*(mutant for mutant, *_ in QUICKLY_FOUND), *OTHERS, "promoted-learners-do-not-vote"}
     assert set(MUTANTS) - searched == {"accepts-concurrent-snapshots", "does-not-scan"}

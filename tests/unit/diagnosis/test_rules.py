@@ -18,7 +18,7 @@ from tests.support.raftctl import ROOT
 NOW, DAY, GIB = 1e9, 86400, 1 << 30
 SYNCS = "etcd_disk_wal_fsync_duration_seconds"
 CHANGES = "etcd_server_leader_changes_seen_total"
-DOCUMENTED = set(re.findall(r"^\| `([a-z-]+)` \|", (ROOT / "docs/troubleshooting.md").read_text(), re.MULTILINE))
+DOCUMENTED = set(re.findall(r"^\| `([a-z-]+)` \|", (ROOT / "docs/guides/troubleshooting.md").read_text(), re.MULTILINE))
 
 
 class World:
