@@ -218,7 +218,8 @@ def files(saved: Saved, tmp_path: Path) -> Path:
         (tmp_path / name).write_bytes(content)
     for name in STORES:
         shutil.copytree(saved.store, tmp_path / name)
-    segment = max(saved.store.glob("*.seg"), key=lambda path: path.stat().st_size)
+    # On a slow machine, the values are spread over several flushes.
+    segment = max(path for path in saved.store.glob("*.seg") if b"value 1999" in path.read_bytes())
     flip_bit(tmp_path / "damaged-store" / segment.name, segment.read_bytes().index(b"value 1999"))
     os.truncate(tmp_path / "short-store" / segment.name, segment.stat().st_size // 2)
     (tmp_path / "used").mkdir()
