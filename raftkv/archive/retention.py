@@ -53,7 +53,7 @@ def merged(timeline: Timeline) -> list[str]:
     Its result ends at exactly the same moment as its last part, which is deleted last.
     """
     by_end = {changes.last.index: changes for changes in sorted(timeline.changes, key=lambda one: one.first)}
-    names = []
+    names: list[str] = []
     for whole in timeline.changes:
         part = by_end[whole.last.index]
         if part.last == whole.last and part.first > whole.first:

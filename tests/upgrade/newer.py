@@ -66,7 +66,7 @@ def main() -> int:
     with (
         patch.object(ReplicatedState, "__init__", init),
         patch.object(KVService, "put", put),
-        patch.object(log_pb2, "MemberAttributes", partial(log_pb2.MemberAttributes, zone="north")),
+        patch.object(log_pb2, "MemberAttributes", partial(log_pb2.MemberAttributes, zone="north")),  # type: ignore[call-arg]
     ):
         return run()
 

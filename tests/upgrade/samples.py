@@ -115,7 +115,7 @@ def record(file: Path) -> None:
         (sample / "key").write_text(f"{identity}\n")
         seen = _run_member(scratch / "a", sample / "plain")
         assert seen == _run_member(scratch / "b", sample / "encrypted", "--backup-recipient", str(identity.to_public()))
-        store = shutil.move(scratch / "a/m0", sample / "data") / "member/store"
+        store = Path(shutil.move(scratch / "a/m0", sample / "data"), "member/store")
         with closing(Backend(str(store))) as backend:
             hashed = hash_state(Store(backend).view(), applied_position(backend)[0])
         shutil.rmtree(store)
