@@ -37,11 +37,18 @@ x-member: &member
     retries: 3
     start_period: 10s
 
+# One hour of history is kept, so that a forgotten cluster does not fill its quota.
+x-compaction: &compaction
+  RAFTKV_AUTO_COMPACTION_MODE: periodic
+  RAFTKV_AUTO_COMPACTION_RETENTION: 1h
+
 x-three: &three
+  <<: *compaction
   RAFTKV_INITIAL_CLUSTER: a=http://a:2380,b=http://b:2380,c=http://c:2380
   RAFTKV_INITIAL_CLUSTER_TOKEN: compose-three
 
 x-tls: &tls
+  <<: *compaction
   RAFTKV_INITIAL_CLUSTER: tls-a=https://tls-a:2380,tls-b=https://tls-b:2380,tls-c=https://tls-c:2380
   RAFTKV_INITIAL_CLUSTER_TOKEN: compose-tls
   RAFTKV_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
@@ -61,6 +68,7 @@ x-tls: &tls
   RAFTCTL_KEY: /run/secrets/client.key
 
 x-five: &five
+  <<: *compaction
   RAFTKV_INITIAL_CLUSTER: five-a=http://five-a:2380,five-b=http://five-b:2380,five-c=http://five-c:2380,five-d=http://five-d:2380,five-e=http://five-e:2380
   RAFTKV_INITIAL_CLUSTER_TOKEN: compose-five
 
