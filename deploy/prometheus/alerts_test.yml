@@ -1,0 +1,288 @@
+# promtool test rules deploy/prometheus/alerts_test.yml
+# Each check lists all alerts that fire, so it also shows that the others are silent.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - name: a restart is quiet, then one of three is down, then two
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'up{job="raftkv", instance="b"}', values: 1 0 0 1 1 0x20}
+      - {series: 'up{job="raftkv", instance="c"}', values: 1x9 0x20}
+    promql_expr_test:
+      - expr: &firing count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="RaftkvMemberDown", instance="b"}', value: 1}
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvMemberDown", instance="b"}', value: 1}
+          - {labels: '{alertname="RaftkvMajorityDown"}', value: 1}
+
+  - name: half of the members are no majority
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'up{job="raftkv", instance="b"}', values: 0x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="RaftkvMajorityDown"}', value: 1}
+
+  - name: other jobs do not count
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="a"}', values: 0x9}
+      - {series: 'etcd_server_has_leader{job="etcd", instance="a"}', values: 0x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="RaftkvNotScraped"}', value: 1}
+
+  - name: one member loses the leader, then all do
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'etcd_server_has_leader{job="raftkv", instance="a"}', values: 0x20}
+      - {series: 'etcd_server_has_leader{job="raftkv", instance="b"}', values: 1x9 0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="RaftkvMemberWithoutLeader", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RaftkvNoLeader"}', value: 1}
+
+  - name: a healthy cluster does not hide another one
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'etcd_server_has_leader{job="raftkv", instance="a"}', values: 1x9}
+      - {series: 'etcd_server_has_leader{job="raftkv-2", instance="b"}', values: 0x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RaftkvNoLeader"}', value: 1}
+
+  - name: two elections are quiet, one per minute is not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'etcd_server_leader_changes_seen_total{job="raftkv", instance="a"}', values: 1x4 2x4 3x19 4+1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 25m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 45m
+        exp_samples:
+          - {labels: '{alertname="RaftkvFrequentElections"}', value: 1}
+
+  - name: one sync in 200 may be slow, but not one in 10
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftkv", instance="a", le="0.256"}', values: 0+199x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftkv", instance="a", le="0.512"}', values: 0+199x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftkv", instance="a", le="1.024"}', values: 0+200x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftkv", instance="a", le="+Inf"}', values: 0+200x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftkv", instance="b", le="0.256"}', values: 0+180x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftkv", instance="b", le="0.512"}', values: 0+180x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftkv", instance="b", le="1.024"}', values: 0+200x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftkv", instance="b", le="+Inf"}', values: 0+200x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="RaftkvSlowDisk", instance="b"}', value: 1}
+
+  - name: a disk stalls briefly, then for good
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_disk_stalled{job="raftkv", instance="a"}', values: 0 1 0 1x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="RaftkvStalledDisk", instance="a"}', value: 1}
+
+  - name: 79% of the quota, 81%, and no quota
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv", instance="a"}', values: 79x20}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv", instance="a"}', values: 100x20}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv", instance="b"}', values: 81x20}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv", instance="b"}', values: 100x20}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raftkv", instance="c"}', values: 81x20}
+      - {series: 'etcd_server_quota_backend_bytes{job="raftkv", instance="c"}', values: 0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="RaftkvQuotaNearlyReached", instance="b"}', value: 1}
+
+  - name: an alarm alerts once, although every member reports it
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'etcd_debugging_server_alarms{job="raftkv", instance="a", server_id="1", alarm_type="NOSPACE"}', values: 1 1 stale}
+      - {series: 'etcd_debugging_server_alarms{job="raftkv", instance="b", server_id="1", alarm_type="NOSPACE"}', values: 1 1 stale}
+      - {series: 'etcd_debugging_server_alarms{job="raftkv", instance="a", server_id="0", alarm_type="CORRUPT"}', values: _x3 1x2}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="RaftkvNoSpace"}', value: 1}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="RaftkvCorrupt"}', value: 1}
+
+  - name: only a store that differed alerts until it is removed
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_kept_directories{job="raftkv", instance="a", kind="damaged"}', values: 1x9}
+      - {series: 'raftkv_kept_directories{job="raftkv", instance="a", kind="differed"}', values: 0 1 0x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="RaftkvStoreDiffered", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+
+  - name: a repair is reported for an hour
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_repair_in_progress{job="raftkv", instance="a"}', values: 0 1 1 0x80}
+      - {series: 'raftkv_store_repairs_total{job="raftkv", instance="a"}', values: 0 0 0 1x80}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="RaftkvStoreRepaired", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 70m
+        exp_samples: []
+
+  - name: a repair does not end, or cannot begin
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_repair_in_progress{job="raftkv", instance="a"}', values: 1x20}
+      - {series: 'raftkv_repair_in_progress{job="raftkv", instance="b"}', values: 0x20}
+      - {series: 'raftkv_store_damaged{job="raftkv", instance="b"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RaftkvRepairStuck", instance="a"}', value: 1}
+          - {labels: '{alertname="RaftkvRepairStuck", instance="b"}', value: 1}
+
+  - name: a log does not recover
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_log_recovering{job="raftkv", instance="a"}', values: 1x9}
+      - {series: 'raftkv_log_recovering{job="raftkv", instance="b"}', values: 1 0x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="RaftkvLogRecovering", instance="a"}', value: 1}
+
+  - name: the archive stops working
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_backup_age_seconds{job="raftkv", instance="a"}', values: 3x9 70+60x10}
+      - {series: 'etcd_server_id{job="raftkv", instance="a"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RaftkvBackupOld"}', value: 1}
+
+  - name: only one member of a cluster has an archive, and another cluster has none
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_backup_age_seconds{job="raftkv", instance="a"}', values: 0x20}
+      - {series: 'etcd_server_id{job="raftkv", instance="a"}', values: 1x20}
+      - {series: 'etcd_server_id{job="raftkv", instance="b"}', values: 1x20}
+      - {series: 'etcd_server_id{job="raftkv-2", instance="c"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RaftkvBackupPartial"}', value: 1}
+
+  - name: one burst of refusals is quiet, lasting ones are not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_refused_calls_total{job="raftkv", instance="a"}', values: 0 50x20}
+      - {series: 'raftkv_refused_calls_total{job="raftkv", instance="b"}', values: 0+1x20}
+      - {series: 'raftkv_refused_connections_total{job="raftkv", instance="c"}', values: 0+1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="RaftkvClientsRefused", instance="b"}', value: 1}
+          - {labels: '{alertname="RaftkvClientsRefused", instance="c"}', value: 1}

@@ -1,0 +1,11 @@
+# An example for the cluster of deploy/systemd/raftkv.env. Add your Alertmanager to receive notifications.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files: [alerts.yml]
+
+scrape_configs:
+  - job_name: raftkv
+    static_configs:
+      - targets: ["10.0.0.1:2381", "10.0.0.2:2381", "10.0.0.3:2381"]

@@ -1,0 +1,134 @@
+"""The alerts in deploy/prometheus: their runbook, their unit tests, and a real Prometheus that scrapes a cluster."""
+
+import contextlib
+import json
+import re
+import shutil
+import subprocess
+import urllib.parse
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from benchmarks.servers.etcd_build import CACHE
+from raftkv.testing import until
+from raftkv.testing.program import spawn
+from tests.support.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
+from tests.support.raftctl import ROOT
+
+PROMETHEUS, PROMTOOL = (
+    shutil.which(name, path=CACHE / "prometheus/usr/bin") or shutil.which(name) for name in ("prometheus", "promtool")
+)
+needs_prometheus = pytest.mark.skipif(not (PROMETHEUS and PROMTOOL), reason="prometheus or promtool is not installed")
+DIRECTORY = ROOT / "deploy/prometheus"
+RULES = yaml.safe_load((DIRECTORY / "alerts.yml").read_text())["groups"][0]["rules"]
+Query = Callable[[str], list[dict[str, str]]]
+
+
+def test_each_alert_links_to_the_section_that_names_it() -> None:
+    for rule in RULES:
+        page, anchor = rule["annotations"]["runbook"].split("#")
+        parts = (part.partition("\n") for part in (ROOT / page).read_text().split("\n## "))
+        sections = {title.lower().replace(" ", "-"): text for title, _, text in parts}
+        assert f"`{rule['alert']}`" in sections[anchor]
+
+
+def test_the_runbook_and_the_unit_tests_cover_exactly_these_alerts() -> None:
+    for path in (ROOT / "docs/guides/runbook.md", DIRECTORY / "alerts_test.yml"):
+        assert set(re.findall(r"\bRaftkv[A-Z]\w+", path.read_text())) == {rule["alert"] for rule in RULES}
+
+
+@needs_prometheus
+@pytest.mark.parametrize("command", ["check config prometheus.yml", "test rules alerts_test.yml"])
+def test_promtool(command: str) -> None:
+    done = subprocess.run(
+        [PROMTOOL, *command.split()], cwd=DIRECTORY, capture_output=True, text=True, timeout=START_SECONDS
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@contextlib.contextmanager
+def prometheus(directory: Path, targets: list[str]) -> Iterator[Query]:
+    """Run Prometheus with the example configuration, but with short intervals and alerts that fire at once. Yield a
+    function that returns the labels of the results of a query."""
+    config = yaml.safe_load((DIRECTORY / "prometheus.yml").read_text())
+    config["global"] = {"scrape_interval": "1s", "evaluation_interval": "500ms"}
+    config["scrape_configs"][0]["static_configs"][0]["targets"] = targets
+    rules = {"groups": [{"name": "raftkv", "rules": [rule | {"for": "0s"} for rule in RULES]}]}
+    (directory / "prometheus.yml").write_text(yaml.safe_dump(config))
+    (directory / "alerts.yml").write_text(yaml.safe_dump(rules))
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+
+    def api(path: str) -> Any:
+        with urllib.request.urlopen(f"http://{address}/api/v1/{path}", timeout=CALL_SECONDS) as response:
+            return json.load(response)["data"]
+
+    def query(expression: str) -> list[dict[str, str]]:
+        return [one["metric"] for one in api(f"query?query={urllib.parse.quote(expression)}")["result"]]
+
+    def started() -> bool:
+        assert process.poll() is None, (directory / "prometheus.log").read_text()
+        with contextlib.suppress(OSError):
+            return len(query("up == 1")) == len(targets)
+        return False
+
+    flags = [f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/tsdb"]
+    with (directory / "prometheus.log").open("wb") as log:
+        process = spawn([str(PROMETHEUS), *flags, f"--web.listen-address={address}"], {}, log)
+    try:
+        until(started, "Prometheus has scraped every member", pause=0.2)
+        yield query
+        assert {rule["health"] for rule in api("rules")["groups"][0]["rules"]} == {"ok"}
+    finally:
+        process.kill()
+        process.wait()
+
+
+@needs_prometheus
+def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
+    def expect(*wanted: tuple[str, str]) -> None:
+        def firing() -> set[tuple[str, str]]:
+            # The disk of a busy machine may really be slow.
+            found = query('ALERTS{alertstate="firing", alertname!="RaftkvSlowDisk"}')
+            return {(one["alertname"], one.get("instance", "")) for one in found}
+
+        with contextlib.suppress(TimeoutError):
+            until(lambda: firing() == set(wanted), pause=0.2)
+            return
+        assert firing() == set(wanted)
+
+    (tmp_path / "archive").mkdir()
+    with (
+        cluster(tmp_path / "members", 3, *STABLE_LEADER, "--backup-url", f"file://{tmp_path}/archive") as members,
+        prometheus(tmp_path, [member.endpoint for member in members.members]) as query,
+    ):
+        leader = members.leader()
+        first, second = members.serving_members(leader)
+        with leader.client() as client:
+            client.put("key", "value")
+            # Rates need two samples.
+            until(lambda: len(query("count_over_time(etcd_server_id[5m]) > 2")) == 3, "rates exist", pause=0.2)
+            expect()
+
+            for kind in ("NOSPACE", "CORRUPT"):
+                client.admin.raise_alarm(first.id, kind)
+            expect(("RaftkvNoSpace", ""), ("RaftkvCorrupt", ""))
+            # A rule with a misspelt metric or label would be silent for ever.
+            selectors = {found for rule in RULES for found in re.findall(r"\w+\{.*?\}", rule["expr"])}
+            assert len(selectors) > 15
+            assert [one for one in sorted(selectors) if not query(f"last_over_time({one}[5m])")] == []
+            client.admin.disarm()
+            expect()
+
+        first.kill()
+        expect(("RaftkvMemberDown", first.endpoint))
+        leader.kill()
+        down = [("RaftkvMemberDown", member.endpoint) for member in (first, leader)]
+        # A member that has just started knows no leader. Otherwise this would take an election timeout.
+        second.kill()
+        second.start()
+        expect(*down, ("RaftkvMajorityDown", ""), ("RaftkvNoLeader", ""))
