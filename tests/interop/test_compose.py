@@ -1,13 +1,45 @@
 """docker-compose.yml with a Docker engine: three members keep serving without their leader, and five members start."""
 
-import pytest
+import re
+import shlex
 
-from tests.support.compose import LONG_TIMEOUTS, engine, project, run, settings
+import pytest
+import yaml
+
+from tests.support.compose import LONG_TIMEOUTS, ROOT, Project, engine, project, run, settings
 
 __all__ = ["engine", "settings"]
 """Fixtures, which pytest finds by their names."""
 
 pytestmark = pytest.mark.timeout(1800)
+
+
+def test_every_member_compacts_its_history() -> None:
+    services = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"].values()
+    assert {service["environment"].get("RAFTKV_AUTO_COMPACTION_RETENTION") for service in services} == {"1h"}
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(("count", "wanted"), [(3, r"^/registry/hello\nworld$"), (5, r"(^.*five-[a-e]:2380.*\n){5}")])
+def test_the_commands_of_the_readme(settings: dict[str, str], count: int, wanted: str) -> None:
+    """The commands run without pauses. `--build` finds the layers that the fixture has built, and needs no network."""
+    lines = re.findall(r"^docker compose (.*)$", (ROOT / "README.md").read_text(), re.MULTILINE)
+    profile = ["--profile", "five"] if count == 5 else []
+    up, *uses, down = (shlex.split(line, comments=True) for line in lines if ("five" in line) == bool(profile))
+    compose = Project(settings)
+    try:
+        compose(*up)
+        printed = ""
+        for words in uses:
+            # The test has no terminal.
+            words.insert(words.index("exec") + 1, "-T")
+            printed += compose(*words)
+        assert re.search(wanted, printed, re.MULTILINE), printed
+        assert len(compose(*profile, "ps", "-q").split()) == count
+        compose(*down)
+        assert compose(*profile, "ps", "-a", "-q").split() == []
+    finally:
+        compose(*profile, "down", "-v", "-t", "10")
 
 
 def test_three_members_keep_serving_without_their_leader(settings: dict[str, str]) -> None:

@@ -127,13 +127,14 @@ def base_image(env: Mapping[str, str]) -> str:
 def settings(engine: dict[str, str]) -> Iterator[dict[str, str]]:
     """The environment for compose, with an image of this repository and ports chosen by the kernel."""
     image = f"raftkv-test:{uuid.uuid4().hex[:12]}"
-    argument = f"BASE_IMAGE={base_image(engine)}"
+    base = base_image(engine)
+    argument = f"BASE_IMAGE={base}"
     run("docker", "build", "--network", "host", "-t", image, "--build-arg", argument, ".", env=engine, seconds=900.0)
     ports = {f"RAFTKV_PORT_{letter}": "0" for letter in "ABCDE"}
     try:
         with tempfile.TemporaryDirectory() as certificates:
             run(sys.executable, "scripts/certs.py", "--directory", certificates)
-            yield {**engine, **ports, "RAFTKV_IMAGE": image, "RAFTKV_CERTS": certificates}
+            yield {**engine, **ports, "RAFTKV_IMAGE": image, "BASE_IMAGE": base, "RAFTKV_CERTS": certificates}
     finally:
         run("docker", "rmi", "--force", image, env=engine)
 
