@@ -26,11 +26,14 @@ help:
 	@echo "make certs              create certificates for development in ./certs (docs/guides/tls.md)"
 	@echo "make compiled           compile the busiest modules; then use COMPILED=1 with run, cluster, test, partition or sim"
 	@echo "make wheel              build a compiled wheel and one in plain Python, in ./dist"
+	@echo "make release-wheels     build wheels for every supported Python with cibuildwheel, in ./dist/release"
+	@echo "make image              build the Docker image raftkv"
 	@echo
 	@echo "make check              run the checks for each commit, in under a minute"
 	@echo "make test               run the tests that need only Python, in a few minutes (only a part: ARGS='-n 0 tests/unit')"
 	@echo "make test-slow          run the other tests, which take longer or need Go, Docker, Chromium or etcd"
 	@echo "make test-all           run both"
+	@echo "make test-portable      run the tests that are meant to work on macOS too"
 	@echo "make coverage           run make test, and report its branch coverage here and in build/coverage/html"
 	@echo "make soak               run the tests that take minutes or hours (ARGS='tests/cluster/test_rolling.py')"
 	@echo "make sim                search for bugs in clusters under virtual time (ARGS='--seeds 1000'; docs/explanations/guarantees.md)"
@@ -107,6 +110,20 @@ wheel: compiled
 	@RAFTKV_PURE=1 $(WHEEL)
 	@ls dist/*.whl
 
+$(VENV)/cibuildwheel/ready: requirements/wheels.lock | $(RUNS)
+	@$(BIN)/python -m venv --clear --without-pip $(@D)
+	@$(BIN)/python -m pip --python $(@D) install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
+	@touch $@
+
+# On Linux, cibuildwheel needs Docker. The wheel in plain Python is for all other systems.
+.PHONY: release-wheels image test-portable
+release-wheels: $(VENV)/cibuildwheel/ready
+	@$(VENV)/cibuildwheel/bin/cibuildwheel --output-dir dist/release $(ARGS)
+	@RAFTKV_PURE=1 $(WHEEL) --wheel-dir dist/release
+
+image:
+	@docker build --tag raftkv $(ARGS) .
+
 $(SIMULATOR_TREE)/made: $(SOURCES) | $(READY)
 	@rm -rf $(@D) && mkdir -p $(@D) && cp -R raftkv $(@D)
 	@nice $(BIN)/python scripts/compile.py --simulator $(@D)
@@ -141,6 +158,10 @@ test: $(READY)
 
 test-slow: $(READY)
 	@$(PYTEST) -o testpaths='$(SLOW_TESTS)' $(ARGS)
+
+test-portable: $(READY)
+	@$(PYTEST) $(addprefix tests/unit/,raft mvcc lease watch auth client) $(patsubst %,tests/client/test_%.py,keys txn watch lease lock failover) $(ARGS)
+	@$(BIN)/raftkv sim --seeds 20
 
 test-all: $(READY)
 	@$(PYTEST) $(ARGS)
@@ -242,6 +263,7 @@ lock: $(READY)
 		<pyproject.toml | sed 's/>=/==/' | $(COMPILE) - -o requirements/lowest.lock
 	@$(COMPILE) --group protoc -o requirements/protoc.lock
 	@echo 'pip-audit>=2.9' | $(COMPILE) - -o requirements/audit.lock
+	@echo 'cibuildwheel>=4.4' | $(COMPILE) - -o requirements/wheels.lock
 
 clean:
 	rm -rf $(VENV) build dist *.egg-info

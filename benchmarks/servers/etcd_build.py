@@ -3,12 +3,12 @@
 They are in the directory $TEST_ETCD_BIN. If it is not set, they are built from their Go modules, once per machine.
 """
 
-import fcntl
 import hashlib
 import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from functools import cache
 from pathlib import Path
@@ -20,11 +20,12 @@ MODULES = {"etcd": "server", "etcdctl": "etcdctl", "etcdutl": "etcdutl"}
 """The Go module of each program."""
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv"
 DIRECTORY = Path(os.environ.get("TEST_ETCD_BIN") or CACHE / f"etcd-{VERSION}")
+_SUFFIX = sysconfig.get_config_var("EXE") or ""
 
 
 def find(name: str) -> str:
     """Return the path of a program. It exists if `missing` returns an empty string."""
-    return str(DIRECTORY / name)
+    return str(DIRECTORY / f"{name}{_SUFFIX}")
 
 
 @cache
@@ -34,13 +35,16 @@ def missing() -> str:
         return ""
     if DIRECTORY.parent != CACHE or shutil.which("go") is None:
         return f"{DIRECTORY} lacks programs of etcd: set TEST_ETCD_BIN to the directory of etcd 3.7, or install Go"
+    # Windows lacks this module, and uses only `build`.
+    import fcntl
+
     CACHE.mkdir(parents=True, exist_ok=True)
     with (CACHE / "lock").open("w") as lock:
         # Another test worker may be building them.
         fcntl.flock(lock, fcntl.LOCK_EX)
         try:
             if not DIRECTORY.exists():
-                _build()
+                build()
         except subprocess.CalledProcessError as error:
             return f"cannot build etcd {VERSION}: {error.stderr.strip()}"
         finally:
@@ -49,12 +53,14 @@ def missing() -> str:
     return ""
 
 
-def _build() -> None:
+def build() -> None:
+    """Build the programs with Go. No other process may do so at the same time."""
+    CACHE.mkdir(parents=True, exist_ok=True)
     print(f"building etcd {VERSION} in {DIRECTORY}; this takes about two minutes …", file=sys.stderr)
     packages = {name: f"go.etcd.io/etcd/{module}/v3" for name, module in MODULES.items()}
     with tempfile.TemporaryDirectory(dir=CACHE) as directory:
         commands = [["mod", "init", "tests"], ["get", *(f"{package}@{VERSION}" for package in packages.values())]]
-        commands += [["build", "-o", f"bin/{name}", package] for name, package in packages.items()]
+        commands += [["build", "-o", f"bin/{name}{_SUFFIX}", package] for name, package in packages.items()]
         for command in commands:
             subprocess.run(["go", *command], cwd=directory, capture_output=True, text=True, check=True)
         # All programs appear at once.

@@ -18,14 +18,15 @@ def use_blocking(endpoints: str) -> None:
             found = client.get("blocking")
             assert found is not None
             assert (found.value, found.lease) == (b"1", lease.id)
-            # Since Python 3.12, a fork warns if the process has threads.
-            warnings.filterwarnings("ignore", "This process", DeprecationWarning)
-            child = multiprocessing.get_context("fork").Process(
-                target=client.put, args=("blocking", "2"), kwargs={"lease": lease.id}
-            )
-            child.start()
-            child.join(TIMEOUT_SECONDS)
-            assert (child.exitcode, changes.next(TIMEOUT_SECONDS).value) == (0, b"2")
+            if "fork" in multiprocessing.get_all_start_methods():
+                # Since Python 3.12, a fork warns if the process has threads.
+                warnings.filterwarnings("ignore", "This process", DeprecationWarning)
+                child = multiprocessing.get_context("fork").Process(
+                    target=client.put, args=("blocking", "2"), kwargs={"lease": lease.id}
+                )
+                child.start()
+                child.join(TIMEOUT_SECONDS)
+                assert (child.exitcode, changes.next(TIMEOUT_SECONDS).value) == (0, b"2")
         assert client.get("blocking") is None
 
 

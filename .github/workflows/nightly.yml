@@ -1,0 +1,43 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  soak:
+    runs-on: ubuntu-24.04
+    # .ci/run installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
+      volumes: [/tmp]
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        tests:
+          - tests/cluster
+          - tests/interop
+          - tests/damage tests/partition tests/robustness
+          - --ignore=tests/cluster --ignore=tests/interop --ignore=tests/damage --ignore=tests/partition --ignore=tests/robustness
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run make soak ARGS="${{ matrix.tests }}"
+
+  seeds:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      # Each night has its own seeds. `raftkv sim --seed N` reproduces a failure.
+      - run: make sim COMPILED=1 PYTHON=python3.13 ARGS="--first ${{ github.run_number }}0000 --seeds 10000"

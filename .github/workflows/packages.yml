@@ -1,0 +1,42 @@
+# Builds the wheels and the image. Nothing is published.
+name: Packages
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  wheels:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - run: make release-wheels PYTHON=python3.13
+      - uses: actions/upload-artifact@v5
+        with:
+          name: wheels-${{ matrix.system }}
+          path: dist/release/*.whl
+          if-no-files-found: error
+
+  image:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - run: make image
+      - run: make test-slow PYTHON=python3.13 ARGS=tests/interop/test_compose.py
+      - run: make partition-compose

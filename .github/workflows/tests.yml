@@ -1,0 +1,51 @@
+name: Tests
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+concurrency:
+  group: tests-${{ github.ref }}
+  cancel-in-progress: true
+
+permissions:
+  contents: read
+
+jobs:
+  linux:
+    runs-on: ubuntu-24.04
+    # .ci/run installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
+      volumes: [/tmp]
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - run: make test-portable PYTHON=python3.13
+
+  windows-client:
+    runs-on: windows-2025
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - uses: actions/setup-go@v6
+        with: {go-version: stable, cache: false}
+      - run: python -m pip install .
+      - run: python -m tests.platforms.native_client
