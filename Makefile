@@ -6,6 +6,7 @@ BIN := $(VENV)/bin
 RUNS := $(VENV)/runs
 READY := $(VENV)/ready
 PROTOC := $(VENV)/protoc
+SPHINX := $(VENV)/sphinx
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 COMPILED_TREE := build/compiled
 SIMULATOR_TREE := build/simulator
@@ -51,6 +52,7 @@ help:
 	@echo "make platforms          check only the types for macOS and Windows"
 	@echo "make format             format the code"
 	@echo "make docs               update the tables of settings in docs/reference/configuration.md"
+	@echo "make site               build the documentation in build/site, and check its links"
 	@echo "make screenshots        render the pictures in docs/images; needs Chromium"
 	@echo "make proto              generate raftkv/pb from proto/"
 	@echo "make sync-client        generate the synchronous client from the asynchronous one"
@@ -89,6 +91,13 @@ $(PROTOC)/ready: requirements/protoc.lock | $(RUNS)
 	test -n "$$python" || { echo "protoc needs Python 3.11, 3.12 or 3.13, and none was found. Install one of them" >&2; exit 1; }; \
 	$$python -m venv --clear --without-pip $(PROTOC)
 	@$(BIN)/python -m pip --python $(PROTOC) install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
+	@touch $@
+
+# Sphinx has a directory of its own, because no other target needs it. It imports raftkv from $(VENV).
+$(SPHINX)/ready: requirements/site.lock | $(RUNS)
+	@echo "installing Sphinx into $(SPHINX) …"
+	@rm -rf $(SPHINX)
+	@$(PIP) --no-compile --require-hashes --target $(SPHINX) -r $<
 	@touch $@
 
 # The compiled wheel and its unpacked files, with the bytecode that pip would add. They are rebuilt when a source changes.
@@ -241,6 +250,13 @@ format: $(READY)
 docs: $(READY)
 	@$(BIN)/python scripts/settings.py
 
+# Every build is a fresh one, because Sphinx warns about a broken link only when it reads the page.
+.PHONY: site
+site: $(SPHINX)/ready
+	@rm -rf build/site build/doctrees
+	@PYTHONPATH=$(SPHINX) $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir scripts/site --doctree-dir build/doctrees . build/site
+	@echo "Open build/site/index.html."
+
 screenshots: $(READY)
 	@$(BIN)/python -m tests.ui.screenshots
 
@@ -262,6 +278,7 @@ lock: $(READY)
 	@$(BIN)/python -c 'import sys, tomllib; project = tomllib.load(sys.stdin.buffer)["project"]; extras = project["optional-dependencies"]; print(*project["dependencies"], *extras["age"], *extras["s3"], sep="\n")' \
 		<pyproject.toml | sed 's/>=/==/' | $(COMPILE) - -o requirements/lowest.lock
 	@$(COMPILE) --group protoc -o requirements/protoc.lock
+	@$(COMPILE) --group site -c requirements/dev.lock -o requirements/site.lock
 	@echo 'pip-audit>=2.9' | $(COMPILE) - -o requirements/audit.lock
 	@echo 'cibuildwheel>=4.4' | $(COMPILE) - -o requirements/wheels.lock
 

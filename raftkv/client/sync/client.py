@@ -39,8 +39,8 @@ class Client(Namespace[bytes]):
 
         `endpoints` are host:port, http:// or https:// URLs, separated by commas or as a list. With `tls`, host:port
         means https. Without endpoints, the client uses the variables of raftctl and etcdctl for everything that is not
-        given: ENDPOINTS, CACERT, CERT, KEY, TLS_SERVER_NAME, USER, PASSWORD and AUTH_JWT_TOKEN, each after RAFTCTL_ or
-        ETCDCTL_. Then it tries ETCD_ENDPOINTS, and finally localhost:2379.
+        given: ENDPOINTS, CACERT, CERT, KEY, TLS_SERVER_NAME, USER, PASSWORD and AUTH_JWT_TOKEN, each after `RAFTCTL_`
+        or `ETCDCTL_`. Then it tries ETCD_ENDPOINTS, and finally localhost:2379.
 
         `timeout` is the default limit of a call in seconds, including the wait for a member that is starting. A shorter
         `dial_timeout` ends that wait sooner. With `user` and `password`, the client logs in when needed, and again when

@@ -1,0 +1,73 @@
+"""Sphinx's settings, and the hooks that adapt the pages and docstrings to it."""
+
+from pathlib import Path
+from typing import Any
+
+from raftkv import __version__
+from scripts.site import markup, reference
+
+ROOT = Path(__file__).parents[2]
+
+project = "raftkv"
+release = __version__
+extensions = ["myst_parser", "sphinx.ext.autodoc"]
+
+root_doc = "docs/README"
+include_patterns = ["*.md", "docs/**", "benchmarks/**", "deploy/**", "examples/**"]
+exclude_patterns = [".*", "build", "dist"]
+source_suffix = {".md": "markdown"}
+myst_heading_anchors = 4
+highlight_language = "none"
+# Smart quotes would turn the two hyphens of a flag into a dash.
+smartquotes = False
+
+default_role = "py:obj"
+autodoc_member_order = "bysource"
+autodoc_preserve_defaults = True
+autoclass_content = "both"
+add_module_names = False
+toc_object_entries_show_parents = "hide"
+python_maximum_signature_line_length = 90
+
+html_theme = "furo"
+html_title = f"raftkv {release}"
+html_copy_source = False
+html_show_copyright = False
+
+
+def setup(app: Any) -> None:
+    """Register the hooks."""
+    app.connect("source-read", _complete_page)
+    app.connect("doctree-read", _link_directories)
+    app.connect("autodoc-process-docstring", _convert_docstring)
+    app.connect("build-finished", _write_entry_page)
+
+
+def _complete_page(app: Any, name: str, source: list[str]) -> None:
+    source[0] = reference.filled(source[0])
+    if name == root_doc:
+        source[0] += markup.navigation(source[0], app.env.found_docs)
+    elif name == "docs/decisions/README":
+        source[0] += "\n```{toctree}\n:glob:\n:maxdepth: 1\n\n0*\n```\n"
+
+
+def _link_directories(app: Any, document: Any) -> None:
+    """Let a link to a directory lead to its README. Without one, the site has nothing to show, and keeps the text."""
+    page = Path(app.env.docname)
+    for link in list(document.findall(lambda node: node.tagname == "pending_xref" and node["reftype"] == "myst")):
+        directory = (ROOT / page.parent / link["reftarget"]).resolve()
+        if link["refdomain"] is not None or not directory.is_dir():
+            continue
+        if (directory / "README.md").exists():
+            link.attributes.update(refdomain="doc", reftarget=f"{directory.relative_to(ROOT)}/README", reftargetid=None)
+        else:
+            link.replace_self(link.children)
+
+
+def _convert_docstring(_app: Any, _kind: str, _name: str, _object: object, _options: object, lines: list[str]) -> None:
+    lines[:] = list(markup.restructured(lines))
+
+
+def _write_entry_page(app: Any, _: Exception | None) -> None:
+    redirect = f'<!doctype html><meta http-equiv="refresh" content="0; url={root_doc}.html"><title>raftkv</title>\n'
+    (Path(app.outdir) / "index.html").write_text(redirect)
