@@ -30,11 +30,21 @@ _HIDDEN = ("PYTHON", "PYTEST_", "MYPY", "RAFTKV_", "RAFTCTL_", "ETCD", "COMPILED
 """Prefixes of the variables that would make a command use the sources, or the settings of this test run."""
 
 
+def environment(**variables: str) -> dict[str, str]:
+    """Return a user's environment, with additional variables."""
+    return {name: value for name, value in os.environ.items() if not name.startswith(_HIDDEN)} | variables
+
+
 def run(*command: str | Path, cwd: Path, stdin: str = "", **variables: str) -> str:
     """Run a command that must succeed, with additional environment variables. Return its standard output."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(_HIDDEN)} | variables
     done = subprocess.run(
-        command, cwd=cwd, env=environment, input=stdin, capture_output=True, text=True, timeout=BOUND_SECONDS
+        command,
+        cwd=cwd,
+        env=environment(**variables),
+        input=stdin,
+        capture_output=True,
+        text=True,
+        timeout=BOUND_SECONDS,
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

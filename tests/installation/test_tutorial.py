@@ -1,0 +1,108 @@
+"""A newcomer who has only the wheel types the commands of docs/tutorial.md and docs/guides/members.md into bash."""
+
+import contextlib
+import json
+import os
+import random
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.testing import until
+from tests.support.installation import ROOT, environment, pins
+
+BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+VARYING = re.compile(r"[\d.]+(?:[mµ]?s| kB)\b| +[0-9a-f]{12,16}\b|\d{10,}")
+"""Durations, sizes, IDs and the revisions of a restore."""
+ENDED = "the command has ended"
+
+
+def commands(page: str) -> list[tuple[str, str | None]]:
+    """Return the commands of a page, with their output if the page shows it."""
+    found: list[tuple[str, str | None]] = []
+    for kind, block in BLOCK.findall((ROOT / "docs" / page).read_text()):
+        assert kind in ("sh", "console"), f"this block would not be run:\n{block}"
+        if kind == "sh":
+            found.append((block, None))
+        else:
+            found += [part.partition("\n")[::2] for part in f"\n{block.rstrip()}".split("\n$ ")[1:]]
+    return found
+
+
+class Shell:
+    """One session of bash. The pages' ports are kept, and are free because the loopback address is a random one."""
+
+    def __init__(self, directory: Path) -> None:
+        self.host = "127." + ".".join(str(random.randint(1, 254)) for _ in range(3))
+        constraints = directory.parent / "constraints"
+        constraints.write_text("\n".join(pins("dev")))
+        variables = environment(
+            # The first python3 is that of the tests. Their raftkv and raftctl must not be found.
+            PATH=os.pathsep.join((os.path.dirname(os.path.realpath(sys.executable)), os.defpath)),
+            PIP_CONSTRAINT=str(constraints),
+            PIP_NO_COMPILE="0",  # pip reads this as the value of --compile.
+            RAFTCTL_COMMAND_TIMEOUT="60s",
+        )
+        self._process = subprocess.Popen(
+            ["bash"],
+            cwd=directory,
+            env=variables,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
+
+    def run(self, command: str) -> str:
+        """Run a command, and return its output. It fails if its last part does."""
+        print("$", command)
+        self._process.stdin.write(f'{command.replace("127.0.0.1", self.host)}\necho "{ENDED} $?"\n')
+        self._process.stdin.flush()
+        output = ""
+        while ENDED not in (line := self._process.stdout.readline()):
+            assert line, f"bash has exited:\n{output}"
+            output += line
+        print(output, end="")
+        assert line == f"{ENDED} 0\n", output + line
+        return output.replace(self.host, "127.0.0.1").rstrip("\n")
+
+    def close(self) -> None:
+        with self._process:
+            os.killpg(self._process.pid, signal.SIGKILL)
+
+
+@pytest.fixture
+def shell(pure_wheel: Path, tmp_path: Path) -> Iterator[Shell]:
+    directory = tmp_path / "tutorial"
+    directory.mkdir()
+    shutil.copy(pure_wheel, directory)
+    with contextlib.closing(Shell(directory)) as opened:
+        yield opened
+
+
+def is_archived(shell: Shell) -> bool:
+    spans = json.loads(shell.run('raftctl backup list "file://$PWD/archive" -w json'))["spans"]
+    with Client(f"{shell.host}:23791", timeout=60) as client:
+        return bool(spans) and spans[-1]["last"]["revision"] == client.range("any").revision
+
+
+@pytest.mark.timeout(600)
+def test_the_newcomers_path(shell: Shell) -> None:
+    *tutorial, stop = commands("tutorial.md")
+    for command, printed in (*tutorial, *commands("guides/members.md"), stop):
+        # A reader needs longer for the text before this command than the archive does for the last change.
+        if command.startswith("raftctl backup export"):
+            until(lambda: is_archived(shell), "the archive has every change")
+        output = shell.run(command)
+        if printed is not None:
+            assert VARYING.sub("…", output) == VARYING.sub("…", printed), command
+    assert shell.run("jobs -r") == ""
+    assert shell.run("! grep Traceback m?.log") == ""
