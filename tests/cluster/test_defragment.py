@@ -45,6 +45,22 @@ def fill(member: Process, client: Client, keys: int) -> None:
     assert size_of_files(member) > keys * VALUE_BYTES
 
 
+def test_defragmentation_erases_a_compacted_value_from_the_store(tmp_path: Path) -> None:
+    """The value is too small a part of its file for the member to rewrite that by itself."""
+    value = random.randbytes(32)
+    with cluster(tmp_path, 1) as one, one.client() as client:
+        (member,) = one.members
+        client.put("erased", value)
+        fill(member, client, 10)
+        assert any(value in path.read_bytes() for path in segments(member))
+        client.put("erased", "")
+        # A compaction at the revision that replaced the value would keep it (docs/decisions/0013).
+        client.admin.compact(client.put("later", ""), physical=True)
+        client.admin.defragment()
+        wait_tidy(member)
+        assert not any(value in path.read_bytes() for path in segments(member))
+
+
 def test_files_shrink_after_a_compaction_without_any_command(tmp_path: Path) -> None:
     with cluster(tmp_path, 1) as one, one.client() as client:
         (member,) = one.members

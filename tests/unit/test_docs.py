@@ -1,4 +1,4 @@
-"""Pages about the code name modules, classes and methods that exist."""
+"""Pages about the code name modules, classes and methods that exist, and the code names pages that exist."""
 
 import re
 from pathlib import Path
@@ -25,3 +25,26 @@ def test_every_named_method_exists(page: str) -> None:
         if not any(re.search(rf"def {member}\b|\b{member}\b.*[:=]", text) for text in texts):
             missing.append(f"{owner}.{member}")
     assert missing == []
+
+
+def test_every_named_page_exists() -> None:
+    """A decision may be named by its number alone, and Sphinx names a page without its suffix."""
+    trees = ("raftkv", "cli", "benchmarks", "deploy", "docs", "examples", "proto", "scripts", "tests", ".ci", ".github")
+    files = [*ROOT.iterdir(), *(path for tree in trees for path in (ROOT / tree).rglob("*"))]
+    named = {
+        (name, str(file.relative_to(ROOT)))
+        for file in files
+        if file.is_file() and file.suffix not in (".pyc", ".png") and ".egg-info" not in str(file)
+        for name in re.findall(r"(?<![\w/])docs/[\w/-]*(?:\.\w+)?", file.read_text(errors="replace"))
+    }
+    existing = {str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*")} | {"docs"}
+    existing |= {re.sub(r"(/\d{4})-.*|\.md$", r"\1", name) for name in existing}
+    assert len(named) > 100
+    assert sorted((name, file) for name, file in named if name.rstrip("/") not in existing) == []
+
+
+def test_the_reading_path_is_about_as_long_as_it_says() -> None:
+    rows = re.findall(r"^\| (\[r.*?) \| (\d+) \|", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE)
+    lengths = [sum(SOURCES[ROOT / path].count("\n") for path in re.findall(r"\((.*?)\)", links)) for links, _ in rows]
+    assert lengths == pytest.approx([int(lines) for _, lines in rows], rel=0.15)
+    assert sum(lengths) == pytest.approx(3000, rel=0.1)

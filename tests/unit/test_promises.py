@@ -1,0 +1,65 @@
+"""The promises of SECURITY.md about the sources and the default settings."""
+
+import ast
+import re
+from pathlib import Path
+
+import yaml
+
+from raftctl.kubernetes.yaml import _Loader
+from raftkv.config.flags import parse
+from raftkv.config.help import shown_default
+from raftkv.member.peer_port import PEER_INFLIGHT_BYTES
+
+ROOT = Path(__file__).parents[2]
+SECURITY = " ".join((ROOT / "SECURITY.md").read_text().split())
+
+
+def test_no_code_can_execute_its_input() -> None:
+    found = set()
+    for path in (*(ROOT / "raftkv").rglob("*.py"), *(ROOT / "cli").rglob("*.py")):
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            match node:
+                case ast.Import(names=names):
+                    found |= {alias.name for alias in names} & {"pickle", "marshal", "shelve"}
+                case ast.ImportFrom(module="pickle" | "marshal" | "shelve" as module):
+                    found.add(module)
+                case ast.ImportFrom(module="yaml", names=names):
+                    found |= {alias.name for alias in names if "load" in alias.name.lower()}
+                case ast.Name(id="eval" | "exec" as name):
+                    found.add(name)
+                case ast.Call(func=ast.Attribute(value=ast.Name(id="yaml"), attr=name)):
+                    if re.match(r"(unsafe_|full_)?load|compose", name):
+                        found.add(f"yaml.{name} with {ast.unparse(node.args[-1])}")
+    assert found == {"yaml.load with _Loader", "yaml.compose with yaml.SafeLoader"}
+    assert issubclass(_Loader, yaml.SafeLoader)
+
+
+def test_the_default_limits_are_the_documented_ones() -> None:
+    config = parse([], {})
+    assert f"{config.max_streams:,} streams" in SECURITY
+    assert f"{config.max_inflight_bytes / 2**30:g} GiB for requests" in SECURITY
+    assert f"{config.max_watch_bytes / 2**30:g} GiB for watchers" in SECURITY
+    assert f"{PEER_INFLIGHT_BYTES / 2**20:g} MiB of request bodies" in SECURITY
+
+
+def test_the_default_addresses_are_local() -> None:
+    assert shown_default("listen-client-urls") == "http://localhost:2379"
+    assert shown_default("listen-peer-urls") == "http://localhost:2380"
+    assert shown_default("listen-metrics-urls") == "none"
+
+
+def test_no_container_has_privileges() -> None:
+    services = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
+    assert services
+    for service in services.values():
+        assert (service["user"], service["read_only"], service["cap_drop"]) == ("2379:2379", True, ["ALL"])
+        assert service["security_opt"] == ["no-new-privileges:true"]
+        assert not service.keys() & {"cap_add", "privileged"}
+
+
+def test_every_dependency_is_pinned_with_a_hash() -> None:
+    locks = "".join(lock.read_text() for lock in (ROOT / "requirements").glob("*.lock"))
+    requirements = locks.replace("\\\n", "").splitlines()
+    assert requirements
+    assert [line for line in requirements if not re.match(r"\S+==.*--hash=sha256:", line)] == []
