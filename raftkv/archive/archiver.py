@@ -46,6 +46,7 @@ class Archiver:
     Invariants:
     1. Nothing is uploaded to a timeline before a leader of this history has put it into a mark.
     2. The times of the backlog's entries increase.
+    3. No entry of a term is uploaded before the first mark of that term. Its leader would take that for a rollback.
     """
 
     def __init__(
@@ -195,11 +196,13 @@ class Archiver:
             self.status,
             uploaded=lambda: self._uploaded.index,
         )
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._keep_uploading())
-            group.create_task(self._keep_marking(term, upkeep))
+        tasks = self._spawn(self._keep_uploading()), self._spawn(self._keep_marking(term, upkeep))
+        try:
             await asyncio.sleep(HELP_SECONDS if mark.lacks_until else 0)
             await upkeep.run()
+        finally:
+            for task in tasks:
+                task.cancel()
 
     async def _choose_timeline(self, term: int, first: int) -> log_pb2.ArchiveMark | None:
         """Return the first mark of a term; None if this member no longer leads."""
@@ -237,9 +240,7 @@ class Archiver:
     async def _upload(self) -> None:
         """Upload the entries that are applied now, as far as the backlog has them."""
         end = self._feed.index
-        while self._uploaded.index < end and (
-            entries := self._backlog.after(self._uploaded.index, self._options.object_bytes)
-        ):
+        while self._uploaded.index < end and (entries := self._next_upload()):
             before, hashes = self._uploaded, self._hashes[:]
             await self._put(self._timeline, entries, hashes)
             del self._hashes[: len(hashes)]
@@ -248,6 +249,11 @@ class Archiver:
             self._unmarked_bytes += sum(entry.size_bytes for entry in entries)
             if self._upkeep is not None and entries[0].changes.applied_index > before.index + 1:
                 self._upkeep.lost_changes(before.time_us)
+
+    def _next_upload(self) -> list[Applied]:
+        term = self._feed.mark.term
+        entries = self._backlog.after(self._uploaded.index, self._options.object_bytes)
+        return [entry for entry in entries if entry.changes.term <= term]
 
     async def _keep_marking(self, term: int, upkeep: Upkeep) -> None:
         options, marked_at, marked = self._options, self._loop.time(), (self._writes, upkeep.exposed_since_us)

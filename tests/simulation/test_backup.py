@@ -2,8 +2,11 @@
 
 import json
 
+from raftkv.archive import Catalog
+from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.faults import KINDS
-from raftkv.simulation.options import BACKUP, SEEDS_WITHOUT_BACKUP, draw
+from raftkv.simulation.options import BACKUP, SEEDS_WITHOUT_BACKUP, Options, draw
+from tests.simulation.calls import put
 from tests.simulation.searching import sim
 
 FAULTS = ("--faults", "failing-archive,crash,crash-all", "--seconds", "8", "--jobs", "1")
@@ -23,6 +26,31 @@ def test_a_seed_with_a_backup_has_the_same_events_under_any_hash_seed() -> None:
     first, second = (json.loads(sim("--seed", "2", *FAULTS, hash_seed=one).stdout) for one in ("1", "4711"))
     assert first["restores"] > 0
     assert first == second
+
+
+def test_the_last_upload_of_a_former_leader_is_not_taken_for_a_rollback() -> None:
+    cluster = SimulatedCluster(Options(seed=1, faults=frozenset({BACKUP})))
+    for number in range(3):
+        cluster.start(number)
+    put(cluster, 0, b"a", b"1")
+    cluster.run_for(2.0)
+    old, archivers = cluster.leader(), cluster.archivers
+    assert old is not None
+    assert archivers is not None
+    new = cluster.processes()[old.number - 1]
+    archivers.bucket._failing["list"] = 1.0
+    old.loop.run_in(old.replica.node.transfer_leader, new.replica.node.id)
+    cluster.run_for(1.0)
+    assert cluster.leader() is new
+    old.loop.run_in(lambda: old.loop.create_task(archivers.archivers[old].close()))
+    cluster.run_for(1.0)
+    archivers.bucket.calm()
+    index = new.replica.state.index
+    cluster.run_for(10.0)
+    cluster.close()
+    catalog = Catalog.read(archivers.bucket)
+    assert len(catalog.timelines) == 1
+    assert catalog.spans[-1].last.index > index
 
 
 def test_only_later_seeds_draw_a_backup() -> None:
