@@ -170,6 +170,11 @@ class SimulatedCluster:
         if absent and self.leader() is None:
             # Their votes count only if every voter grants its own, and a member in repair does not vote.
             absent |= {node.id for node in nodes if node.recovering}
+        if damaged and any(node.recovering for node in nodes):
+            # Lost tails may have left committed entries only in damaged stores, from which no snapshot can be sent.
+            compacted = max(node.log.snapshot_index for node in nodes)
+            if all(node.id in unsound or node.log.last_index < compacted for node in nodes):
+                return True
         return checks.lacks_majority(absent, damaged, [node.conf_state for node in nodes])
 
     def leader(self) -> Process | None:

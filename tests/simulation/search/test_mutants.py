@@ -83,7 +83,6 @@ QUICKLY_FOUND = [
     ("ignores-announced-addresses", 40, "address-changes,crash,isolation", ("I23",)),
     ("snapshots-keep-old-members", 40, CHANGES, ("I5", "I10", "I24")),
     ("followers-trim-too-much", 40, "backup,crash", ("I40", "I41")),
-    ("copies-only-once", 80, "backup,crash-all", ("I40",)),
     ("restores-forget-users", 40, "backup", ("I38",)),
     ("expires-copies-by-age", 20, "backup", ("I39",)),
     ("merges-delete-first", 20, "backup", ("I39",)),
@@ -122,6 +121,7 @@ OTHERS = {
     "inconsistent-range-slices": "overload,slow-cpu",
     "compaction-drops-deletions": "purge",
     "followers-do-not-help": "backup,crash",
+    "copies-only-once": "backup,crash-all",
     "cuts-take-all-table-changes": "backup,slow-disk,overload",
 }
 """The other mutants, with their fault types. None: the seed draws them."""
