@@ -2,14 +2,13 @@
 
 import asyncio
 import contextlib
-import difflib
 from collections.abc import AsyncIterator
 
 from raftkv import errors
 from raftkv.client import AsyncClient, ClientError, Conflict, Event, Item
 from raftkv.console.site import Json, SiteError
 from raftkv.console.tree import TreePage, list_children
-from raftkv.console.values import ObjectFormat, key_bytes, key_text, parse, show
+from raftkv.console.values import ObjectFormat, diff, key_bytes, key_text, parse, show
 
 HISTORY_PAGE = 12
 """Number of versions that one call returns."""
@@ -57,9 +56,9 @@ class KeyBrowser:
 
     async def diff(self, key: str, before: int, after: int) -> list[str]:
         """Return the lines of a unified diff between the values at two revisions."""
-        values = [await self.value(key, revision) for revision in (before, after)]
-        old, new = (value["text"].split("\n") if value else [] for value in values)
-        return await asyncio.to_thread(lambda: list(difflib.unified_diff(old, new, lineterm=""))[2:])
+        items = [await self._client.get(key_bytes(key), revision=revision) for revision in (before, after)]
+        old, new = (item.value if item else None for item in items)
+        return await asyncio.to_thread(diff, old, new, self._objects)
 
     async def save(self, key: str, text: str, revision: int) -> None:
         """Write a key if its mod revision is still `revision`; 0: if it does not exist. It keeps its lease."""

@@ -1,7 +1,10 @@
-"""The web server of the console and the lab: static files, JSON calls and server-sent events, all behind a token.
+"""The web server of the console and the lab: static files, JSON calls and streams, all behind a token.
 
 The token is the first segment of every path, so relative URLs carry it. A cookie would also be sent to every other
 server on this machine, because cookies ignore ports.
+
+Streams are WebSockets. A browser opens at most six HTTP/1.1 connections to a host, for all its tabs together, so six
+endless responses would block every other request. WebSockets do not count towards that limit.
 """
 
 import asyncio
@@ -59,7 +62,6 @@ class Site:
         self.files: dict[str, Path] = {}
         """Static files by their path after the token."""
         self._calls: dict[str, Callable[..., Any]] = {}
-        self._streams: set[asyncio.Task[Any]] = set()
         self._ticket = ""
 
     def add_files(self, directory: Path, prefix: str = "") -> None:
@@ -71,7 +73,7 @@ class Site:
         """Serve each function at api/NAME. Its keyword arguments are a JSON object, and its results are JSON.
 
         A coroutine function takes them from the body of a POST. An asynchronous generator takes them from the query of
-        a GET, and its results are server-sent events.
+        a WebSocket, and each result is a message. A function replaces an earlier one of the same name.
         """
         self._calls |= {f"api/{function.__name__}": function for function in functions}
 
@@ -80,14 +82,9 @@ class Site:
         self._ticket = secrets.token_urlsafe(24)
         return self._ticket
 
-    def stop_streams(self) -> None:
-        """End all server-sent events. `HttpServer.stop` calls this."""
-        for task in self._streams:
-            task.cancel()
-
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http":
-            await send({"type": "websocket.close"})
+        if scope["type"] == "websocket":
+            await self._handle_websocket(scope, receive, send)
             return
         try:
             await self._handle(scope, receive, send)
@@ -107,31 +104,41 @@ class Site:
             await respond(send, 303, b"", [*_HEADERS, (b"location", f"/{self.token}/".encode())])
         elif method == "GET" and (file := self.files.get(path)):
             await respond(send, 200, file.read_bytes(), _headers(_TYPES[file.suffix]))
-        elif method == "GET" and inspect.isasyncgenfunction(function):
-            await self._stream(function(**_arguments(function, unquote(scope["query_string"]))), send)
         elif method == "POST" and inspect.iscoroutinefunction(function):
             result = await function(**_arguments(function, await _body(receive)))
             await respond(send, 200, to_json(result).encode(), _headers(b"application/json"))
         else:
             raise SiteError(f"{method} /{path} does not exist.", 404)
 
-    async def _stream(self, results: AsyncGenerator[Json, None], send: Send) -> None:
-        async def event(data: Json, *, more: bool) -> None:
-            await send({"type": "http.response.body", "body": f"data:{to_json(data)}\n\n".encode(), "more_body": more})
-
-        task = asyncio.current_task()
-        assert task is not None
-        self._streams.add(task)
+    async def _handle_websocket(self, scope: Scope, receive: Receive, send: Send) -> None:
+        given, _, path = scope["path"][1:].partition("/")
+        function = self._calls.get(path)
         try:
-            await send({"type": "http.response.start", "status": 200, "headers": _headers(b"text/event-stream")})
-            async for result in results:
-                await event(result, more=True)
-            await send({"type": "http.response.body", "body": b""})
+            _check_origin(scope)
+            if not _matches(given, self.token) or not inspect.isasyncgenfunction(function):
+                raise SiteError(f"The token is wrong, or /{path} is not a stream.")
+            results = function(**_arguments(function, unquote(scope["query_string"])))
+        except SiteError:
+            await send({"type": "websocket.close"})
+            return
+        await receive()
+        await send({"type": "websocket.accept"})
+        async with asyncio.TaskGroup() as tasks:
+            streaming = tasks.create_task(_stream(results, send))
+            # The page sends nothing, so the next event is the end of the connection.
+            await receive()
+            streaming.cancel()
+
+
+async def _stream(results: AsyncGenerator[Json, None], send: Send) -> None:
+    with contextlib.suppress(ConnectionError):
+        try:
+            async with contextlib.aclosing(results):
+                async for result in results:
+                    await send({"type": "websocket.send", "text": to_json(result)})
         except (SiteError, ClientError) as error:
-            await event({"error": _explain(error)}, more=False)
-        finally:
-            self._streams.discard(task)
-            await results.aclose()
+            await send({"type": "websocket.send", "text": to_json({"error": _explain(error)})})
+        await send({"type": "websocket.close"})
 
 
 def to_json(value: object) -> str:

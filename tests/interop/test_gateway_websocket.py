@@ -2,58 +2,33 @@
 
 import socket
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from wsproto import ConnectionType, WSConnection
-from wsproto.events import AcceptConnection, CloseConnection, Event, RejectConnection, Request, TextMessage
+from wsproto.events import AcceptConnection, CloseConnection, RejectConnection, TextMessage
 
 from raftkv.client import Client
 from tests.interop.masking import masked
+from tests.support import websocket
 from tests.support.etcd_programs import missing
 from tests.support.servers import serve
 
 SECONDS = 90.0
 
 
-class WebSocket:
-    """The client side of a WebSocket."""
-
-    def __init__(self, endpoint: str, path: str, subprotocols: Sequence[str] = ()) -> None:
-        host, port = endpoint.split(":")
-        self._socket = socket.create_connection((host, int(port)), timeout=SECONDS)
-        self._http = WSConnection(ConnectionType.CLIENT)
-        self._events: Iterator[Event] = iter(())
-        self._socket.sendall(self._http.send(Request(host=endpoint, target=path, subprotocols=list(subprotocols))))
-        self.opened = self.next()
-
-    def next(self) -> Event:
-        while True:
-            for event in self._http.events():
-                return event
-            try:
-                data = self._socket.recv(65536)
-            except ConnectionResetError:
-                # etcd may close the socket before it has read our message. That is a reset, after its response.
-                data = b""
-            self._http.receive_data(data or None)
+class WebSocket(websocket.WebSocket):
+    """A client whose responses are comparable between servers."""
 
     def ask(self, text: str) -> bytes:
         """Send a message and return the response."""
         self.send(text)
         return self.text()
 
-    def send(self, text: str) -> None:
-        self._socket.sendall(self._http.send(TextMessage(data=text)))
-
     def text(self) -> bytes:
         event = self.next()
         assert isinstance(event, TextMessage), event
         return masked(event.data.encode())
-
-    def close(self) -> None:
-        self._socket.close()
 
 
 def talk(endpoint: str) -> list[object]:

@@ -16,6 +16,7 @@ from tests.platforms.site import emulating, fetch, read_until, run_on, started_o
 from tests.support.processes import Cluster, consecutive_ports
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, raftctl, run
 from tests.support.restoring import all_keys, changes
+from tests.support.websocket import first_message
 
 needs_lsof = pytest.mark.skipif(not shutil.which("lsof"), reason="needs lsof, which is part of macOS")
 
@@ -154,7 +155,7 @@ def test_members_end_when_the_cluster_command_is_killed(tmp_path: Path) -> None:
 @needs_lsof
 def test_the_lab_shows_an_election() -> None:
     def leaders() -> set[str]:
-        events = json.loads(fetch(f"{url}api/events").removeprefix(b"data:"))["events"]
+        events = first_message(f"{url}api/events")["events"]
         return {event["track"] for event in events if event.get("role") == "leader"}
 
     with started_on("darwin", "-m", "raftkv", "lab", "--no-browser") as lab:

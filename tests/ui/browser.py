@@ -33,6 +33,8 @@ def chromium() -> Iterator[Browser]:
     expect.set_options(timeout=BOUND_MS)
     flags = ["--disable-gpu", "--disable-quic", "--no-proxy-server"]
     flags.append("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
+    # A page from `relay_requests` has no address, so Chromium would refuse its WebSockets to a local one.
+    flags.append("--ip-address-space-overrides=127.0.0.1:0=public")
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=CHROMIUM, args=flags) as browser:
         yield browser
 
@@ -51,7 +53,7 @@ def tab(browser: Browser, width: int = 1000, height: int = 800, **options: Any) 
 
 
 def relay_requests(page: Page) -> None:
-    """Let Playwright send the page's requests, except for streams, which reconnect by themselves.
+    """Let Playwright send the page's requests, except for WebSockets, which reconnect by themselves.
 
     Chromium aborts pending requests, even on loopback, whenever a network interface changes. Tests with namespaces or
     containers cause such changes all the time.
@@ -64,7 +66,7 @@ def relay_requests(page: Page) -> None:
         with contextlib.suppress(Error):
             route.fulfill(response=route.fetch(timeout=0, headers=headers))
 
-    page.route(re.compile(r"^http:(?!.*/api/(events|changes))"), relay)
+    page.route(re.compile("^http:"), relay)
 
 
 @contextlib.contextmanager

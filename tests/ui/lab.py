@@ -8,6 +8,7 @@ from typing import Any
 from playwright.sync_api import Page, expect
 
 from raftkv.lab.stage import Scene
+from tests.support.websocket import first_message
 from tests.ui.browser import named
 
 Event = dict[str, Any]
@@ -15,8 +16,14 @@ Event = dict[str, Any]
 
 def journal(url: str) -> list[Event]:
     """Return all events so far."""
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url + "api/events", timeout=120) as stream:
-        return list(json.loads(stream.readline().removeprefix(b"data:"))["events"])
+    return list(first_message(url + "api/events")["events"])
+
+
+def call(url: str, name: str, **arguments: object) -> Any:
+    """Make a call of the page without a browser, and return its result."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"{url}api/{name}", json.dumps(arguments).encode(), timeout=400) as response:
+        return json.load(response)
 
 
 def having(events: list[Event], **fields: object) -> list[Event]:
@@ -29,7 +36,7 @@ def press(page: Page, label: str, status: int = 200, key: str = "") -> None:
     `relay_requests` only works during calls of Playwright, so a request that is not awaited may never be sent.
     """
     button = named(page, "button", label)
-    with page.expect_response(re.compile("/api/(act|undo|play)$"), timeout=400_000) as response:
+    with page.expect_response(re.compile("/api/(act|undo|play|write|traffic)$"), timeout=400_000) as response:
         if key:
             button.press(key)
         else:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Dialog, Page, expect
 
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import compress
@@ -149,6 +149,7 @@ def test_a_kubernetes_object_is_edited_as_yaml_and_has_a_history(page: Page, cli
     named(page, "button", "Save").click()
     expect(page.get_by_role("dialog")).to_contain_text("spec.replicaz: there is no such field")
     check_usable(page)
+    page.once("dialog", lambda question: question.accept())
     page.keyboard.press("Escape")
     for before, after in ((old, "replicas: 7"), ("replicas: 7", "replicas: 8")):
         edit(page, before, after)
@@ -325,3 +326,45 @@ def test_revisions_after_a_restore_are_exact_and_fit(page: Page, client: Client,
         expect(page.locator("del, ins")).to_have_text(["-first", "+second"])
         check_usable(page)
         assert named(page, "navigation", "History").evaluate(fits)
+
+
+@one_server
+def test_saving_works_while_many_tabs_follow_changes(page: Page, client: Client, url: str) -> None:
+    """A browser opens at most six HTTP/1.1 connections to a host, for all its tabs together."""
+    client.put("k", "first")
+    page.unroute_all()
+    page.goto(url + "#keys?key=k")
+    edit(page, "first", "second")
+    others = [page.context.new_page() for _ in range(6)]
+    for other in others:
+        other.goto(url + "#changes")
+        expect(figure(other, "Received")).to_have_text("0")
+    save(page)
+    for other in others:
+        expect(figure(other, "Received")).to_have_text("1")
+
+
+@one_server
+def test_a_draft_is_not_discarded_without_asking(page: Page, client: Client, url: str) -> None:
+    def refuse(question: Dialog) -> None:
+        asked.append(question.type)
+        question.dismiss()
+
+    asked: list[str] = []
+    page.on("dialog", refuse)
+    client.put("k", '{"a":1,"b":2}')
+    page.goto(url + "#keys?key=k")
+    edit(page, "2", "2")
+    page.keyboard.press("Escape")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    edit(page, "2", "3")
+    for _ in range(3):
+        page.keyboard.press("Escape")
+    named(page, "button", "Cancel").click()
+    with page.expect_event("dialog"):
+        page.evaluate("setTimeout(() => location.reload())")
+    assert asked == ["confirm"] * 4 + ["beforeunload"]
+    save(page)
+    assert client.get("k").value == b'{"a":1,"b":3}'
+    page.get_by_role("button", name="version 2").click()
+    expect(page.locator("del, ins")).to_have_text(['- "b": 2', '+ "b": 3'])

@@ -12,21 +12,28 @@ export async function call(name, parameters = {}) {
   return response.json();
 }
 
-/** Call `receive(data, first)` for each server-sent event. After an error, the stream starts afresh. */
+/** Call `receive(data, first)` for each message of a stream. After an error, the stream starts afresh. */
 export function subscribe(name, parameters, { signal, report }, receive) {
   if (signal.aborted) return;
-  const source = new EventSource(`api/${name}?${encodeURIComponent(JSON.stringify(parameters))}`);
+  const url = new URL(`api/${name}?${encodeURIComponent(JSON.stringify(parameters))}`, location.href);
+  const socket = new WebSocket(url.href.replace("http", "ws"));
   let first = true;
 
+  function close() {
+    socket.onclose = socket.onmessage = null;
+    socket.close();
+    signal.removeEventListener("abort", close);
+  }
+
   function retry(message) {
-    source.close();
+    close();
     report(new Error(message));
     setTimeout(() => subscribe(name, parameters, { signal, report }, receive), RETRY_MS);
   }
 
-  signal.addEventListener("abort", () => source.close());
-  source.onerror = () => retry(GONE);
-  source.onmessage = (event) => {
+  signal.addEventListener("abort", close);
+  socket.onclose = () => retry(GONE);
+  socket.onmessage = (event) => {
     const data = JSON.parse(event.data);
     if (data.error) return retry(data.error);
     if (first) report();

@@ -7,6 +7,7 @@ import { button, html, update } from "./dom.js";
 import { number, parseKey, showKey } from "./format.js";
 
 const CONFLICT = 409;
+const DISCARD = "Discard your changes?";
 const NOTES = {
   yaml: "This bypasses the API server: the object is neither validated nor defaulted.",
   hex: "Enter two hexadecimal digits per byte.",
@@ -15,24 +16,43 @@ const NOTES = {
 /** Show a form. It closes when `submit` succeeds, and otherwise shows the error and its `details`. */
 function openDialog(title, content, confirm, submit) {
   const problem = html("div.problem", { role: "alert" });
-  const cancel = button("Cancel", () => dialog.close());
-  const form = html("form.stack", html("h2", title), content, problem, html("footer", cancel, confirm));
+  const status = html("small", { role: "status" });
+  const cancel = button("Cancel", leave);
+  const form = html("form.stack", html("h2", title), content, problem, html("footer", status, cancel, confirm));
   const dialog = html("dialog", { "aria-label": title }, form);
+  const open = new AbortController();
+  const { signal } = open;
+  const edited = () => [...form.querySelectorAll("input, textarea")].some((one) => one.value !== one.defaultValue);
+
+  function leave(event) {
+    event.preventDefault();
+    if (!edited() || window.confirm(DISCARD)) dialog.close();
+  }
+
+  // Browsers let a page prevent only the first of several cancel events, so Escape must not cause one.
+  addEventListener("keydown", (event) => event.key === "Escape" && !event.isComposing && leave(event), { signal });
+  addEventListener("beforeunload", (event) => edited() && event.preventDefault(), { signal });
+  dialog.oncancel = leave;
   form.onsubmit = async (event) => {
     event.preventDefault();
     // The second click of a double click must not confirm a conflict that the user has not read.
     confirm.disabled = true;
+    update(status, "Waiting for the cluster…");
     try {
       await submit();
       dialog.close();
     } catch (error) {
+      update(status);
       update(problem, html("p.notice.bad", error.message), error.details);
       (form.querySelector("textarea") ?? cancel).focus();
       confirm.scrollIntoView({ block: "nearest" });
       setTimeout(() => (confirm.disabled = false), 500);
     }
   };
-  dialog.onclose = () => dialog.remove();
+  dialog.onclose = () => {
+    open.abort();
+    dialog.remove();
+  };
   document.body.append(dialog);
   dialog.showModal();
 }
