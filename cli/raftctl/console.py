@@ -10,7 +10,7 @@ from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, 
 from raftctl.kubernetes.schema import RELEASE
 from raftctl.kubernetes.yaml import dump, load
 from raftctl.session import session
-from raftkv.console import console_site
+from raftkv.console import connect, console_pages
 from raftkv.console.site import bind, run_until_signal, serve
 from raftkv.console.values import ObjectFormat
 
@@ -30,7 +30,8 @@ def console(*, listen: str, no_browser: bool) -> None:
       raftctl console --listen 8080 --no-browser
     """
     client = session().async_client()
-    site = console_site(client, session().endpoints, session().tls(), ObjectFormat(_to_yaml, _from_yaml))
+    site = console_pages()
+    connect(site, client, session().endpoints, session().tls(), ObjectFormat(_to_yaml, _from_yaml))
     try:
         listener = bind(listen)
     except ValueError as error:

@@ -11,14 +11,22 @@ from raftkv.console.site import Site
 from raftkv.console.values import ObjectFormat
 
 
-def console_site(
-    client: AsyncClient, endpoints: list[str], tls: ClientTls | None = None, objects: ObjectFormat | None = None
-) -> Site:
-    """Return the console of the cluster that `client` reaches at `endpoints`. `objects` shows values as YAML."""
-    keys, listings, diagnosis = KeyBrowser(client, objects), Listings(client), Diagnosis(client, tls)
+def console_pages() -> Site:
+    """Return a site with the pages of the console. They work once it is connected to a cluster."""
     site = Site()
     site.add_files(Path(__file__).with_name("static"))
+    return site
+
+
+def connect(
+    site: Site,
+    client: AsyncClient,
+    endpoints: list[str],
+    tls: ClientTls | None = None,
+    objects: ObjectFormat | None = None,
+) -> None:
+    """From now on, show the cluster that `client` reaches at `endpoints`. `objects` shows values as YAML."""
+    keys, listings, diagnosis = KeyBrowser(client, objects), Listings(client), Diagnosis(client, tls)
     site.add_calls(keys.children, keys.value, keys.history, keys.diff, keys.save, keys.delete, keys.changes)
     site.add_calls(Overview(client, endpoints, tls).overview, listings.leases, listings.access)
     site.add_calls(diagnosis.doctor, diagnosis.usage)
-    return site

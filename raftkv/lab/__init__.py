@@ -3,9 +3,10 @@
 command     starts everything
 probe       a member that reports its Raft state
 cluster     the members and their links, from `raftkv.testing`
+messages    the content of a Raft message
 traffic     a client for each member, and the checks of their history
 journal     everything that happened; the page only draws this
 controls    the calls behind the buttons
-tour        the nine scenes, which `stage` runs
+tour        the scenes, which `stage` runs
 export      a run as one HTML file
 """

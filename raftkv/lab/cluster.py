@@ -11,15 +11,16 @@ from raftkv import system
 from raftkv.console.site import Json
 from raftkv.lab import probe
 from raftkv.lab.journal import Journal
-from raftkv.raft import messages
+from raftkv.lab.messages import describe_message
 from raftkv.testing import ActiveFault, Cluster, Damage, Envelope, MemberProcess, Program, until
 
 LINK_SECONDS = 0.12
 """Latency between members. On plain loopback, no message would ever be seen in flight."""
 DELAY_SECONDS = 0.3
 """Additional latency of a delayed link."""
+TICK_MS = 300
 _FLAGS = (
-    *("--heartbeat-interval", "300", "--election-timeout", "1800"),
+    *("--heartbeat-interval", str(TICK_MS), "--election-timeout", "1800"),
     *("--snapshot-count", "20", "--snapshot-catchup-entries", "150"),
     *("--scan-interval", "1s"),
 )
@@ -50,6 +51,23 @@ class LabCluster(Cluster):
     def damaged(self) -> list[str]:
         """Return the names of the members that have found damage in their stores, and have not been repaired yet."""
         return [name for name in self.names() if self.state(name).get("damaged")]
+
+    def alarms(self) -> list[tuple[str, str]]:
+        """Return the member and the kind of each active alarm, according to the highest commit index."""
+        states = {name: self.state(name) for name in self.names()}
+        names = {state.get("id"): name for name, state in states.items()}
+        newest = max(states.values(), key=lambda state: (state["commit"], state["role"] == "leader"))
+        return [(names.get(member, member), kind) for member, kind in newest.get("alarms", ())]
+
+    def heal(self) -> None:
+        """Also start members that have exited by themselves, and disarm the alarms that remain."""
+        for member in self.members:
+            if not member.running() and not self._faults_of(member, "kill", "wipe", "full_disk"):
+                member.start()
+        super().heal()
+        if self.alarms():
+            with self.client() as client:
+                until(lambda: not client.admin.disarm(), "the alarms are disarmed", _NOTICE_SECONDS)
 
     def damage_store(self, member: str) -> Damage:
         """Flip a bit in the store of a running member, and wait until the member has found it.
@@ -115,7 +133,8 @@ class LabCluster(Cluster):
                     self._record_member(member)
                 faults = list(map(self._describe, self.faults))
                 names = [member.name for member in members]
-                self.journal.set("cluster", {"members": names, "faults": faults, "latency": LINK_SECONDS})
+                settings = {"latency": LINK_SECONDS, "tick": TICK_MS / 1000}
+                self.journal.set("cluster", {"members": names, "faults": faults, "alarms": self.alarms(), **settings})
 
     def _take_report(self, report: Json) -> None:
         # A killed leader is replaced so quickly that its successor could otherwise appear before its death.
@@ -124,6 +143,8 @@ class LabCluster(Cluster):
                 self._record_member(member)
         for member in self.members:
             if member.pid == report["pid"]:
+                # The timer changes with every tick, and would make the journal repeat the whole state.
+                self.journal.set(f"timer {member.name}", {"ticks": report.pop("timer", None)})
                 # A member under repair has no Raft state to report, but keeps its log, term and vote.
                 self._reports[member] = self._reports.get(member, _NO_DATA) | report
                 self._record_member(member)
@@ -149,10 +170,6 @@ class LabCluster(Cluster):
     def _record_message(self, envelope: Envelope) -> None:
         link = envelope.sender.name, envelope.receiver.name
         delays = sum(fault.kind == "delay" and link in self._links_of.get(fault, ()) for fault in self.faults)
-        message = envelope.message
-        event: Json = {"from": link[0], "to": link[1], "kind": type(message).__name__, "term": message.term}
-        if isinstance(message, messages.RequestVote | messages.RequestVoteResponse) and message.pre_vote:
-            event["kind"] = event["kind"].replace("Request", "Pre")
-        if isinstance(message, messages.RequestVoteResponse):
-            event["granted"] = message.granted
-        self.journal.add("message", event | {"fate": envelope.fate, "seconds": LINK_SECONDS + delays * DELAY_SECONDS})
+        seconds = LINK_SECONDS + delays * DELAY_SECONDS
+        way = {"from": link[0], "to": link[1], "fate": envelope.fate, "seconds": seconds}
+        self.journal.add("message", way | describe_message(envelope.message))

@@ -3,19 +3,23 @@
 import asyncio
 import socket
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import click
 
 from raftkv.client import AsyncClient
-from raftkv.console import console_site
-from raftkv.console.site import bind, run_until_signal, serve
+from raftkv.console import connect, console_pages
+from raftkv.console.site import Site, bind, run_until_signal, serve
 from raftkv.lab.cluster import LabCluster
 from raftkv.lab.controls import MAX_MEMBERS, MIN_MEMBERS, Controls, in_background
 from raftkv.lab.export import standalone_page
 from raftkv.lab.journal import Journal
 from raftkv.lab.tour import SCENES
 from raftkv.lab.traffic import Traffic
+
+_MEMBERS_SECONDS = 0.1
+"""Time between two looks at the list of members."""
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
@@ -54,14 +58,29 @@ async def _run(members: int, listener: socket.socket, *, browser: bool) -> None:
     journal = Journal()
     journal.set("tour", {"scenes": [scene._asdict() | {"script": None} for scene in SCENES]})
     with LabCluster(members, journal) as cluster:
-        async with AsyncClient(cluster.endpoints) as client, asyncio.TaskGroup() as tasks:
+        async with asyncio.TaskGroup() as tasks:
             tasks.create_task(cluster.record())
             await in_background(cluster.start)
             traffic = Traffic(cluster)
             tasks.create_task(traffic.run())
             controls = Controls(cluster, traffic)
-            site = console_site(client, endpoints=[])
+            site = console_pages()
             site.add_files(Path(__file__).with_name("static"), "lab/")
-            site.add_calls(journal.events, controls.act, controls.undo, controls.play, export)
+            site.add_calls(journal.events, export, controls.act, controls.undo, controls.play, controls.cancel)
+            site.add_calls(controls.traffic, controls.write)
+            tasks.create_task(follow_members(site, lambda: cluster.endpoints))
             print(f"For your own clients: export RAFTCTL_ENDPOINTS={cluster.endpoints}")
             await serve(site, listener, browser=browser)
+
+
+async def follow_members(site: Site, endpoints: Callable[[], str]) -> None:
+    """Keep the console connected to exactly the current members, until cancelled.
+
+    A client that follows the members itself would keep its first endpoints too, and the Doctor page would report them.
+    """
+    while True:
+        current = endpoints()
+        async with AsyncClient(current) as client:
+            connect(site, client, endpoints=[])
+            while endpoints() == current:
+                await asyncio.sleep(_MEMBERS_SECONDS)

@@ -28,6 +28,7 @@ class Controls:
         self._cluster = cluster
         self._traffic = traffic
         self._lock = threading.Lock()
+        self._cancelled = threading.Event()
         self._actions: dict[str, Callable[..., object]] = {
             "heal": cluster.heal,
             "kill_leader": lambda: cluster.kill(self._leader()),
@@ -71,7 +72,31 @@ class Controls:
         scene = next((scene for scene in SCENES if scene.title == title), None)
         if scene is None:
             raise SiteError(f"There is no scene {title!r}.")
-        await self._run(partial(perform, scene, self._cluster, self._traffic))
+
+        def play() -> None:
+            self._cancelled.clear()
+            perform(scene, self._cluster, self._traffic, self._cancelled)
+
+        await self._run(play)
+
+    async def cancel(self) -> None:
+        """End the scene that is running, if any, together with its faults."""
+        self._cancelled.set()
+        await self._run(lambda: None)
+
+    async def traffic(self, on: bool) -> None:
+        """Start or stop the clients."""
+        await self._run(partial(self._traffic.switch, on=on))
+
+    async def write(self, member: str) -> None:
+        """Send one write through a member."""
+
+        def write() -> None:
+            if (event := self._traffic.write(member))["outcome"] != "ok":
+                result = "failed" if event["outcome"] == "failed" else "may or may not take effect"
+                raise ValueError(f"The write through {member} {result}: {event['error']}")
+
+        await self._run(write)
 
     async def _run(self, action: Callable[[], object]) -> None:
         def alone() -> None:

@@ -15,7 +15,9 @@ from raftkv import system
 from raftkv.config import StartError
 from raftkv.config.flags import parse
 from raftkv.member import Member
+from raftkv.observe.enum_names import enum_name
 from raftkv.observe.logs import set_up
+from raftkv.pb.rpc_pb2 import AlarmType
 from raftkv.raft import EntryKind, RaftNode
 
 SOCKET_NAME = "reports"
@@ -23,6 +25,7 @@ SOCKET_NAME = "reports"
 SAMPLE_SECONDS = 0.02
 """Time between two looks at the node. A role lasts longer, because it ends with a timeout or after a round trip."""
 REPORTED_ENTRIES = 32
+_TIMED_ROLES = ("follower", "pre-candidate", "candidate")
 
 
 def _role(node: RaftNode) -> str:
@@ -36,13 +39,15 @@ def _state(member: Member) -> dict[str, object]:
     if member.repairing:
         return {"pid": os.getpid(), "role": "repairing", "damaged": True}
     node = member.replica.node
-    log = node.log
+    log, alarms = node.log, member.replica.state.alarms.get()
     entries = log.slice(max(log.snapshot_index, log.last_index - REPORTED_ENTRIES) + 1, log.last_index + 1)
     return {
         "pid": os.getpid(),
         "id": f"{node.id:x}",
         "role": _role(node),
         "damaged": member.replica.state.store.backend.damage is not None,
+        "alarms": [[f"{one.memberID:x}", enum_name(AlarmType.DESCRIPTOR, one.alarm)] for one in alarms],
+        "timer": node.election_timer if _role(node) in _TIMED_ROLES else None,
         "term": node.term,
         "vote": f"{node.voted_for:x}",
         "voters": len(node.conf_state.voters),

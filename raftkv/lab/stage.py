@@ -1,6 +1,7 @@
 """Runs a scene of the tour, and lets it wait for events in the real cluster."""
 
 import contextlib
+import threading
 from collections.abc import Callable, Generator
 from typing import NamedTuple, TypeVar
 
@@ -15,7 +16,12 @@ ATTEMPTS = 3
 """Maximum runs of a scene. On an overloaded machine, an unplanned election can take it elsewhere."""
 
 T = TypeVar("T")
-Observations = Generator[str, None, None]
+Observations = Generator[str | tuple[str, float], None, None]
+"""What happened, optionally with its time in the journal. By default, it has just happened."""
+
+
+class Cancelled(Exception):
+    """The user has cancelled the scene."""
 
 
 class Scene(NamedTuple):
@@ -27,12 +33,18 @@ class Scene(NamedTuple):
     look_for: tuple[str, ...]
     source: str
     script: Callable[["Stage"], Observations]
+    slow_motion: bool = False
+    """Whether the scene is too quick to follow, so that the page replays it afterwards."""
 
 
 class Stage:
-    """A healthy cluster at the start of a scene. Methods block, and raise TimeoutError after `STEP_SECONDS`."""
+    """A healthy cluster at the start of a scene.
 
-    def __init__(self, cluster: LabCluster, traffic: Traffic) -> None:
+    Methods block. They raise TimeoutError after `STEP_SECONDS`, and `Cancelled` once `cancelled` is set.
+    """
+
+    def __init__(self, cluster: LabCluster, traffic: Traffic, cancelled: threading.Event) -> None:
+        self.cancelled = cancelled
         self.cluster = cluster
         self.traffic = traffic
         self.state = cluster.state
@@ -48,7 +60,17 @@ class Stage:
 
     def wait(self, condition: Callable[[], T | None]) -> T:
         """Return the first true result of `condition`."""
-        return until(condition, seconds=STEP_SECONDS)
+
+        def checked() -> T | None:
+            self.check()
+            return condition()
+
+        return until(checked, seconds=STEP_SECONDS)
+
+    def check(self) -> None:
+        """Return at once, unless the scene is cancelled."""
+        if self.cancelled.is_set():
+            raise Cancelled
 
     def events(self, **fields: object) -> list[Json]:
         """Return the events of this scene so far that have these fields."""
@@ -75,8 +97,10 @@ class Stage:
         return commit
 
 
-def perform(scene: Scene, cluster: LabCluster, traffic: Traffic) -> None:
+def perform(scene: Scene, cluster: LabCluster, traffic: Traffic, cancelled: threading.Event) -> None:
     """Heal the cluster and run a scene, with its progress in the track `scene`.
+
+    Once `cancelled` is set, the scene ends its faults and returns.
 
     Raises:
         SiteError: the scene fails.
@@ -91,14 +115,19 @@ def perform(scene: Scene, cluster: LabCluster, traffic: Traffic) -> None:
     try:
         for attempt in range(1, ATTEMPTS + 1):
             report(attempt=attempt, began=journal.now(), observed=[])
-            if cluster.faults:
+            if cluster.faults or cluster.alarms() or not all(member.running() for member in cluster.members):
                 cluster.heal()
-            with contextlib.suppress(TimeoutError):
-                stage = Stage(cluster, traffic)
+            with contextlib.suppress(TimeoutError), traffic.switched(on=True):
+                stage = Stage(cluster, traffic, cancelled)
                 report(began=stage.began)
-                for text in scene.script(stage):
-                    report(observed=[*state["observed"], {"time": journal.now(), "text": text}])
+                with contextlib.closing(scene.script(stage)) as script:
+                    for seen in script:
+                        text, time = (seen, journal.now()) if isinstance(seen, str) else seen
+                        report(observed=[*state["observed"], {"time": time, "text": text}])
+                        stage.check()
                 return
         raise SiteError(f"The cluster did not do what the scene describes, in {ATTEMPTS} attempts.", 500)
+    except Cancelled:
+        state["cancelled"] = True
     finally:
         report(running=False)

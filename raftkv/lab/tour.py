@@ -18,16 +18,56 @@ SCENES: list[Scene] = []
 
 
 def scene(
-    title: str, text: str, action: str, look_for: tuple[str, ...], source: str
+    title: str, text: str, action: str, look_for: tuple[str, ...], source: str, slow_motion: bool = False
 ) -> Callable[[Callable[[Stage], Observations]], None]:
     """Add the decorated script to the tour."""
-    return lambda script: SCENES.append(Scene(title, text, action, look_for, source, script))
+    return lambda script: SCENES.append(Scene(title, text, action, look_for, source, script, slow_motion))
+
+
+@scene(
+    "One write",
+    "The leader appends each write to its log and sends the entry to the followers. Once a majority has the entry on "
+    "disk, it is committed, and the client gets its response. The lab stops all other traffic, and then replays the "
+    "write in slow motion.",
+    action="Replicate a write",
+    look_for=(
+        "The leader appends an entry and sends it to the followers.",
+        "A follower stores it and replies.",
+        "With a majority, the leader commits it and responds.",
+        "The next message tells the followers that it is committed.",
+    ),
+    source="section 3.5",
+    slow_motion=True,
+)
+def one_write(stage: Stage) -> Observations:
+    def in_flight(message: Json) -> float:
+        return float(message["time"] + message["seconds"] / 2)
+
+    def settled() -> bool:
+        ends = {stage.state(name)[field] for name in stage.cluster.names() for field in ("last", "commit")}
+        return not stage.traffic.calls and len(ends) == 1
+
+    with stage.traffic.switched(on=False):
+        stage.wait(settled)
+        write = stage.traffic.write(stage.leader)
+        if write["outcome"] != "ok":
+            raise TimeoutError(write["error"])
+        sent = stage.event(lambda one: one["time"] > write["began"] and one["entries"], kind="AppendEntries")
+        index = sent["prev_log_index"] + len(sent["entries"])
+        yield f"{stage.leader} sent entry {index}", in_flight(sent)
+        stored = stage.event(kind="AppendEntriesResponse", rejected=False, index=index)
+        yield f"{stored['from']} has entry {index}", in_flight(stored)
+        committed = stage.event(lambda state: state["commit"] >= index, track=stage.leader)
+        done = stage.event(track="operation", began=write["began"])["time"]
+        yield f"after {(done - write['began']) * 1000:.0f} ms", committed["time"]
+        known = [stage.event(lambda state: state["commit"] >= index, track=name) for name in stage.followers]
+        yield f"every commit index is {index}", max(state["time"] for state in known)
 
 
 @scene(
     "An election",
-    "A leader stays in office by sending heartbeats. A follower that receives none for a random time first asks "
-    "whether it could win. If so, it starts a new term and requests votes.",
+    "A leader stays in office by sending heartbeats. Each one resets a follower's election timer, the ring around it. "
+    "A follower whose timer runs out first asks whether it could win. If so, it starts a new term and requests votes.",
     action="Silence the leader",
     look_for=(
         "A follower times out and becomes a pre-candidate.",
@@ -167,7 +207,7 @@ def split_vote(stage: Stage) -> Observations:
         )
 
     # A member with a shorter log than the others would get no pre-votes.
-    with stage.traffic.pause():
+    with stage.traffic.switched(on=False):
         stage.wait(lambda: not stage.traffic.calls)
         stage.wait(lambda: len({stage.state(name)["last"] for name in cluster.names()}) == 1)
         # The followers of a killed leader would agree on a successor.
@@ -286,7 +326,8 @@ def snapshot(stage: Stage) -> Observations:
         return all(stage.state(name)["snapshot"] > stage.state(member)["last"] for name in stage.cluster.names(member))
 
     with stage.cluster.separate([member]):
-        asyncio.run(_write_until(compacted, stage.cluster[stage.leader].endpoint))
+        asyncio.run(_write_until(lambda: compacted() or stage.cancelled.is_set(), stage.cluster[stage.leader].endpoint))
+        stage.check()
         last = stage.state(member)["last"]
         yield f"{member} ends at {last}, {stage.leader} begins at {stage.state(stage.leader)['snapshot'] + 1}"
     yield f"{stage.event(kind='InstallSnapshot', to=member)['from']} sent InstallSnapshot"

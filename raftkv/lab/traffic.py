@@ -31,12 +31,11 @@ _NOT_SERVING = ("starting", "non-member", "learner")
 
 
 class Traffic:
-    """Records the tracks `operation` and `checks`."""
+    """Records the tracks `operation`, `checks` and `traffic`."""
 
     def __init__(self, cluster: LabCluster) -> None:
         self.calls = 0
         """Number of operations in progress."""
-        self._paused = False
         self._cluster = cluster
         self._journal = cluster.journal
         self._numbers = itertools.count()
@@ -51,15 +50,35 @@ class Traffic:
             "lost": 0,
             "audited": 0.0,
         }
+        self._loop = asyncio.get_running_loop()
+        self.switch(on=True)
+
+    @property
+    def on(self) -> bool:
+        """Whether the clients begin operations by themselves."""
+        return bool(self._journal.states["traffic"]["on"])
+
+    def switch(self, *, on: bool) -> None:
+        """Start or stop the clients. Operations in progress continue, and so do the audits."""
+        self._journal.set("traffic", {"on": on})
 
     @contextlib.contextmanager
-    def pause(self) -> Iterator[None]:
-        """Begin no operations inside this context."""
-        self._paused = True
+    def switched(self, *, on: bool) -> Iterator[None]:
+        """Start or stop the clients inside this context."""
+        before = self.on
+        self.switch(on=on)
         try:
             yield
         finally:
-            self._paused = False
+            self.switch(on=before)
+
+    def write(self, member: str) -> Json:
+        """Send one write through a member, and return its `operation` event. Call it outside the event loop.
+
+        Raises:
+            KeyError: no member has this name.
+        """
+        return asyncio.run_coroutine_threadsafe(self._write_once(self._cluster[member]), self._loop).result()
 
     async def run(self) -> None:
         """Run the clients and the audits until cancelled."""
@@ -81,19 +100,22 @@ class Traffic:
                 await asyncio.sleep(random.uniform(0.5, 1.5) * PAUSE_SECONDS * len(self._cluster.members))
                 if member not in self._cluster.members:
                     return
-                if not self._paused and self._cluster.state(member.name)["role"] not in _NOT_SERVING:
-                    self.calls += 1
+                if self.on and self._cluster.state(member.name)["role"] not in _NOT_SERVING:
                     await self._operate(client, member.name, kind)
-                    self.calls -= 1
 
-    async def _operate(self, client: AsyncClient, member: str, kind: str) -> None:
+    async def _write_once(self, member: MemberProcess) -> Json:
+        async with AsyncClient(member.endpoint, timeout=CALL_SECONDS, dial_timeout=CALL_SECONDS) as client:
+            return await self._operate(client, member.name, "put")
+
+    async def _operate(self, client: AsyncClient, member: str, kind: str) -> Json:
         number = next(self._numbers)
         if number % REGISTER_OPERATIONS == 0:
             self._history = []
         key, history = f"/lab/registers/{number // REGISTER_OPERATIONS:04}", self._history
         access = Access(kind, time.monotonic_ns(), FOREVER, b"%d" % number)
         history.append(access)
-        event = {"member": member, "kind": kind, "began": self._journal.now(), "outcome": "ok"}
+        event: Json = {"member": member, "kind": kind, "began": self._journal.now(), "outcome": "ok"}
+        self.calls += 1
         try:
             if kind == "put":
                 await self._write(client, key, number)
@@ -107,6 +129,8 @@ class Traffic:
                 history.remove(access)
         self._journal.add("operation", event)
         self._check(key, history)
+        self.calls -= 1
+        return event
 
     async def _write(self, client: AsyncClient, key: str, number: int) -> None:
         receipt, value = f"/lab/receipts/{number:08}", b"%d" % number

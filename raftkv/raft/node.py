@@ -410,6 +410,11 @@ class RaftNode:
         return self._snapshot is not None or any(ready.snapshot is not None for ready in self._outstanding)
 
     @property
+    def election_timer(self) -> tuple[int, int]:
+        """The ticks since the election timer was reset, and the ticks at which it expires. A leader ignores it."""
+        return self._election_elapsed, self._election_timeout()
+
+    @property
     def times_out_next(self) -> bool:
         """Whether the election timeout ends with the next tick, unless a message resets it."""
         return self._leading is None and self._election_elapsed + 1 >= self._election_timeout()

@@ -30,9 +30,13 @@ def show_scene(page: Page, title: str, members: int, name: str, scheme: Scheme) 
     with serving("raftkv", "lab", "--members", str(members)) as url:
         page.goto(url)
         page.wait_for_timeout(9000)
-        play(page, next(scene for scene in SCENES if scene.title == title))
+        scene = next(scene for scene in SCENES if scene.title == title)
+        play(page, scene)
         page.wait_for_timeout(3000)
         page.locator(".steps button").nth(1).click()
+        if scene.slow_motion:
+            named(page, "button", "Inspect messages").click()
+            page.get_by_role("button", name="AppendEntries entry").first.click()
         save(page, name, scheme)
 
 
@@ -76,7 +80,8 @@ def show_diagnosis(page: Page) -> None:
 if __name__ == "__main__":
     if CHROMIUM is None:
         sys.exit(MISSING)
-    with chromium() as browser, tab(browser, 1280, 660, device_scale_factor=1.5, reduced_motion="reduce") as window:
+    with chromium() as browser, tab(browser, 1366, 660, device_scale_factor=1.5, reduced_motion="reduce") as window:
+        show_scene(window, "One write", 3, "lab-write", "light")
         show_scene(window, "A stale leader returns", 3, "lab", "light")
         show_scene(window, "A split vote", 5, "lab-split-vote", "dark")
         show_scene(window, "A damaged disk", 3, "lab-repair", "light")

@@ -1,6 +1,8 @@
 """The controls, the checks and the export of `raftkv lab`. The tests share one cluster."""
 
+import os
 import re
+import signal
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,9 +12,10 @@ from playwright.sync_api import Page, expect
 
 from raftkv.client import Client
 from raftkv.lab import journal as journal_module
+from raftkv.lab.tour import SCENES
 from raftkv.testing import until
 from tests.ui.browser import check_usable, figure, named, serving
-from tests.ui.lab import Event, having, journal, press
+from tests.ui.lab import Event, call, having, journal, press
 
 
 @pytest.fixture(scope="module")
@@ -60,6 +63,73 @@ def test_one_click_cuts_a_link(page: Page, url: str) -> None:
     press(page, "Link m0 to m1: up")
     press(page, "Link m0 to m1: delayed")
     check_usable(page)
+
+
+def test_one_write_is_sent_and_inspected(page: Page, url: str) -> None:
+    page.goto(url)
+    expect(page.locator(".member .timer")).to_have_count(2)
+    expect(page.locator(".member.leader .timer")).to_have_count(0)
+    press(page, "Stop traffic")
+    stopped = having(journal(url), track="traffic", on=False)[-1]["time"]
+    press(page, "Send one write")
+    named(page, "button", "Inspect messages").click()
+    # Each client would have begun several operations by then.
+    until(lambda: having(journal(url), track="checks")[-1]["audited"] > stopped + 2, pause=0.3)
+    [write] = [one for one in having(journal(url), track="operation") if one["began"] > stopped]
+    assert (write["member"], write["kind"], write["outcome"]) == ("m0", "put", "ok")
+    named(page, "group", "Messages").get_by_role("button", name="AppendEntries entry").first.click()
+    expect(named(page, "group", "Message")).to_contain_text(re.compile(r"prev_log_index\d+.*\d+: put /lab/registers/"))
+    check_usable(page)
+    named(page, "button", "Back").click()
+    page.locator(".messages .target").last.click()
+    expect(named(page, "group", "Message")).to_contain_text("delivered")
+    press(page, "Start traffic")
+
+
+def test_the_page_fits_a_small_laptop(page: Page, url: str) -> None:
+    """A browser leaves about 650 of the 768 rows to the page."""
+    page.set_viewport_size({"width": 1366, "height": 650})
+    page.goto(url)
+    for scene in SCENES:
+        named(page, "navigation", "Scenes").get_by_role("button", name=scene.title).click()
+        expect(named(page, "heading", scene.title)).to_be_visible()
+        assert overflowing(page) == []
+
+
+def overflowing(page: Page) -> list[str]:
+    """Return the parts of the page that would have to be scrolled."""
+    cut = "one => one.scrollHeight > one.clientHeight || one.scrollWidth > one.clientWidth"
+    parts = page.locator("html, .card, .card header, .side")
+    return list(parts.evaluate_all(f"all => all.filter({cut}).map(one => one.ariaLabel ?? one.tagName)"))
+
+
+@pytest.mark.soak
+def test_an_alarm_is_shown_until_it_ends(page: Page, url: str) -> None:
+    page.goto(url)
+    faults, alarm = named(page, "group", "Faults"), "NOSPACE alarm of m0: writes are refused"
+    for action, member in (("full_disk", "m0"), ("kill", "m1"), ("kill", "m2")):
+        call(url, "act", action=action, member=member)
+    press(page, "End full disk m0")
+    # Without a quorum, m0 cannot clear its alarm.
+    expect(named(page, "button", "End full disk m0")).to_have_count(0)
+    expect(faults).to_contain_text(alarm)
+    for member in ("m1", "m2"):
+        press(page, f"End kill {member}")
+    expect(faults).to_contain_text("No faults.")
+    until(lambda: having(journal(url), kind="put")[-1]["outcome"] == "ok", "writes succeed again", pause=0.3)
+
+
+def test_problems_that_the_lab_has_not_caused_are_shown_and_healed(page: Page, url: str) -> None:
+    page.goto(url)
+    faults = named(page, "group", "Faults")
+    with Client([member["endpoint"] for member in call(url, "overview")], timeout=60) as client:
+        client.admin.raise_alarm(int(state(url, "m0")["id"], 16), "NOSPACE")
+    expect(faults).to_contain_text("NOSPACE alarm of m0")
+    os.kill(state(url, "m2")["pid"], signal.SIGKILL)
+    expect(faults).to_contain_text("m2 has exited")
+    expect(faults).not_to_contain_text("No faults")
+    press(page, "Heal all")
+    expect(faults).to_contain_text("No faults.")
 
 
 def test_faults_of_messages(page: Page, url: str) -> None:
@@ -172,6 +242,19 @@ def test_the_checks_notice_tampering(page: Page, url: str) -> None:
 
         until(noticed, "a client reads a register that was deleted")
     expect(figure(page, "Lost writes")).to_have_text(re.compile("^[1-9]"))
+
+
+@pytest.mark.soak
+def test_the_console_works_after_all_first_members_are_replaced(page: Page) -> None:
+    with serving("raftkv", "lab") as url:
+        for member in ("m0", "m1", "m2"):
+            call(url, "act", action="add")
+            call(url, "act", action="remove", member=member)
+        page.goto(url + "#overview")
+        expect(page.get_by_text("3 of 3 members healthy")).to_be_visible()
+        named(page, "link", "Keys").click()
+        expect(page.get_by_role("treeitem", name="receipts/")).to_be_visible()
+        assert not [one for one in call(url, "doctor")["findings"] if "endpoint" in one["summary"]]
 
 
 def test_the_journal_drops_old_events_but_not_current_states(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,6 +6,7 @@ import http.client
 import json
 import os
 import random
+import urllib.error
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,13 +14,19 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from raftkv.client import AsyncClient
-from raftkv.console import tree
+from raftkv.client import AsyncClient, Client
+from raftkv.console import console_pages, tree
 from raftkv.console.keys import KeyBrowser
-from raftkv.console.site import SiteError
+from raftkv.console.site import SiteError, bind
+from raftkv.console.site import serve as serve_site
+from raftkv.console.values import formatted_json
+from raftkv.lab.command import follow_members
+from raftkv.testing import until
 from tests.support.raftctl import raftctl
 from tests.support.servers import serve
+from tests.support.websocket import first_message
 from tests.ui.browser import console
+from tests.ui.lab import call
 
 
 @pytest.fixture(scope="module")
@@ -52,17 +59,22 @@ def test_it_listens_only_on_loopback(url: str) -> None:
     ("path", "body"), [("", None), ("dom.js", None), ("api/overview", {}), ('api/changes?{"prefix":""}', None)]
 )
 def test_every_request_needs_the_token_and_the_same_origin(url: str, path: str, body: object) -> None:
+    def status(base: str, headers: dict[str, str] | None = None) -> int:
+        if path.startswith("api/changes"):
+            return 200 if first_message(base + path, headers) else 403
+        return request(base + path, body, headers).status
+
     origin = url.rsplit("/", 2)[0]
-    assert request(url + path, body, {"Origin": origin}).status == 200
+    assert status(url, {"Origin": origin}) == 200
     for wrong in (f"{origin}/", f"{origin}//", f"{origin}/%C3%A9/", f"{url[:-2]}/", f"{url[:-1]}x/"):
-        assert request(wrong + path, body).status == 403
+        assert status(wrong) == 403
     for headers in (
         {"Origin": "http://127.0.0.1:1"},
         {"Origin": "null"},
         {"Host": "rebound.example", "Origin": "http://rebound.example"},
         {"Sec-Fetch-Site": "same-site", "Sec-Fetch-Dest": "iframe"},
     ):
-        assert request(url + path, body, headers).status == 403
+        assert status(url, headers) == 403
 
 
 def test_invalid_requests_are_refused(url: str) -> None:
@@ -117,3 +129,74 @@ def test_pages_contain_every_child_once(endpoint: str, page_keys: int, monkeypat
                 assert [child for page in pages for child in page.children.items()] == list(expected.items())
 
     asyncio.run(run())
+
+
+def test_a_stream_ends_with_its_connection(endpoint: str, url: str) -> None:
+    def watchers() -> str:
+        with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=120)) as connection:
+            connection.request("GET", "/metrics")
+            lines = connection.getresponse().read().decode().splitlines()
+        return next(line.split()[1] for line in lines if line.startswith("etcd_debugging_mvcc_watcher_total"))
+
+    assert first_message(url + 'api/changes?{"prefix":"quiet"}') == {"changes": []}
+    until(lambda: float(watchers()) == 0, "the console has cancelled its watch")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "changed"),
+    [
+        ('{"a":1,"b":{"c":[1,2]},"d":"x"}', '{"a":1,"b":{"c":[1,3]},"d":"x"}', ["-      2", "+      3"]),
+        ('{"a":1,"b":2}', '{\r\n\t"a": 1,\r\n\t"b": 3\r\n}', ['-  "b": 2', '+  "b": 3']),
+        # A parser would make these pairs equal.
+        ("[1.0,0.10000000000000000001]", "[1.0,0.1]", ["-  0.10000000000000000001", "+  0.1"]),
+        ('{"a":1,"a":3}', '{"a":2,"a":3}', ['-  "a": 1,', '+  "a": 2,']),
+        ("[1,2]", "[1, 2]", ["-[1,2]", "+[1, 2]"]),
+        ("[1,2]", "[1,2", ["-[1,2]", "+[1,2"]),
+    ],
+)
+def test_json_is_formatted_for_a_diff_that_hides_no_change(
+    endpoint: str, old: str, new: str, changed: list[str]
+) -> None:
+    async def diff() -> list[str]:
+        async with AsyncClient(endpoint, timeout=60, dial_timeout=30) as client:
+            return await KeyBrowser(client, None).diff("j", await client.put("j", old), await client.put("j", new))
+
+    assert [line for line in asyncio.run(diff()) if line[0] in "+-"] == changed
+
+
+def test_formatting_json_changes_only_the_space_between_tokens() -> None:
+    value = {'a"{,': ["\\", "é ]: ", {}, [], [[None, True]]], "": {"b": -1.5e30}}
+    assert formatted_json(json.dumps(value).encode()) == json.dumps(value, indent=2)
+    for other in (b"", b"text", b"[\xff]", b"[" * 100_000, b"[" * 500 + b"]" * 500):
+        assert formatted_json(other) is None
+
+
+def test_the_console_of_the_lab_follows_its_members(endpoint: str, tmp_path: Path) -> None:
+    """tests/ui/test_lab.py replaces real members, which takes too long for every run."""
+
+    async def run(current: list[str]) -> None:
+        async def shows(expected: str) -> None:
+            while (await asyncio.to_thread(read)) != expected:
+                await asyncio.sleep(0.05)
+
+        def read() -> object:
+            with contextlib.suppress(urllib.error.HTTPError):
+                return call(url, "value", key="where")["text"]
+            return None
+
+        site, listener = console_pages(), bind("0")
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/{site.token}/"
+        async with asyncio.timeout(120), asyncio.TaskGroup() as tasks:
+            serving = tasks.create_task(serve_site(site, listener, browser=False))
+            following = tasks.create_task(follow_members(site, lambda: current[0]))
+            await shows(current[0])
+            current.pop(0)
+            await shows(current[0])
+            serving.cancel()
+            following.cancel()
+
+    with serve("raftkv", tmp_path) as other:
+        for one in (endpoint, other):
+            with Client(one, timeout=60, dial_timeout=30) as client:
+                client.put("where", one)
+        asyncio.run(run([endpoint, other]))

@@ -4,7 +4,10 @@ A browser starts each scene. The checks then ignore what its script reported, an
 messages and the clients' operations.
 """
 
-from collections.abc import Iterator
+import os
+import signal
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from itertools import groupby, permutations
 
 import pytest
@@ -12,8 +15,9 @@ from playwright.sync_api import Page, expect
 
 from raftkv.lab.stage import Scene
 from raftkv.lab.tour import SCENES, term_at
+from raftkv.testing import until
 from tests.ui.browser import figure, named, serving
-from tests.ui.lab import Event, having, journal, play
+from tests.ui.lab import Event, call, having, journal, play
 
 
 class Claims:
@@ -49,12 +53,32 @@ class Claims:
         assert new["track"] != self.leader
         return new
 
+    def one_write(self) -> None:
+        stopped = self.find(track="traffic", on=False)[0]["time"]
+        [write] = [one for one in self.find(track="operation") if stopped < one["began"] < self.traffic_resumed()]
+        assert (write["member"], write["kind"], write["outcome"]) == (self.leader, "put", "ok")
+        later = [event for event in self.events if event["time"] > write["began"]]
+        sent = next(one for one in having(later, kind="AppendEntries") if one["entries"])
+        index = sent["prev_log_index"] + 1
+        assert sent["entries"][0].startswith(f"{index}: put /lab/registers/")
+        replies = having(later, kind="AppendEntriesResponse", index=index, rejected=False)
+        assert sent["time"] < replies[len(self.names) // 2 - 1]["time"] < write["time"]
+        assert having(later, track=self.leader, last=index, commit=index - 1)
+        assert all(having(later, track=name, commit=index) for name in self.names)
+
+    def traffic_resumed(self) -> float:
+        return float(self.find(track="traffic", on=True)[-1]["time"])
+
     def election(self) -> None:
         new = self.elected()
         sent = self.find(term=new["term"], **{"from": new["track"]})
         assert having(sent, kind="PreVote")[0]["time"] < having(sent, kind="RequestVote")[0]["time"] < new["time"]
         assert {state["vote"] == state["id"] for state in self.find(role="candidate")} == {True}
         assert self.find(track=self.leader, role="follower", term=new["term"])
+        first = self.find(role="pre-candidate")[0]
+        timers = [one["ticks"] for one in self.find(track=f"timer {first['track']}") if one["time"] < first["time"]]
+        # On a busy machine, the probe may miss a tick.
+        assert any(ticks and ticks[1] - 3 <= ticks[0] < ticks[1] for ticks in timers)
 
     def lost_leader(self) -> None:
         new, restarted = self.elected(), self.after[self.leader]
@@ -142,6 +166,9 @@ def check(page: Page, url: str, scene: Scene) -> Claims:
     getattr(claims, scene.script.__name__)()
     expect(figure(page, "Linearizable")).to_have_text("Yes")
     expect(figure(page, "Lost writes")).to_have_text("0")
+    if scene.slow_motion:
+        expect(page.get_by_role("status")).to_contain_text("Replay")
+        expect(page.locator(".steps .current")).to_contain_text(scene.look_for[-1])
     if scene.script.__name__ == "stale_leader":
         page.locator(".steps button").nth(1).click()
         expect(named(page, "group", "Network").get_by_role("button", name=": leader")).to_have_count(2)
@@ -155,6 +182,53 @@ every_scene = pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.s
 def test_a_scene_shows_what_it_says(page: Page, url: str, scene: Scene) -> None:
     page.goto(url)
     check(page, url, scene)
+
+
+def cancel(url: str, scene: Scene, begun: Callable[[], object]) -> None:
+    """Cancel a scene once it has `begun`, and check that it leaves the cluster as it was."""
+    before = having(journal(url), track="cluster")[-1]
+    with ThreadPoolExecutor() as threads:
+        played = threads.submit(call, url, "play", title=scene.title)
+        until(begun, "the scene has begun")
+        call(url, "cancel")
+        played.result()
+    last = having(journal(url), track="scene")[-1]
+    assert last["cancelled"]
+    assert len(last["observed"]) < len(scene.look_for)
+    unchanged = {"members": before["members"], "faults": []}
+    until(lambda: having(having(journal(url), track="cluster")[-1:], **unchanged), "the scene has ended its faults")
+    assert having(journal(url), track="traffic")[-1]["on"]
+
+
+def test_a_scene_is_cancelled(page: Page, url: str) -> None:
+    """This scene cannot end while its member is frozen, so it waits for the click however slow the browser is."""
+    page.goto(url)
+    expect(page.get_by_text("No faults.")).to_be_visible()
+    states = {event["track"]: event for event in journal(url)}
+    follower = having(list(states.values()), role="follower")[0]
+    os.kill(follower["pid"], signal.SIGSTOP)
+    try:
+        named(page, "button", SCENES[0].action).click()
+        with page.expect_response("**/api/cancel"):
+            named(page, "button", "Cancel").click()
+    finally:
+        os.kill(follower["pid"], signal.SIGCONT)
+    expect(page.get_by_text("(cancelled)")).to_be_visible()
+    expect(named(page, "button", "Stop traffic")).to_have_attribute("aria-disabled", "false")
+
+
+@pytest.mark.parametrize(
+    "scene",
+    [pytest.param(one, marks=() if one.script.__name__ == "minority" else pytest.mark.soak) for one in SCENES[1:]],
+    ids=lambda scene: scene.script.__name__,
+)
+def test_a_cancelled_scene_ends_its_faults(url: str, scene: Scene) -> None:
+    def begun() -> bool:
+        states = {event["track"]: event for event in journal(url)}
+        running = states.get("scene", {}).get("running")
+        return bool(running and (states["cluster"]["faults"] or states["scene"]["observed"]))
+
+    cancel(url, scene, begun)
 
 
 @pytest.mark.soak

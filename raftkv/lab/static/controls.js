@@ -2,6 +2,7 @@
 
 import { call } from "../api.js";
 import { button, html } from "../dom.js";
+import { problems } from "./health.js";
 import { faultsOfLink } from "./run.js";
 
 const ERROR_MS = 10_000;
@@ -48,7 +49,7 @@ export class Controls {
   }
 
   async send(name, parameters) {
-    if (this.locked) return;
+    if (this.locked && name !== "cancel") return;
     this.run.live = true;
     this.pending += 1;
     this.report();
@@ -88,11 +89,16 @@ export class Controls {
     return this.callButton(`${label} ×`, "undo", { fault: id }, { class: "badge bad", "aria-label": `End ${label}` });
   }
 
-  tools() {
+  tools(inspector) {
+    const { on } = this.run.state("traffic", Infinity);
+    const healthy = this.run.faults.length + problems(this.run).length === 0;
     return [
       html("small", this.pending > 0 && !this.locked && "Working…"),
+      this.callButton(on ? "Stop traffic" : "Start traffic", "traffic", { on: !on }),
+      this.callButton("Send one write", "write", { member: this.member }, { title: `Through ${this.member}` }),
+      inspector.toggle(),
       button("Export", () => this.download().catch((error) => this.fail(error))),
-      this.callButton("Heal all", "act", { action: "heal" }, { class: this.cluster.faults.length > 0 && "primary" }),
+      this.callButton("Heal all", "act", { action: "heal" }, { class: !healthy && "primary" }),
     ];
   }
 

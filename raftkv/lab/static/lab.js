@@ -2,6 +2,8 @@
 
 import { badge, card, html, stat, svg, update } from "../dom.js";
 import { duration, number, plural } from "../format.js";
+import { problems } from "./health.js";
+import { Inspector } from "./inspector.js";
 import { logs } from "./logs.js";
 import { MESSAGE_LEGEND, messagesInFlight, network, viewBox } from "./network.js";
 import { Timeline } from "./timeline.js";
@@ -14,6 +16,7 @@ const reducedMotion = matchMedia("(prefers-reduced-motion)");
 export function labPage({ signal }, run, controls) {
   const tour = new Tour(run, controls);
   const timeline = new Timeline(run, Boolean(controls));
+  const inspector = new Inspector(run, !controls);
   const panels = new Map();
 
   /** Return an element whose content is redrawn continuously. */
@@ -32,40 +35,35 @@ export function labPage({ signal }, run, controls) {
     "Cluster",
     [
       panel(html("span.status", { role: "status" }), () => status(run)),
-      panel(html("div.row"), () => controls?.tools()),
+      panel(html("div.row"), () => controls?.tools(inspector)),
     ],
     html(
       "div.cluster",
+      panel(html("section.checks", { "aria-label": "What clients see" }), () => checks(run)),
       html("div.network", picture, MESSAGE_LEGEND),
-      controls && panel(html("div.controls"), () => controls.buttons()),
+      panel(html("div.side"), () => (inspector.open ? inspector.draw() : html("div.controls", controls.buttons()))),
     ),
     panel(html("div.row.faults", { role: "group", "aria-label": "Faults" }), () => faults(run, controls)),
   );
+  const logsPanel = panel(html("div.logs"), () => logs(run, logsPanel.clientWidth - 2));
   const element = html(
     "div.lab",
-    html(
-      "div.stack",
-      panel(html("div"), () => checks(run)),
-      panel(html("div"), () => tour.draw()),
-    ),
-    html(
-      "div.stack",
-      cluster,
-      panel(html("div"), () => logs(run, cluster.clientWidth)),
-      timeline.element,
-    ),
+    panel(html("div.tour"), () => tour.draw()),
+    cluster,
+    logsPanel,
+    timeline.element,
   );
 
   let [lastFrame, lastDrawn] = [0, -Infinity];
   function frame(now) {
     if (signal.aborted) return;
     requestAnimationFrame(frame);
-    if (!run.tracks.cluster) return;
+    if (!run.tracks.cluster || !run.tracks.traffic) return;
     run.advance((now - lastFrame) / 1000);
     lastFrame = now;
     // Only messages move fast enough to need every frame.
     const due = now - lastDrawn > (reducedMotion.matches ? 400 : 60);
-    if (due || !reducedMotion.matches) update(messages, messagesInFlight(run));
+    if (due || !reducedMotion.matches) update(messages, messagesInFlight(run, inspector));
     if (!due) return;
     lastDrawn = now;
     picture.setAttribute("viewBox", viewBox(run.members));
@@ -87,8 +85,11 @@ function status(run) {
 }
 
 function faults(run, controls) {
-  if (run.faults.length === 0) return html("small", "No faults.", controls && " Click a link to break it.");
-  return run.faults.map((fault) => (controls ? controls.faultButton(fault) : badge(fault.label, "bad")));
+  const caused = run.faults.map((fault) => (controls ? controls.faultButton(fault) : badge(fault.label, "bad")));
+  const found = problems(run).map((text) => badge(text, "warn"));
+  if (caused.length + found.length > 0) return [caused, found];
+  const slowed = `Links are slowed to ${duration(run.state("cluster").latency)}, so that you can see the messages.`;
+  return html("small", `No faults. ${slowed}`, controls && " Click a link to break it.");
 }
 
 function checks(run) {
@@ -101,13 +102,10 @@ function checks(run) {
   };
   let [verdict, tone] = undecided || !operations ? ["Unknown", ""] : ["Yes", "good"];
   if (violation) [verdict, tone] = ["No", "bad"];
-  return html(
-    "section.card.checks",
-    { "aria-label": "What clients see" },
+  return [
     stat("Linearizable", verdict, violation || plural(operations, "operation"), tone),
     stat("Lost writes", number(lost), `of ${number(writes)}`, lost ? "bad" : "good"),
     latency("Median write", "put"),
     latency("Median read", "get"),
-    html("small", `Links are slowed to ${duration(run.state("cluster").latency)}, so that you can see the messages.`),
-  );
+  ];
 }

@@ -3,7 +3,9 @@
 import { card, html, svg } from "../dom.js";
 import { number } from "../format.js";
 
-const [CELL, ROW, LEFT, TOP, RIGHT] = [25, 26, 56, 24, 225];
+const [CELL, ROW, LEFT, TOP, RIGHT] = [25, 26, 44, 24, 196];
+/** Distances of the columns of figures from the right edge. */
+const FIGURES = [160, 116, 68, 12];
 const MAX_ENTRIES = 32; // as in probe.py
 const TERM_COLOURS = 4;
 const SCROLL_STEP = 5;
@@ -15,7 +17,7 @@ export function logs({ members }, width) {
   const first = Math.max(1, end - columns + 1);
   const indexes = Array.from({ length: columns }, (_, column) => first + column);
   const x = (index) => LEFT + (index - first) * CELL;
-  const figures = (y, texts) => texts.map((text, column) => svg("text.end", { x: width - 172 + column * 52, y }, text));
+  const figures = (y, texts) => texts.map((text, column) => svg("text.end", { x: width - FIGURES[column], y }, text));
 
   function entry({ terms, last, commit, changes }, index) {
     const term = terms[terms.length - 1 - (last - index)];
@@ -40,7 +42,7 @@ export function logs({ members }, width) {
     return svg(
       "g",
       { transform: `translate(0 ${TOP + place * ROW})`, role: "img", "aria-label": label },
-      svg("text.name", { x: 16, y: 15 }, name),
+      svg("text.name", { x: 14, y: 15 }, name),
       svg("g.figures", figures(15, [votedFor ?? "–", number(snapshot + 1), number(last), number(commit)])),
       snapshot >= first && compacted(member),
       last < first && svg("text", { x: LEFT, y: 15 }, last ? `← ends at ${number(last)}` : "empty"),
@@ -52,6 +54,6 @@ export function logs({ members }, width) {
   const scale = marks.map((index) => svg("text.middle", { x: x(index) + 11, y: 17 }, index));
   const heading = svg("g", { "aria-hidden": true }, figures(17, ["Vote", "First", "Last", "Commit"]), scale);
   const attributes = { height: TOP + members.length * ROW + 8, role: "group" };
-  const legend = html("small", "Each entry shows its term. Dashed: not committed. Round: membership change.");
+  const legend = html("small", "Number: term. Dashed: not committed. Round: membership change.");
   return card("Logs", legend, svg("svg.chart", attributes, heading, members.map(row)));
 }

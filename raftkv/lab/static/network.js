@@ -8,15 +8,17 @@ export const MESSAGE_LEGEND = html(
   ["heartbeat", "append", "vote", "snapshot"].map((name) => html("span", html(`i.${name}`), name)),
   html("span", html("i.heartbeat.hollow"), "reply"),
   html("span", html("i.bad.hollow"), "refusal"),
+  html("span", html("i.dash.timer"), "election timer"),
 );
 
-const RADIUS = 42;
-const DAMAGE_BADGE = { x: -35, y: 29, width: 70, height: 17, rx: 8 };
+const RADIUS = 46;
+const DAMAGE_BADGE = { x: -35, y: 33, width: 70, height: 17, rx: 8 };
+const TIMED_ROLES = ["follower", "pre-candidate", "candidate"];
 const LANE_OFFSET = 4;
 const MESSAGE_RADIUS = { heartbeat: 2.5, append: 3.5, vote: 5.5, snapshot: 9 };
 
 /** Return the radii of the ring. It grows with the cluster, so that links stay long enough to click. */
-const ring = ({ length }) => ({ x: 144 + 6 * length, y: 54 + 14 * length });
+const ring = ({ length }) => ({ x: 85 + 28 * length, y: 38 + 17 * length });
 
 export function viewBox(members) {
   const [x, y] = Object.values(ring(members)).map((radius) => radius + RADIUS + 6);
@@ -52,7 +54,8 @@ function accessible(label, pressed, action) {
   return { role: "button", tabindex: 0, "aria-label": label, "aria-pressed": pressed, onclick: action, onkeydown };
 }
 
-export function network({ members, faults }, controls) {
+export function network(run, controls) {
+  const { members, faults } = run;
   const at = positions(members);
 
   function lane(from, to) {
@@ -79,6 +82,18 @@ export function network({ members, faults }, controls) {
     return svg("g.link", attributes, target, forth.shape, back.shape, state === "cut" && cross);
   }
 
+  /** A ring that shrinks with each tick, until a message resets it or the member campaigns. */
+  function timer(name, role) {
+    const ticks = TIMED_ROLES.includes(role) && run.state(`timer ${name}`)?.ticks;
+    if (!ticks) return svg("g");
+    const [elapsed, timeout] = ticks;
+    const left = Math.max(0, timeout - elapsed);
+    const seconds = (count) => (count * run.state("cluster").tick).toFixed(1);
+    const arc = { r: RADIUS - 4, pathLength: timeout, "stroke-dasharray": `${left} ${timeout}` };
+    const title = svg("title", `Election timer: ${seconds(left)} of ${seconds(timeout)} s left`);
+    return svg("g", svg("circle.timer", arc, title));
+  }
+
   function node({ name, role, term, damaged }) {
     const select = controls && (() => controls.select(name));
     const label = `${name}: ${role}, term ${term}${damaged ? ", damaged store" : ""}`;
@@ -88,10 +103,11 @@ export function network({ members, faults }, controls) {
       { ...attributes, transform: `translate(${at[name].x} ${at[name].y})` },
       svg("circle.halo", { r: RADIUS + 4 }),
       svg("circle.body", { r: RADIUS }),
+      timer(name, role),
       svg("text.name", { y: -11 }, name),
       svg("text.role", { y: 6 }, role),
       svg("text", { y: 22 }, term ? `term ${term}` : "no data"),
-      damaged && svg("g.damage", svg("rect", DAMAGE_BADGE), svg("text", { y: 41 }, "damaged")),
+      damaged && svg("g.damage", svg("rect", DAMAGE_BADGE), svg("text", { y: 45 }, "damaged")),
     );
   }
 
@@ -99,7 +115,7 @@ export function network({ members, faults }, controls) {
   return [links, members.map(node)];
 }
 
-export function messagesInFlight(run) {
+export function messagesInFlight(run, inspector) {
   const at = positions(run.members);
   return run.between("message", run.time - 2, run.time).map((message) => {
     const { from, to, kind, granted } = message;
@@ -108,6 +124,12 @@ export function messagesInFlight(run) {
     const [cx, cy] = along(at[from], at[to], Math.min(share, reach(message)));
     const style = `${granted === false ? "bad" : family(message)}.${kind.endsWith("Response") ? "hollow" : ""}`;
     const opacity = share > reach(message) ? 1 - share : 1;
-    return svg(`circle.${style}`, { cx, cy, opacity, r: MESSAGE_RADIUS[family(message)] });
+    const r = MESSAGE_RADIUS[family(message)];
+    // A dot that passes under the pointer must not take a click that is meant for its link.
+    const target = { cx, cy, r: r + 5, onclick: () => inspector.select(message) };
+    return [
+      svg(`circle.${style}`, { cx, cy, opacity, r }),
+      !run.live && svg(`circle.target.${message === inspector.selected ? "selected" : ""}`, target),
+    ];
   });
 }

@@ -2,6 +2,7 @@
 
 /** How far the live view stays behind the newest batch, so that it moves smoothly between batches. */
 const LAG_SECONDS = 0.1;
+export const SLOW_MOTION = 0.15;
 
 /** Return the number of events up to a time. */
 function countUntil(events, time) {
@@ -30,13 +31,15 @@ export class Run {
     for (const track of Object.values(this.tracks)) track.splice(0, countUntil(track, start) - 1);
   }
 
-  seek(time, speed = 0) {
-    Object.assign(this, { time, speed, live: false });
+  /** Show a moment, and continue from there at `speed` up to the time `until`. */
+  seek(time, speed = 0, until = Infinity) {
+    Object.assign(this, { time, speed, until, live: false });
   }
 
   advance(seconds) {
     const time = this.live ? Math.max(this.time + seconds, this.end - LAG_SECONDS) : this.time + seconds * this.speed;
     this.time = Math.min(Math.max(time, this.start, this.tracks.cluster[0].time), this.end);
+    if (!this.live && this.time >= this.until) this.seek(this.until);
   }
 
   /** Return the state of a track, by default at the moment that is shown. */

@@ -2,12 +2,12 @@
 
 import { button, card, html, svg, update } from "../dom.js";
 import { duration } from "../format.js";
-import { family, reach } from "./run.js";
+import { family, reach, SLOW_MOTION } from "./run.js";
 
-const [LEFT, RIGHT, TOP, LANE, BAR] = [56, 16, 34, 40, 18];
+const [LEFT, RIGHT, TOP, LANE, BAR] = [44, 12, 28, 32, 18];
 const CHARACTER_WIDTH = 6.2;
 const SPANS = [2, 5, 10, 20, 50, 100];
-const SPEEDS = { Stop: 0, "Slow motion": 0.15, Play: 1 };
+const SPEEDS = { Stop: 0, "Slow motion": SLOW_MOTION, Play: 1 };
 const OUTCOMES = { ok: "succeeded", failed: "failed", unknown: "unknown" };
 
 export class Timeline {
@@ -40,7 +40,7 @@ export class Timeline {
     return html(
       "div.legend",
       ["vote", "append", "heartbeat"].map(checkbox),
-      html("span.apart", "Client requests:"),
+      html("span.apart", "Requests:"),
       outcomes,
     );
   }
@@ -123,7 +123,7 @@ export class Timeline {
       faults.map(({ label }) => label).join(", "),
     );
     const box = (period) =>
-      this.box("fault", period, 10, this.bottom - 10, period.state.faults.at(-1).kind.replace("_", " "));
+      this.box("fault", period, 6, this.bottom - 6, period.state.faults.at(-1).kind.replace("_", " "));
     return periods.filter(({ text }) => text).map(box);
   }
 
@@ -135,7 +135,7 @@ export class Timeline {
       this.box(`period.${period.state.role}`, period, this.y(name), BAR, period.state.role),
     );
     return {
-      shapes: svg("g", svg("text.name", { x: 16, y: this.y(name) + 13 }, name), boxes),
+      shapes: svg("g", svg("text.name", { x: 14, y: this.y(name) + 13 }, name), boxes),
       summary: `${name}: ${periods.map(({ text }) => text).join(", then ")}.`,
     };
   }

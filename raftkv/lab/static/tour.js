@@ -1,8 +1,13 @@
 // The guided tour. An item is ticked when the server has seen it happen in the cluster.
 
 import { button, card, html } from "../dom.js";
+import { SLOW_MOTION } from "./run.js";
 
 const DISSERTATION = "https://github.com/ongardie/dissertation";
+/** Time before its first observation at which the replay of a quick scene begins. */
+const LEAD_SECONDS = 0.2;
+/** Time by which a step is highlighted early: a message is observed halfway along its link. */
+const EARLY_SECONDS = 0.05;
 
 export class Tour {
   constructor(run, controls) {
@@ -12,6 +17,7 @@ export class Tour {
   draw() {
     const { scenes } = this.run.state("tour");
     this.open ??= (this.run.state("scene") ?? scenes[0]).title;
+    this.replayIfQuick(scenes);
     const index = scenes.findIndex(({ title }) => title === this.open);
     const next = scenes[(index + 1) % scenes.length];
     return card(
@@ -24,6 +30,20 @@ export class Tour {
       ),
       this.details(scenes[index], this.progress(this.open)),
     );
+  }
+
+  /** Replay a scene that is too quick to follow, once the run that this page has started is complete. */
+  replayIfQuick(scenes) {
+    const latest = this.run.state("scene", Infinity);
+    if (!latest || latest.running || !(latest.time > this.startedAt)) return;
+    this.startedAt = undefined;
+    const scene = scenes.find(({ title }) => title === latest.title);
+    if (scene.slow_motion && latest.observed.length === scene.look_for.length) this.replay(scene, latest);
+  }
+
+  replay({ slow_motion: slow }, { began, observed }) {
+    if (slow && observed.length) this.run.seek(observed[0].time - LEAD_SECONDS, SLOW_MOTION, observed.at(-1).time);
+    else this.run.seek(began, 1);
   }
 
   /** Return the state of the latest run of a scene. */
@@ -42,12 +62,20 @@ export class Tour {
     return button(number, () => (this.open = title), attributes);
   }
 
-  details({ title, text, action, look_for: steps, source }, { observed, running, attempt, began }) {
+  details(scene, progress) {
+    const { title, text, action, look_for: steps, source } = scene;
+    const { observed, running, cancelled, attempt, began } = progress;
+    const { run, controls } = this;
+    const current = run.live ? -1 : observed.findLastIndex(({ time }) => time <= run.time + EARLY_SECONDS);
+    const start = () => {
+      if (!controls.locked) this.startedAt = run.end;
+      controls.send("play", { title });
+    };
     const step = (expected, index) => {
       const seen = observed[index];
       const state = seen ? "seen" : running && index === observed.length ? "awaited" : "";
       return html(
-        `li.${state}`,
+        `li.${state}.${index === current ? "current" : ""}`,
         expected,
         seen && button(seen.text, () => this.run.seek(seen.time), { title: "Show this moment" }),
       );
@@ -58,10 +86,11 @@ export class Tour {
       html("p", text),
       html(
         "div.row",
-        this.controls?.callButton(action, "play", { title }, { class: "primary" }),
-        began && !running && button("Replay", () => this.run.seek(began, 1)),
+        controls && button(action, start, { class: "primary", "aria-disabled": controls.locked }),
+        controls?.locked && button("Cancel", () => controls.send("cancel")),
+        began && !running && !controls?.locked && button("Replay", () => this.replay(scene, progress)),
       ),
-      html("h4", "What to look for", attempt > 1 && ` (attempt ${attempt})`),
+      html("h4", "What to look for", attempt > 1 && ` (attempt ${attempt})`, cancelled && " (cancelled)"),
       html("ol.steps", { "aria-live": "polite" }, steps.map(step)),
       html("small", html("a", { href: DISSERTATION, target: "_blank" }, `Raft dissertation, ${source}`)),
     );

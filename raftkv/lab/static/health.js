@@ -1,0 +1,26 @@
+// What is wrong with the cluster. It follows from the members and the clients, whatever faults the lab has caused.
+
+const ALARMS = { NOSPACE: "writes are refused", CORRUPT: "the data of the members differs" };
+const RECENT_SECONDS = 10;
+
+/** Return a sentence for each problem at the moment that is shown, except for those that a fault's label states. */
+export function problems(run) {
+  const { members, faults } = run;
+  const stopped = (name) => faults.some(({ kind, member }) => member === name && ["kill", "wipe"].includes(kind));
+  const found = run.state("cluster").alarms.map(([name, kind]) => `${kind} alarm of ${name}: ${ALARMS[kind] ?? "unknown"}`);
+  for (const { name, role, damaged } of members) {
+    if (role === "down" && !stopped(name)) found.push(`${name} has exited`);
+    else if (role === "starting") found.push(`${name} is starting`);
+    else if (damaged) found.push(`${name} has a damaged store`);
+  }
+  if (!members.some(({ role }) => role === "leader")) found.push("No leader");
+  return found.length ? found : failingWrites(run);
+}
+
+/** This catches the causes that the lab does not know, such as authentication that the user has enabled. */
+function failingWrites(run) {
+  const puts = run.between("operation", run.time - RECENT_SECONDS, run.time).filter(({ kind }) => kind === "put");
+  const latest = Object.values(Object.groupBy(puts, ({ member }) => member)).map((ones) => ones.at(-1));
+  const failing = latest.length > 0 && latest.every(({ outcome }) => outcome !== "ok");
+  return failing ? [`Writes fail: ${puts.at(-1).error}`] : [];
+}
