@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 
+import raftkv
+
 ROOT = Path(__file__).parents[2]
 PUBLIC = re.findall(r"^\| `(raftkv[\w.]+)` \|", (ROOT / "docs/reference/stability.md").read_text(), re.MULTILINE)
 RELEASED = Path(__file__).parent / "data/public_api.txt"
@@ -85,6 +87,11 @@ def test_documentation_and_examples_import_only_public_modules() -> None:
         for module, names in re.findall(r"^ *from (raft(?:kv|ctl)[\w.]*) import ([\w, ]+)", text, re.MULTILINE):
             modules += [module] if module in PUBLIC else [f"{module}.{name.strip()}" for name in names.split(",")]
         assert set(modules) <= set(PUBLIC), path
+
+
+def test_the_changelog_has_one_dated_entry_for_this_version() -> None:
+    headings = re.findall(r"^## (\S+) - \d{4}-\d\d-\d\d$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert headings.count(raftkv.__version__) == 1 or ".dev" in raftkv.__version__
 
 
 if __name__ == "__main__":
