@@ -31,7 +31,7 @@ def _help(heading: str, text: str) -> str:
 
 
 def _server_commands() -> Iterator[str]:
-    for words in ([], *([name] for name in raftkv.main.COMMANDS)):
+    for words in map(str.split, ("", *raftkv.main.COMMANDS)):
         text = subprocess.check_output([sys.executable, "-m", "raftkv", *words, "--help"], text=True)
         yield _help(" ".join(["##" + "#" * len(words), "raftkv", *words]), text)
 
