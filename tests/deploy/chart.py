@@ -22,7 +22,6 @@ TLS = {"client": {"secretName": "client-secret"}, "peer": {"secretName": "peer-s
 EVERYTHING: dict[str, Any] = {
     "image": {"repository": "registry.example.com/raftkv", "tag": "7", "pullSecrets": ["registry"]},
     "members": 5,
-    "initialClusterState": "existing",
     "clusterToken": "a: token",
     "clusterDomain": "example.internal",
     "storage": {"size": "32Gi", "className": "fast"},

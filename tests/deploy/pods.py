@@ -62,8 +62,14 @@ class Pod:
     def _variables(self) -> dict[str, str]:
         found: dict[str, str] = {}
         for one in self._pods.container["env"]:
-            fields = {"metadata.name": self.name}
-            value = one["value"] if "value" in one else fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
+            source = one.get("valueFrom", {})
+            if reference := source.get("configMapKeyRef"):
+                if data := self._pods.config_maps.get(reference["name"]):
+                    found[one["name"]] = data[reference["key"]]
+                else:
+                    assert reference["optional"]
+                continue
+            value = {"metadata.name": self.name}[source["fieldRef"]["fieldPath"]] if source else one["value"]
             found[one["name"]] = self._local(_expand(value, found))
         return found
 
@@ -152,13 +158,33 @@ class Pods:
 
     def __init__(self, directory: Path, **values: Any) -> None:
         self.directory = directory
+        self.config_maps: dict[str, dict[str, str]] = {}
         self.upgrade(**values)
         self.all = [Pod(f"raftkv-{ordinal}", self) for ordinal in range(self.spec["replicas"])]
 
     def upgrade(self, **values: Any) -> None:
         """Render the chart again. Each pod uses the result from its next start."""
-        self.spec = the("StatefulSet", render(**values))["spec"]
+        self._objects = render(**values)
+        self.spec = the("StatefulSet", self._objects)["spec"]
         (self.container,) = self.spec["template"]["spec"]["containers"]
+
+    def run_hooks(self) -> None:
+        """Run the command of the Job, with the first pod in place of the Service, and then create the ConfigMap."""
+        for job in (one for one in self._objects if one["kind"] == "Job"):
+            self._run_job(job)
+        config_map = the("ConfigMap", self._objects)
+        self.config_maps[config_map["metadata"]["name"]] = config_map["data"]
+
+    def _run_job(self, job: Any) -> None:
+        (container,) = job["spec"]["template"]["spec"]["containers"]
+        assert all(mount in self.container["volumeMounts"] for mount in container.get("volumeMounts", ()))
+        host, pod = next(iter(self.by_host().items()))
+        # The Service leads only to pods that are ready.
+        pod.wait_for("readiness")
+        command = " ".join([*container["command"], *container["args"]])
+        # The Job has none of the variables of a member.
+        clean = "unset RAFTCTL_ENDPOINTS RAFTCTL_CACERT RAFTCTL_CERT RAFTCTL_KEY RAFTCTL_COMMAND_TIMEOUT"
+        pod.execute(f"{clean}; exec {command.replace(f'//raftkv.{NAMESPACE}.svc.cluster.local:', f'//{host}:')}")
 
     def by_host(self) -> dict[str, Pod]:
         """Return the pods by the names that Kubernetes' DNS gives them."""

@@ -2,7 +2,9 @@
 
 import json
 import re
+import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -12,7 +14,7 @@ from raftkv import __version__
 from raftkv.config import Config
 from raftkv.config.flags import parse
 from raftkv.testing import until
-from tests.deploy.chart import EVERYTHING, GUIDE, NAMESPACE, helm, needs_helm, render, the
+from tests.deploy.chart import EVERYTHING, GUIDE, HELM, NAMESPACE, helm, needs_helm, render, the
 from tests.support.control_plane import ControlPlane
 from tests.support.processes import START_SECONDS
 from tests.support.servers import serve
@@ -57,7 +59,7 @@ def test_values_reach_the_flags() -> None:
     """Helm reads numbers as floats, and would print large ones with an exponent."""
     config = settings(render(**EVERYTHING))
     assert config.initial_cluster[4] == ("raftkv-4", ("https://raftkv-4.raftkv-peers.store.svc.example.internal:2380",))
-    assert (config.initial_cluster_state, config.initial_cluster_token) == ("existing", "a: token")
+    assert config.initial_cluster_token == "a: token"
     assert (config.quota_backend_bytes, config.auto_compaction_retention) == (8 << 30, "5000000")
     assert (config.backup_url, config.backup_recipient) == ("s3://backups/a", ("age1a", "age1b"))
     assert (config.client_cert_auth, config.peer_client_cert_auth, config.log_format) == (True, True, "json")
@@ -106,7 +108,7 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     with serve("raftkv", tmp_path_factory.mktemp("store")) as endpoints:
         plane = ControlPlane(tmp_path_factory.mktemp("plane"), endpoints)
         with plane.api_server():
-            labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+            labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
             namespace = {"kind": "Namespace", "metadata": {"name": NAMESPACE, "labels": labels}}
             account = {"kind": "ServiceAccount", "metadata": {"name": "default", "namespace": NAMESPACE}}
             objects = [{"apiVersion": "v1", **one} for one in (namespace, account)]
@@ -137,6 +139,7 @@ def first_pod(objects: list[Any]) -> Any:
 )
 def test_the_api_server_accepts_all_objects(plane: ControlPlane, release: str, values: dict[str, Any]) -> None:
     objects = render(release, **values)
+    # For the pod of the Job, a violation of Pod Security would be a warning.
     assert refusal(plane, *objects, first_pod(objects)) == ""
 
 
@@ -151,13 +154,13 @@ def test_the_api_server_would_refuse_a_misspelled_field_and_root(plane: ControlP
 
 
 def test_an_upgrade_changes_the_members_only_in_maintenance(plane: ControlPlane) -> None:
-    done = helm("install", "kept", values={}, variables=plane.variables)
+    done = helm("install", "kept", "--no-hooks", values={}, variables=plane.variables)
     assert done.returncode == 0, done.stderr
     assert "Clients connect to http://kept-raftkv.store.svc.cluster.local:2379." in done.stdout
     assert "Warning: there is no backup" in done.stdout
 
     def upgrade(**values: Any) -> str:
-        done = helm("upgrade", "kept", values=values, variables=plane.variables)
+        done = helm("upgrade", "kept", "--no-hooks", values=values, variables=plane.variables)
         return done.stderr if done.returncode else ""
 
     assert upgrade(quotaBytes=1 << 30) == ""
@@ -165,6 +168,33 @@ def test_an_upgrade_changes_the_members_only_in_maintenance(plane: ControlPlane)
     assert "restore a snapshot" in upgrade(tls={"peer": {"secretName": "a"}})
     assert upgrade(members=5, maintenance=True) == ""
     assert upgrade(members=5) == ""
+
+
+def test_helm_records_the_cluster_after_the_job_and_keeps_the_record(plane: ControlPlane) -> None:
+    def exists(name: str) -> bool:
+        return bool(plane.kubectl("get", name, f"--namespace={NAMESPACE}", "--ignore-not-found"))
+
+    job, record = "job/hooked-raftkv-founding", "configmap/hooked-raftkv-founded"
+    with ThreadPoolExecutor(1) as pool:
+        installing = pool.submit(helm, "install", "hooked", values={}, variables=plane.variables)
+        until(lambda: installing.done() or exists(job), "the Job exists", START_SECONDS, pause=0.3)
+        assert not installing.done(), installing.result().stderr
+        assert not exists(record)
+        # No controller runs here.
+        now = "2026-01-01T00:00:00Z"
+        conditions = [{"type": one, "status": "True"} for one in ("SuccessCriteriaMet", "Complete")]
+        status = {"status": {"startTime": now, "completionTime": now, "succeeded": 1, "conditions": conditions}}
+        flags = (f"--namespace={NAMESPACE}", "--subresource=status", "--type=merge", f"--patch={json.dumps(status)}")
+        plane.kubectl("patch", job, *flags)
+        assert installing.result().returncode == 0, installing.result().stderr
+    assert exists(record)
+
+    # A second Job would never end, like one in a cluster without a quorum.
+    done = helm("upgrade", "hooked", values={}, variables=plane.variables)
+    assert done.returncode == 0, done.stderr
+    uninstall = [str(HELM), "uninstall", "hooked", f"--namespace={NAMESPACE}"]
+    subprocess.run(uninstall, env=plane.variables, capture_output=True, timeout=START_SECONDS, check=True)
+    assert exists(record)
 
 
 @pytest.mark.soak
@@ -179,7 +209,7 @@ def test_the_controller_creates_all_pods_at_once_and_replaces_deleted_ones(plane
         until(lambda: commands() == [list(command)] * 3, f"three pods run {command}", START_SECONDS, pause=1)
 
     with plane.controller_manager():
-        assert helm("install", "raftkv", values={}, variables=plane.variables).returncode == 0
+        assert helm("install", "raftkv", "--no-hooks", values={}, variables=plane.variables).returncode == 0
         wait_for("raftkv")
         for maintenance, command in ((True, ("sleep", "infinity")), (False, ("raftkv",))):
             done = helm("upgrade", "raftkv", values={"maintenance": maintenance}, variables=plane.variables)

@@ -70,6 +70,7 @@ def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Pat
     values = {"tls": TLS, "backup": {"url": "file:///backup", "claimName": "archive"}}
     with installed(tmp_path, **values) as pods:
         pods.start()
+        pods.run_hooks()
         first, second, third = pods.all
         first.execute("raftctl put /hello world")
         until(lambda: len(voters(first, tls)) == 3 and "" not in voters(first, tls), "all members have names")
@@ -105,6 +106,7 @@ def restore(pods: Pods, survivor: Pod) -> None:
     survivor.execute(save)
     snapshot = survivor.path("/tmp/backup.db").read_bytes()
     pods.upgrade(members=len(pods.all), maintenance=True)
+    pods.run_hooks()
     for pod in pods.all:
         pod.kill()
     for pod in pods.all:
@@ -121,7 +123,7 @@ def restore(pods: Pods, survivor: Pod) -> None:
 def test_empty_volumes_found_no_cluster_while_the_last_member_is_unreachable(
     tmp_path: Path, members: int, hangs: bool
 ) -> None:
-    """The values are those of the installation: no upgrade has told the pods that the cluster exists."""
+    """This holds even before the hooks have recorded that the cluster exists."""
     with installed(tmp_path, members=members) as pods:
         pods.start()
         *lost, survivor = pods.all
@@ -163,22 +165,21 @@ def test_empty_volumes_found_no_cluster_while_the_last_member_is_unreachable(
                 assert keys(pod) == {"acknowledged"}
 
 
-@pytest.mark.soak
-def test_after_the_loss_of_all_volumes_only_the_state_existing_prevents_an_empty_cluster(tmp_path: Path) -> None:
+def test_after_the_loss_of_all_volumes_no_cluster_is_founded(tmp_path: Path) -> None:
     with installed(tmp_path) as pods:
         pods.start()
+        pods.run_hooks()
         put(pods.all[0], "acknowledged")
-        pods.upgrade(initialClusterState="existing")
         for pod in pods.all:
             pod.lose_volume()
+        # One at a time, so that the last one asks members that already run.
         for pod in pods.all:
             pod.start()
-        for pod in pods.all:
-            # The message is repeated after ten seconds, by which time the others run too.
-            wait_log(pod, r"(?s)no member responds.*no member responds")
+            wait_log(pod, "no member responds")
         check_waiting(pods.all)
 
-        pods.upgrade()
+        # Without the ConfigMap, it is a new installation.
+        pods.config_maps.clear()
         for pod in pods.all:
             pod.stop()
         pods.start()

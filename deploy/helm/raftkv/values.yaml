@@ -12,10 +12,6 @@ image:
 # Number of members: 3 survive the loss of one, and 5 the loss of two. Fixed at the installation.
 members: 3
 
-# new: the members found an empty cluster if all of them run, and none has data.
-# existing: they never found one, even if all volumes are lost. Set it only after the installation.
-initialClusterState: new
-
 # Part of the cluster's ID. Default: NAMESPACE.NAME. After a restore, set the token of the restore.
 clusterToken: ""
 

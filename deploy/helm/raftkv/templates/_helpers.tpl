@@ -31,6 +31,44 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 {{- end }}
 
+{{/* What the pods of the members and of the hook have in common. */}}
+{{- define "raftkv.pod" -}}
+automountServiceAccountToken: false
+# A Service named raftkv or etcd would set variables that look like settings.
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 2379
+  runAsGroup: 2379
+  fsGroup: 2379
+  # Otherwise every start would make the data readable for the group.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
+{{- with get $.Values $key }}
+{{- dict $key . | toYaml | nindent 0 }}
+{{- end }}
+{{- end }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "raftkv.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
 {{/* The rules that values.schema.json cannot express, or cannot explain. */}}
 {{- define "raftkv.check" -}}
 {{- if not .Values.image.repository -}}

@@ -36,19 +36,8 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      automountServiceAccountToken: false
-      # A Service named raftkv or etcd would set variables that look like settings.
-      enableServiceLinks: false
+      {{- include "raftkv.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ ternary 1 30 .Values.maintenance }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 2379
-        runAsGroup: 2379
-        fsGroup: 2379
-        # Otherwise every start would make the data readable for the group.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           {{- if eq .Values.spreading "required" }}
@@ -73,21 +62,9 @@ spec:
           labelSelector:
             matchLabels:
               {{- include "raftkv.selector" . | nindent 14 }}
-      {{- range $key := list "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
-      {{- with get $.Values $key }}
-      {{- dict $key . | toYaml | nindent 6 }}
-      {{- end }}
-      {{- end }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- range . }}
-        - name: {{ quote . }}
-        {{- end }}
-      {{- end }}
       containers:
         - name: raftkv
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "raftkv.container" . | nindent 10 }}
           {{- if .Values.maintenance }}
           command: [sleep, infinity]
           {{- else }}
@@ -103,7 +80,6 @@ spec:
             # Without TLS, because the kubelet has no client certificate.
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --initial-cluster={{ include "raftkv.initialCluster" . }}
-            - --initial-cluster-state={{ .Values.initialClusterState }}
             - {{ printf "--initial-cluster-token=%s" (.Values.clusterToken | default (printf "%s.%s" .Release.Namespace $name)) | quote }}
             # Also keeps members with empty volumes from founding a cluster while another member may have data.
             - --auto-rejoin=true
@@ -156,6 +132,10 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # Unset, and so `new`, until the cluster has formed (hooks.yaml). It is read at each start of the container.
+            - name: RAFTKV_INITIAL_CLUSTER_STATE
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}-founded, key: initial-cluster-state, optional: true}
             # The rest is for `kubectl exec`.
             - name: INITIAL_CLUSTER
               value: {{ include "raftkv.initialCluster" . | quote }}
@@ -183,12 +163,6 @@ spec:
           resources:
             {{- toYaml . | nindent 12 }}
           {{- end }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
