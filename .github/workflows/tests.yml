@@ -20,6 +20,8 @@ jobs:
       image: python:3.11-bookworm
       options: --privileged --init
       volumes: [/tmp]
+      # The checkout belongs to the runner's user, so git would refuse it in the container, which runs as root.
+      env: {GIT_CONFIG_COUNT: 1, GIT_CONFIG_KEY_0: safe.directory, GIT_CONFIG_VALUE_0: "*"}
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
