@@ -15,6 +15,7 @@ from raftctl.main import raftctl
 from raftkv.testing import MemberGroup
 
 _SCRAPE_SECONDS = 60
+_MODULES = ("raftkv.client", "raftkv.client.codecs", "raftkv.errors", "raftkv.testing", "raftkv.testing.workload")
 
 
 def filled(page: str) -> str:
@@ -70,5 +71,5 @@ _PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "raftkv --help": _server_commands,
     "raftctl --help": partial(_client_commands, raftctl, "raftctl"),
     "metrics": _metrics,
-    **{name: partial(_module, name) for name in ("raftkv.client", "raftkv.client.codecs", "raftkv.testing")},
+    **{name: partial(_module, name) for name in _MODULES},
 }
