@@ -204,6 +204,7 @@ def test_a_scene_is_cancelled(page: Page, url: str) -> None:
     """This scene cannot end while its member is frozen, so it waits for the click however slow the browser is."""
     page.goto(url)
     expect(page.get_by_text("No faults.")).to_be_visible()
+    named(page, "navigation", "Scenes").get_by_role("button", name=SCENES[0].title).click()
     states = {event["track"]: event for event in journal(url)}
     follower = having(list(states.values()), role="follower")[0]
     os.kill(follower["pid"], signal.SIGSTOP)
