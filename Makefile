@@ -6,6 +6,7 @@ BIN := $(VENV)/bin
 RUNS := $(VENV)/runs
 READY := $(VENV)/ready
 PROTOC := $(VENV)/protoc
+SPHINX := $(VENV)/sphinx
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 COMPILED_TREE := build/compiled
 SIMULATOR_TREE := build/simulator
@@ -13,7 +14,7 @@ SOURCES := pyproject.toml setup.py scripts/compile.py $(shell find raftkv cli/ra
 WHEEL := $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir dist .
 CORE_TESTS := $(addprefix tests/unit/,raft wal mvcc lease watch auth replica config)
 # What `make test` leaves out, unless ARGS names it. These tests take long, or need Go, Docker, a browser, PyPI or etcd.
-SLOW_TESTS := $(addprefix tests/,benchmarks cli client cluster compiled damage installation interop platforms robustness simulation/search ui)
+SLOW_TESTS := $(addprefix tests/,benchmarks cli client cluster compiled damage deploy installation interop platforms robustness simulation/search ui upgrade)
 # Two workers. The tests of a file run in order on the same one.
 PYTEST := $(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 --no-annotate --no-header
@@ -22,20 +23,23 @@ COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-
 help:
 	@echo "make run                start one member on http://localhost:2379 (flags: ARGS='--name a')"
 	@echo "make cluster            start three members on this machine (ARGS='--members 5')"
-	@echo "make lab                watch and break a cluster in the browser (ARGS='--members 5'; docs/lab.md)"
-	@echo "make certs              create certificates for development in ./certs (docs/tls.md)"
+	@echo "make lab                watch and break a cluster in the browser (ARGS='--members 5'; docs/guides/lab.md)"
+	@echo "make certs              create certificates for development in ./certs (docs/guides/tls.md)"
 	@echo "make compiled           compile the busiest modules; then use COMPILED=1 with run, cluster, test, partition or sim"
 	@echo "make wheel              build a compiled wheel and one in plain Python, in ./dist"
+	@echo "make release-wheels     build wheels for every supported Python with cibuildwheel, in ./dist/release"
+	@echo "make image              build the Docker image raftkv"
 	@echo
 	@echo "make check              run the checks for each commit, in under a minute"
 	@echo "make test               run the tests that need only Python, in a few minutes (only a part: ARGS='-n 0 tests/unit')"
 	@echo "make test-slow          run the other tests, which take longer or need Go, Docker, Chromium or etcd"
 	@echo "make test-all           run both"
+	@echo "make test-portable      run the tests that are meant to work on macOS too"
 	@echo "make coverage           run make test, and report its branch coverage here and in build/coverage/html"
 	@echo "make soak               run the tests that take minutes or hours (ARGS='tests/cluster/test_rolling.py')"
-	@echo "make sim                search for bugs in clusters under virtual time (ARGS='--seeds 1000'; docs/guarantees.md)"
+	@echo "make sim                search for bugs in clusters under virtual time (ARGS='--seeds 1000'; docs/explanations/guarantees.md)"
 	@echo "make mutant             put a known bug back, and let the simulation find it (ARGS='proposes-twice --seeds 40')"
-	@echo "make fuzz               search for inputs that break a parser (ARGS='wal --inputs 100000'; docs/fuzzing.md)"
+	@echo "make fuzz               search for inputs that break a parser (ARGS='wal --inputs 100000'; docs/guides/fuzzing.md)"
 	@echo "make partition          isolate, pause and kill real members, and check what clients see"
 	@echo "make partition-compose  do the same to the cluster of docker-compose.yml; needs Docker"
 	@echo "make failover           measure how long writes fail after the leader dies, in etcd and raftkv (ARGS='--times 10')"
@@ -47,7 +51,8 @@ help:
 	@echo "make lint               check style, types (also for macOS and Windows), imports, generated files and known vulnerabilities"
 	@echo "make platforms          check only the types for macOS and Windows"
 	@echo "make format             format the code"
-	@echo "make docs               update the tables of settings in docs/configuration.md"
+	@echo "make docs               update the tables of settings in docs/reference/configuration.md"
+	@echo "make site               build the documentation in build/site, and check its links"
 	@echo "make screenshots        render the pictures in docs/images; needs Chromium"
 	@echo "make proto              generate raftkv/pb from proto/"
 	@echo "make sync-client        generate the synchronous client from the asynchronous one"
@@ -88,6 +93,13 @@ $(PROTOC)/ready: requirements/protoc.lock | $(RUNS)
 	@$(BIN)/python -m pip --python $(PROTOC) install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
 	@touch $@
 
+# Sphinx has a directory of its own, because no other target needs it. It imports raftkv from $(VENV).
+$(SPHINX)/ready: requirements/site.lock | $(RUNS)
+	@echo "installing Sphinx into $(SPHINX) …"
+	@rm -rf $(SPHINX)
+	@$(PIP) --no-compile --require-hashes --target $(SPHINX) -r $<
+	@touch $@
+
 # The compiled wheel and its unpacked files, with the bytecode that pip would add. They are rebuilt when a source changes.
 $(COMPILED_TREE)/made: $(SOURCES) $(if $(wildcard dist/raftkv-*-cp3*.whl),,no-wheel) | $(READY)
 	@echo "building the compiled wheel; this takes a minute or two …"
@@ -106,6 +118,20 @@ wheel: compiled
 	@rm -f dist/raftkv-*-none-any.whl
 	@RAFTKV_PURE=1 $(WHEEL)
 	@ls dist/*.whl
+
+$(VENV)/cibuildwheel/ready: requirements/wheels.lock | $(RUNS)
+	@$(BIN)/python -m venv --clear --without-pip $(@D)
+	@$(BIN)/python -m pip --python $(@D) install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
+	@touch $@
+
+# On Linux, cibuildwheel needs Docker. The wheel in plain Python is for all other systems.
+.PHONY: release-wheels image test-portable
+release-wheels: $(VENV)/cibuildwheel/ready
+	@$(VENV)/cibuildwheel/bin/cibuildwheel --output-dir dist/release $(ARGS)
+	@RAFTKV_PURE=1 $(WHEEL) --wheel-dir dist/release
+
+image:
+	@docker build --tag raftkv $(ARGS) .
 
 $(SIMULATOR_TREE)/made: $(SOURCES) | $(READY)
 	@rm -rf $(@D) && mkdir -p $(@D) && cp -R raftkv $(@D)
@@ -141,6 +167,10 @@ test: $(READY)
 
 test-slow: $(READY)
 	@$(PYTEST) -o testpaths='$(SLOW_TESTS)' $(ARGS)
+
+test-portable: $(READY)
+	@$(PYTEST) $(addprefix tests/unit/,raft mvcc lease watch auth client) $(patsubst %,tests/client/test_%.py,keys txn watch lease lock failover) $(ARGS)
+	@$(BIN)/raftkv sim --seeds 20
 
 test-all: $(READY)
 	@$(PYTEST) $(ARGS)
@@ -220,6 +250,13 @@ format: $(READY)
 docs: $(READY)
 	@$(BIN)/python scripts/settings.py
 
+# Every build is a fresh one, because Sphinx warns about a broken link only when it reads the page.
+.PHONY: site
+site: $(SPHINX)/ready
+	@rm -rf build/site build/doctrees
+	@PYTHONPATH=$(SPHINX) $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir scripts/site --doctree-dir build/doctrees . build/site
+	@echo "Open build/site/index.html."
+
 screenshots: $(READY)
 	@$(BIN)/python -m tests.ui.screenshots
 
@@ -236,12 +273,14 @@ kubernetes: $(READY)
 lock: $(READY)
 	@$(BIN)/python -m pip install --quiet uv
 	@$(COMPILE) --extra dev --extra build pyproject.toml -o requirements/dev.lock
-	@$(COMPILE) --extra build -c requirements/dev.lock pyproject.toml -o requirements/run.lock
+	@$(COMPILE) --extra age --extra s3 --extra build -c requirements/dev.lock pyproject.toml -o requirements/run.lock
 	@printf '%s\n' setuptools mypy types-protobuf | $(COMPILE) -c requirements/dev.lock - -o requirements/build.lock
-	@$(BIN)/python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["dependencies"], sep="\n")' \
+	@$(BIN)/python -c 'import sys, tomllib; project = tomllib.load(sys.stdin.buffer)["project"]; extras = project["optional-dependencies"]; print(*project["dependencies"], *extras["age"], *extras["s3"], sep="\n")' \
 		<pyproject.toml | sed 's/>=/==/' | $(COMPILE) - -o requirements/lowest.lock
 	@$(COMPILE) --group protoc -o requirements/protoc.lock
+	@$(COMPILE) --group site -c requirements/dev.lock -o requirements/site.lock
 	@echo 'pip-audit>=2.9' | $(COMPILE) - -o requirements/audit.lock
+	@echo 'cibuildwheel>=4.4' | $(COMPILE) - -o requirements/wheels.lock
 
 clean:
 	rm -rf $(VENV) build dist *.egg-info

@@ -29,6 +29,7 @@ class CommandEntry(NamedTuple):
 PLACES = {
     "alarm": CommandEntry("maintenance", "alarm", "List and disarm alarms."),
     "auth": CommandEntry("access", "auth", "Enable, disable or show authentication."),
+    "backup": CommandEntry("backup", "backup", "List, verify and export a continuous backup."),
     "check": CommandEntry("check", "check", "Check the performance of the cluster."),
     "compaction": CommandEntry("kv", "compaction", "Compact the history up to REVISION."),
     "console": CommandEntry("console", "console", "Browse, watch and edit the cluster in a web browser."),
@@ -49,6 +50,7 @@ PLACES = {
     "member": CommandEntry("member", "member", "List, add, promote, update and remove members."),
     "move-leader": CommandEntry("maintenance", "move_leader", "Transfer leadership to another member."),
     "put": CommandEntry("kv", "put", "Write a key."),
+    "revert": CommandEntry("revert.command", "revert", "Put keys back as they were at an earlier revision or time."),
     "role": CommandEntry("access", "role", "Manage roles and their permissions."),
     "snapshot": CommandEntry("snapshot", "snapshot", "Save, inspect and restore snapshots."),
     "txn": CommandEntry("txn", "txn", "Run a transaction, read from standard input."),

@@ -26,10 +26,11 @@ from raftkv.member.assembly import (
     REQUEST_OVERHEAD_BYTES,
 )
 from raftkv.member.away import ClientDiversion
+from raftkv.member.backup import Backup
 from raftkv.member.listeners import Listeners
 from raftkv.member.repair import calls_for_repair
 from raftkv.member.repair_status import RepairStatus
-from raftkv.member.run import Run
+from raftkv.member.run import Run, completed
 from raftkv.observe.histogram import Histogram
 from raftkv.peer import PeerTransport
 from raftkv.replica.api import ReplicaApi
@@ -43,16 +44,25 @@ class ClientPort:
     """The client port, and the health checks and metrics, which outlive a replica."""
 
     def __init__(
-        self, config: Config, listeners: Listeners, run: Run, repairs: RepairStatus, *, clock: Callable[[], float]
+        self,
+        config: Config,
+        listeners: Listeners,
+        run: Run,
+        repairs: RepairStatus,
+        backup: Backup,
+        *,
+        clock: Callable[[], float],
     ) -> None:
-        """`repairs` is only read."""
+        """`repairs` and `backup` are only read."""
         self._config = config
         self._listeners = listeners
         self._run = run
         self._repairs = repairs
+        self._backup = backup
         self._clock = clock
         self._diversion = ClientDiversion(listeners.send_away)
         self._serving: ReplicaApi | None = None
+        self._without_replica = False
         self._replica_metrics: Callable[[], bytes] = starting_metrics
         self._checks = HealthChecks(lambda: self._serving, repairs.absence)
 
@@ -61,7 +71,7 @@ class ClientPort:
         return Router(metrics_pages(self._checks, self._render_metrics))
 
     def _render_metrics(self) -> bytes:
-        return self._replica_metrics() + self._repairs.render() + self._diversion.render()
+        return self._replica_metrics() + self._repairs.render() + self._diversion.render() + self._backup.render()
 
     def forget_replica(self) -> None:
         """Let health checks and metrics report that there is no replica."""
@@ -111,7 +121,10 @@ class ClientPort:
             replica.parts.availability.damaged()
 
     async def serve_without_replica(self) -> None:
-        """Serve health checks and metrics on the client port, and send gRPC clients to the other members."""
+        """Serve health checks and metrics on the client port, and send gRPC clients to the other members.
+
+        This lasts until `stop`, because a repair or a rejoin takes several runs. Safe to call twice.
+        """
         pages = Router(client_pages(self._checks, self._render_metrics, debug=self._config.enable_pprof))
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
@@ -122,6 +135,13 @@ class ClientPort:
             else:
                 await pages(scope, receive, send)
 
-        self._run.closing.push_async_callback(self._listeners.stop)
-        await self._listeners.serve(app)
+        if not self._without_replica:
+            self._without_replica = True
+            await self._listeners.serve(app)
         self._diversion.begin(self._repairs.absence(), served_without_replica)
+
+    async def stop(self) -> None:
+        """End `serve_without_replica`, if it was called. New connections then wait for `serve`."""
+        if self._without_replica:
+            self._without_replica = False
+            await completed(self._listeners.stop())

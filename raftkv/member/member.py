@@ -13,6 +13,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable
 
+from raftkv import __version__
 from raftkv.api.audit_log import AuditLog, RotatingFile
 from raftkv.api.rate_limits import check_rate_limits
 from raftkv.config import Config, StartError
@@ -20,9 +21,11 @@ from raftkv.config.tls import check_files, dial_tls, make_files
 from raftkv.disk import OsDisk
 from raftkv.member import rejoin
 from raftkv.member.assembly import (
+    confirm_levels,
     publish,
     watch_for_damage,
 )
+from raftkv.member.backup import Backup
 from raftkv.member.client_port import ClientPort
 from raftkv.member.data_dir import DataDir, disk_error
 from raftkv.member.first_start import (
@@ -134,6 +137,7 @@ class Member:
             make_tokens(config)
         except ValueError as error:
             raise StartError(str(error)) from error
+        backup = Backup(config, self._run)
         clients = Listeners(config, "listen-client-urls", "client", self._exit)
         peers = Listeners(config, "listen-peer-urls", "peer", self._exit)
         monitors = Listeners(config, "listen-metrics-urls", "client", self._exit)
@@ -145,17 +149,19 @@ class Member:
         make_files(config)
         self._listeners = {"client": clients, "peer": peers}
         self._peer_port = PeerPort(peers, self._run)
-        self._client_port = ClientPort(config, clients, self._run, self._repairs, clock=self._clock)
+        self._client_port = ClientPort(config, clients, self._run, self._repairs, backup, clock=self._clock)
         self._launcher = Launcher(
             config,
             data_dir,
             self._run,
             self._peer_port,
             self._client_port,
+            backup,
             audit=self._open_audit_log(),
             clock=self._clock,
         )
         self._exit.push_async_callback(self._run.end)
+        self._exit.push_async_callback(self._client_port.stop)
         self._exit.push_async_callback(monitors.stop)
         for listeners in (clients, peers, monitors):
             # First, so that connections are refused while the member stops.
@@ -193,6 +199,7 @@ class Member:
         self._repairs.left(error.problem if isinstance(error, StoreDamaged) else problem)
         # Also during a stop: the next start must not serve a store that has differed.
         await completed(self._end_replica(error))
+        await self._client_port.serve_without_replica()
         if isinstance(error, StateDiffers):
             await self._begin_replica()
         elif isinstance(error, StoreDamaged):
@@ -254,7 +261,7 @@ class Member:
         config, data_dir, disk = self.config, self._data_dir, OsDisk("store")
         if not data_dir.has_log():
             raise DataLost(f"{damage.problem}, and the log is missing", str(DamagedStore(damage)))
-        wal, contents = self._launcher.open_log()
+        wal, contents = await self._run.blocking(self._launcher.open_log)
         urls = other_urls(disk, config, data_dir, contents)
         if urls is None or self._forcing:
             raise DamagedStore(damage)
@@ -300,7 +307,7 @@ class Member:
 
     async def _check_first_start(self) -> None:
         """Raise DataLost if the files or the other members show that a missing log is a loss."""
-        self._launcher.check_store_unused()
+        await self._run.blocking(self._launcher.check_store_unused)
         await self._serve_without_identity()
         rejoiner = self._rejoiner()
         await rejoiner.wait_for_cluster()
@@ -353,8 +360,9 @@ class Member:
         self._run.task(api.member_changes.promote_learners(every=config.auto_promote_learners))
 
     async def _publish(self, replica: Replica) -> None:
-        await publish(self.config, replica)
+        await publish(self.config, replica, __version__)
         self._ready.set()
+        await confirm_levels(replica)
 
     async def stop(self) -> None:
         """Transfer leadership, finish the calls in progress, flush and close. Safe to call twice."""

@@ -2,13 +2,14 @@
 
 Each module is one part. Apart from the running event loop and its logger, a part receives what it uses through its
 constructor, so it can be read and tested alone. `wiring` builds the parts in the order of their dependencies.
-docs/architecture.md has a picture.
+docs/explanations/architecture.md has a picture.
 
 From the outside:
     replica             `Replica`: start and close
     api                 `ReplicaApi`: the twelve names that the services see
     ports               network, threads, clock and randomness, which the caller provides; options
     inbox               messages from other members
+    feed                what the continuous backup sees
     wiring              who receives what
 
 The path of a write:
@@ -19,6 +20,7 @@ The path of a write:
     applier             applies committed entries, a few milliseconds at a time
     state               `ReplicatedState`: keys, leases, users, members and alarms; apply, snapshot and restore
     alarms, membership  the two parts of that state without a package of their own
+    versions            the versions of the members, and the protocol level in force
     changes             the hash of that state, and the changes of each entry
     headers             the header of a response
 

@@ -23,6 +23,7 @@ from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.consensus import Consensus
 from raftkv.replica.corruption import Comparisons
 from raftkv.replica.disk_monitor import DiskMonitor
+from raftkv.replica.feed import Feed
 from raftkv.replica.flush import Flusher
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.inbox import Inbox
@@ -68,6 +69,8 @@ class Parts:
 
     api: ReplicaApi
     """The parts that the services see."""
+    feed: Feed
+    """What the continuous backup sees."""
     node: RaftNode
     state: ReplicatedState
     lifecycle: Lifecycle
@@ -294,7 +297,7 @@ def connect(
     installer = SnapshotInstaller(
         state, writer, offer=inbox.offer_snapshot, on_received=ports.on_snapshot_received, on_restored=restored
     )
-    incoming = IncomingSnapshots(store, install=installer.install, thread=ports.background_thread)
+    incoming = IncomingSnapshots(store, install=installer.install, thread=ports.background_thread, fail=lifecycle.fail)
 
     availability = Availability(node, disk, lambda: state.index)
 
@@ -367,6 +370,7 @@ def connect(
     )
     return Parts(
         api=api,
+        feed=Feed(node, state, propose=propose, linearizable=linearizable, flushed=flusher.flushed, jobs=jobs),
         node=node,
         state=state,
         lifecycle=lifecycle,

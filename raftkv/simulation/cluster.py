@@ -12,11 +12,12 @@ from raftkv.pb import peer_pb2
 from raftkv.raft import Message, NodeId, Role
 from raftkv.replica.changes import EntryChanges
 from raftkv.replica.failures import StateDiffers
+from raftkv.simulation.archivers import Archivers
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.invariants import VOTES, Invariants
 from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.network import Network
-from raftkv.simulation.options import REJOINS, Options
+from raftkv.simulation.options import BACKUP, REJOINS, Options
 from raftkv.simulation.repair_checks import BeyondRepair, RepairChecks
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
 from raftkv.simulation.trigger import Trigger
@@ -38,6 +39,9 @@ class SimulatedCluster:
         self.network = Network(self.scheduler, random.Random(f"{options.seed}/network"), options.conditions)
         self.invariants = Invariants(self.scheduler)
         self.repair_checks = RepairChecks()
+        self.archivers: Archivers | None = None
+        if BACKUP in options.faults:
+            self.archivers = Archivers(options.seed, self.scheduler, self.invariants.committed_at, self.fail)
         self.beyond_repair = False
         """Whether the run has ended because faults have left no healthy majority."""
         self._trace = trace
@@ -166,6 +170,11 @@ class SimulatedCluster:
         if absent and self.leader() is None:
             # Their votes count only if every voter grants its own, and a member in repair does not vote.
             absent |= {node.id for node in nodes if node.recovering}
+        if damaged and any(node.recovering for node in nodes):
+            # Lost tails may have left committed entries only in damaged stores, from which no snapshot can be sent.
+            compacted = max(node.log.snapshot_index for node in nodes)
+            if all(node.id in unsound or node.log.last_index < compacted for node in nodes):
+                return True
         return checks.lacks_majority(absent, damaged, [node.conf_state for node in nodes])
 
     def leader(self) -> Process | None:
@@ -198,6 +207,8 @@ class SimulatedCluster:
     def member_started(self, process: Process) -> None:
         if self.options.compares_changes:
             process.replica.state.subscribe(partial(self._entry_applied, process))
+        if self.archivers is not None:
+            self.archivers.attach(process)
 
     def _entry_applied(self, process: Process, changes: EntryChanges) -> None:
         try:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Dialog, Page, expect
 
 from raftctl.kubernetes import cbor
 from raftctl.kubernetes.compression import compress
@@ -17,6 +17,7 @@ from raftkv.client import Client
 from raftkv.testing import until
 from tests.support.certificates import Authority
 from tests.support.raftctl import LONG_TIMEOUTS, raftctl
+from tests.support.restoring import restored
 from tests.support.servers import KINDS, serve, serve_tls
 from tests.ui.browser import DEPLOYMENT, OBJECTS, check_usable, console, figure, named, put_all
 
@@ -148,6 +149,7 @@ def test_a_kubernetes_object_is_edited_as_yaml_and_has_a_history(page: Page, cli
     named(page, "button", "Save").click()
     expect(page.get_by_role("dialog")).to_contain_text("spec.replicaz: there is no such field")
     check_usable(page)
+    page.once("dialog", lambda question: question.accept())
     page.keyboard.press("Escape")
     for before, after in ((old, "replicas: 7"), ("replicas: 7", "replicas: 8")):
         edit(page, before, after)
@@ -300,3 +302,69 @@ def test_space_is_measured_on_request_and_by_folder(page: Page, client: Client, 
     expect(figure(page, "Keys")).to_have_text("2")
     expect(named(page, "link", "a/b/c/1")).to_be_visible()
     expect(page.get_by_role("alert")).to_be_empty()
+
+
+@one_server
+def test_revisions_after_a_restore_are_exact_and_fit(page: Page, client: Client, tmp_path: Path) -> None:
+    """The command that `raftctl backup export` prints raises the revision to the Unix time in microseconds."""
+    client.admin.save_snapshot(tmp_path / "saved.db")
+    bump = ("--bump-revision", "1798291268123457", "--mark-compacted")
+    fits = "box => box.scrollWidth <= box.clientWidth"
+    with (
+        restored(tmp_path, 1, tmp_path / "saved.db", *bump) as running,
+        running.client() as writer,
+        console(running.endpoints) as url,
+    ):
+        first = writer.put("k", "first")
+        page.goto(url)
+        expect(figure(page, "Revision")).to_have_text(f"{first:,}")
+        assert named(page, "group", "Revision").evaluate(fits)
+        page.goto(url + "#keys?key=k")
+        edit(page, "first", "second")
+        save(page)
+        page.get_by_role("button", name=f"Revision {first + 1:,}").click()
+        expect(page.locator("del, ins")).to_have_text(["-first", "+second"])
+        check_usable(page)
+        assert named(page, "navigation", "History").evaluate(fits)
+
+
+@one_server
+def test_saving_works_while_many_tabs_follow_changes(page: Page, client: Client, url: str) -> None:
+    """A browser opens at most six HTTP/1.1 connections to a host, for all its tabs together."""
+    client.put("k", "first")
+    page.unroute_all()
+    page.goto(url + "#keys?key=k")
+    edit(page, "first", "second")
+    others = [page.context.new_page() for _ in range(6)]
+    for other in others:
+        other.goto(url + "#changes")
+        expect(figure(other, "Received")).to_have_text("0")
+    save(page)
+    for other in others:
+        expect(figure(other, "Received")).to_have_text("1")
+
+
+@one_server
+def test_a_draft_is_not_discarded_without_asking(page: Page, client: Client, url: str) -> None:
+    def refuse(question: Dialog) -> None:
+        asked.append(question.type)
+        question.dismiss()
+
+    asked: list[str] = []
+    page.on("dialog", refuse)
+    client.put("k", '{"a":1,"b":2}')
+    page.goto(url + "#keys?key=k")
+    edit(page, "2", "2")
+    page.keyboard.press("Escape")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    edit(page, "2", "3")
+    for _ in range(3):
+        page.keyboard.press("Escape")
+    named(page, "button", "Cancel").click()
+    with page.expect_event("dialog"):
+        page.evaluate("setTimeout(() => location.reload())")
+    assert asked == ["confirm"] * 4 + ["beforeunload"]
+    save(page)
+    assert client.get("k").value == b'{"a":1,"b":3}'
+    page.get_by_role("button", name="version 2").click()
+    expect(page.locator("del, ins")).to_have_text(['- "b": 2', '+ "b": 3'])

@@ -20,7 +20,7 @@ class Client(Namespace[bytes]):
     """A client of a raftkv or etcd cluster, with one connection to each endpoint that it has used.
 
     A request that only reads, or that was certainly not carried out, moves on to another endpoint. Any other write is
-    never sent twice (`raftkv.client.failover`). Several threads may share a client. docs/client.md is the guide.
+    never sent twice (`raftkv.client.failover`). Several threads may share a client. docs/guides/client.md is the guide.
     """
 
     def __init__(
@@ -39,8 +39,8 @@ class Client(Namespace[bytes]):
 
         `endpoints` are host:port, http:// or https:// URLs, separated by commas or as a list. With `tls`, host:port
         means https. Without endpoints, the client uses the variables of raftctl and etcdctl for everything that is not
-        given: ENDPOINTS, CACERT, CERT, KEY, TLS_SERVER_NAME, USER, PASSWORD and AUTH_JWT_TOKEN, each after RAFTCTL_ or
-        ETCDCTL_. Then it tries ETCD_ENDPOINTS, and finally localhost:2379.
+        given: ENDPOINTS, CACERT, CERT, KEY, TLS_SERVER_NAME, USER, PASSWORD and AUTH_JWT_TOKEN, each after `RAFTCTL_`
+        or `ETCDCTL_`. Then it tries ETCD_ENDPOINTS, and finally localhost:2379.
 
         `timeout` is the default limit of a call in seconds, including the wait for a member that is starting. A shorter
         `dial_timeout` ends that wait sooner. With `user` and `password`, the client logs in when needed, and again when

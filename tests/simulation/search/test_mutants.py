@@ -82,6 +82,10 @@ QUICKLY_FOUND = [
     ("accepts-removed-members", 40, CHANGES, ("I10", "I23")),
     ("ignores-announced-addresses", 40, "address-changes,crash,isolation", ("I23",)),
     ("snapshots-keep-old-members", 40, CHANGES, ("I5", "I10", "I24")),
+    ("followers-trim-too-much", 40, "backup,crash", ("I40", "I41")),
+    ("restores-forget-users", 40, "backup", ("I38",)),
+    ("expires-copies-by-age", 20, "backup", ("I39",)),
+    ("merges-delete-first", 20, "backup", ("I39",)),
 ]
 """Mutants with the maximum number of seeds, the fault types and the guarantees that may be violated."""
 OTHERS = {
@@ -116,6 +120,9 @@ OTHERS = {
     "accepts-old-lease-expiries": None,
     "inconsistent-range-slices": "overload,slow-cpu",
     "compaction-drops-deletions": "purge",
+    "followers-do-not-help": "backup,crash",
+    "copies-only-once": "backup,crash-all",
+    "cuts-take-all-table-changes": "backup,slow-disk,overload",
 }
 """The other mutants, with their fault types. None: the seed draws them."""
 
@@ -151,6 +158,6 @@ def test_every_other_known_bug_is_found(mutant: str) -> None:
 
 
 def test_every_mutant_is_searched_for() -> None:
-    """docs/guarantees.md says why the search cannot find these."""
+    """docs/explanations/guarantees.md says why the search cannot find these."""
     searched = {*(mutant for mutant, *_ in QUICKLY_FOUND), *OTHERS, "promoted-learners-do-not-vote"}
     assert set(MUTANTS) - searched == {"accepts-concurrent-snapshots", "does-not-scan"}
