@@ -12,6 +12,7 @@ import click
 
 import raftkv.main
 from raftctl.main import raftctl
+from raftkv.client import rpcs
 from raftkv.testing import MemberGroup
 
 _SCRAPE_SECONDS = 60
@@ -67,9 +68,19 @@ def _module(name: str) -> Iterator[str]:
     yield "   :special-members: __enter__, __aenter__, __iter__, __aiter__\n   :show-inheritance:\n```"
 
 
+def _rpcs() -> Iterator[str]:
+    """List the constants of `rpcs`. Sphinx would leave them out, because they have no docstrings."""
+    yield "| constant | method | request | response | repeatable |\n|---|---|---|---|---|"
+    for name, rpc in vars(rpcs).items():
+        if isinstance(rpc, rpcs.Rpc):
+            messages = f"`{rpc.request.__name__}` | `{rpc.response.__name__}`"
+            yield f"| `{name}` | `{rpc.path}` | {messages} | {'yes' if rpc.repeatable else 'no'} |"
+
+
 _PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "raftkv --help": _server_commands,
     "raftctl --help": partial(_client_commands, raftctl, "raftctl"),
     "metrics": _metrics,
+    "rpcs": _rpcs,
     **{name: partial(_module, name) for name in _MODULES},
 }
