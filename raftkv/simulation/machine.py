@@ -244,6 +244,8 @@ class Machine:
         self.rng = random.Random(f"{options.seed}/machine/{number}")
         self.disk = FaultyDisk(f"{options.seed}/{number}")
         self.disk.cold = self.rng.choice((0.0, 0.3, 1.0))
+        self._damaged_before: set[str] = set()
+        """Paths that faults have damaged on this machine's earlier volumes."""
         self.process: Process | None = None
         self.rejoining: Process | None = None
         """Instead of `process`: one that has no replica, and asks for a new ID or a new store."""
@@ -335,6 +337,7 @@ class Machine:
 
     def mount(self, disk: FaultyDisk) -> None:
         """Give a stopped machine another volume, and put its own away."""
+        self._damaged_before |= self.disk.damaged
         self.disk.outage, disk.cold = None, self.disk.cold
         self.disk, self.unmounted = disk, self.disk
 
@@ -381,7 +384,7 @@ class Machine:
 
     def names_damage(self, message: str) -> bool:
         """Return whether a message names a file of this machine that a fault has damaged."""
-        return any(f"{path} " in message for path in self.disk.damaged)
+        return any(f"{path} " in message for path in self.disk.damaged | self._damaged_before)
 
     def explains(self, error: BaseException | None) -> bool:
         """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
