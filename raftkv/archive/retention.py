@@ -40,7 +40,7 @@ def expired(timeline: Timeline, now_us: int, options: ArchiveOptions) -> list[st
     for copy, parts in ({copy: copy.names for copy in timeline.copies} | timeline.partial).items():
         if copy.moment.index < oldest and copy.moment.index not in proven[:1]:
             names += parts
-    # From the newest, so that what is left after an interruption has no gap.
+    # Delete the newest first, so that an interruption leaves no gap.
     for changes in reversed(timeline.changes):
         if changes.last.index < oldest and not (changes.first < proven.stop and changes.last.index > proven.start):
             names.append(changes.name)

@@ -9,13 +9,14 @@ import contextlib
 import logging
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 from typing import TypeVar
 
 from raftkv import errors
 from raftkv.archive import retention
 from raftkv.archive.blocks import encode_pieces
 from raftkv.archive.bucket import Bucket
-from raftkv.archive.catalog import Catalog, Timeline
+from raftkv.archive.catalog import Catalog, Span, Timeline
 from raftkv.archive.errors import ArchiveError, ObjectMissing
 from raftkv.archive.names import CHANGES, Copy, Moment, Stretch
 from raftkv.archive.options import ArchiveOptions, ArchivePorts
@@ -99,17 +100,17 @@ class Upkeep:
         if not self._feed.leads(self._term):
             raise errors.NotLeader
         uploaded = self._uploaded()
-        timeline = await self._call(lambda: Catalog.read(self._bucket).timeline(self._timeline))
+        timeline, spans, leftovers = await self._call(self._survey)
         self._status.verified_us = max((one.last.time_us for one in timeline.verified), default=0)
-        spans, now_us = timeline.spans(), self._ports.now_us()
+        now_us = self._ports.now_us()
         covered = bool(spans) and spans[-1].last.index >= uploaded
         if not covered:
             self._expose(spans[-1].last.time_us if spans else now_us)
         elif not self._wanted.is_set():
             self.exposed_since_us = 0
         needs_copy = not covered or retention.copy_is_due(timeline, now_us, self._options)
-        # First, because the archive may be full.
-        obsolete = retention.expired(timeline, now_us, self._options) + retention.merged(timeline)
+        # Delete before copying, because the archive may be full.
+        obsolete = retention.expired(timeline, now_us, self._options) + leftovers
         # Nothing depends on a copy that has failed, unless it has become complete after all.
         if self._attempted is not None and all(one.stem != self._attempted.stem for one in timeline.copies):
             obsolete += self._attempted.names
@@ -126,6 +127,11 @@ class Upkeep:
             await self._merge(timeline, {*obsolete})
         return needs_copy
 
+    def _survey(self) -> tuple[Timeline, list[Span], list[str]]:
+        """Return the timeline, its spans, and the leftovers of merges. Blocks, and sorts thousands of objects."""
+        timeline = Catalog.read(self._bucket).timeline(self._timeline)
+        return timeline, timeline.spans(), retention.merged(timeline)
+
     def _call(self, work: Callable[[], T]) -> asyncio.Future[T]:
         return in_thread(self._ports.upkeep_thread, work)
 
@@ -133,7 +139,6 @@ class Upkeep:
 
     async def _copy(self) -> None:
         packer = await self._feed.copy()
-        # It is not closed: after a cancellation, the thread may still be reading it.
         tables = await self._feed.read(self._ports.store_thread, packer.tables)
         moment = Moment(applied_position(tables)[0], stored_revision(tables), self._ports.now_us())
         copy = self._attempted = Copy(self._timeline, moment, -(-packer.size_bytes // self._options.object_bytes))
@@ -158,7 +163,7 @@ class Upkeep:
 
     async def _merge(self, timeline: Timeline, deleted: set[str]) -> None:
         timeline.changes = [one for one in timeline.changes if one.name not in deleted]
-        for _, run in zip(range(MERGES_PER_ROUND), retention.merges(timeline, self._options), strict=False):
+        for run in islice(retention.merges(timeline, self._options), MERGES_PER_ROUND):
             await self._call(partial(merge, self._bucket, run))
 
 

@@ -71,7 +71,7 @@ class Feed:
         await self._propose("archive_mark", mark.SerializeToString(), MEMBER)
 
     async def copy(self) -> Packer:
-        """Return a copy of the store with at least the entries that are applied now. The caller closes it."""
+        """Return a copy of the store with every entry applied so far. It holds its files until it is dropped."""
         await self._flushed()
         return Packer(self._state.store.backend)
 

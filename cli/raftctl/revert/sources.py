@@ -148,7 +148,7 @@ def from_archive(
         Failure: the moment cannot be restored, or there is no room for the temporary files.
     """
     # Imported here because it is slow, and the other sources do not need it.
-    from raftkv.archive import Target, export, format_time
+    from raftkv.archive import Target, export
     from raftkv.archive.exporting import scratch_directory
 
     def progress(stage: str, done: int, total: int) -> None:
@@ -161,7 +161,5 @@ def from_archive(
         keys = from_file(path, selection, done.moment.revision, bars)
     for note in done.notes:
         bars.print(f"Note: {note}")
-    bars.print(
-        f"Read revision {done.moment.revision} at {format_time(done.moment.time_us)} of timeline {done.timeline}"
-    )
+    bars.print(f"Read {done.moment} of timeline {done.timeline}")
     return Archived(keys, done.moment.revision, done.timeline)
