@@ -119,6 +119,8 @@ def test_an_unwritable_archive_is_reported_and_archiving_resumes(bucket: Bucket,
     point(link, mounted)
     with cluster(tmp_path, 3, "--backup-url", bucket.url, *STABLE_LEADER) as running:
         first, leader = wait_archived(bucket, 1), running.leader()
+        # Members publish their names at the start. These writes take no revision, but count for the age.
+        until(lambda: not metric(leader, "age_seconds"), "every write of the start is archived")
         point(link, broken)
         began = time.monotonic()
         put(running, "during")
