@@ -16,7 +16,14 @@ from raftkv.client import rpcs
 from raftkv.testing import MemberGroup
 
 _SCRAPE_SECONDS = 60
-_MODULES = ("raftkv.client", "raftkv.client.codecs", "raftkv.errors", "raftkv.testing", "raftkv.testing.workload")
+_MODULES = (
+    "raftkv.client",
+    "raftkv.client.codecs",
+    "raftkv.client.rpcs",
+    "raftkv.errors",
+    "raftkv.testing",
+    "raftkv.testing.workload",
+)
 
 
 def filled(page: str) -> str:
