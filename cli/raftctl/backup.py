@@ -16,6 +16,7 @@ from raftctl.moments import parse_time
 from raftctl.progress import waiting
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
+from raftkv.diagnosis.wording import plural
 from raftkv.observe.progress_bars import progress_bars
 
 # The archive is imported in the functions, because the help and each completion by the shell do not need it.
@@ -126,7 +127,7 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> N
         printer.table((), (), {"spans": spans, "objects": done.objects, "hashes": done.hashes})
         return
     _print_spans(done.spans)
-    print(f"Verified {_count(done.objects, 'object', 'objects')} and {_count(done.hashes, 'hash', 'hashes')}")
+    print(f"Verified {plural(done.objects, 'object')} and {plural(done.hashes, 'hash', 'hashes')}")
 
 
 @backup.command("export", arguments="URL FILE")
@@ -177,7 +178,7 @@ def export_snapshot(
         print(advice, file=sys.stderr)
         return
     print(f"Exported {done.moment} of timeline {done.timeline}")
-    print(f"Snapshot saved at {path}: {_count(done.keys, 'key', 'keys')}, {golang.humanize(done.size_bytes)}")
+    print(f"Snapshot saved at {path}: {plural(done.keys, 'key')}, {golang.humanize(done.size_bytes)}")
     print(f"\n{advice}")
 
 
@@ -225,13 +226,9 @@ def _print_notes(notes: Sequence[str]) -> None:
 
 def _print_spans(spans: Sequence["Span"]) -> None:
     for span in spans:
-        copies = _count(span.copies, "full copy", "full copies")
+        copies = plural(span.copies, "full copy", "full copies")
         print(f"Timeline {span.timeline}: {copies}, {golang.humanize(span.size_bytes)}")
         print(f"  from {span.first}\n  to   {span.last}")
-
-
-def _count(number: int, one: str, several: str) -> str:
-    return f"{number} {one if number == 1 else several}"
 
 
 def _moment_record(moment: "Moment") -> dict[str, object]:

@@ -25,13 +25,13 @@ def duration(seconds: float) -> str:
     return f"{seconds:.1f} s" if seconds >= 1 else f"{seconds * 1000:.{1 if seconds < 0.01 else 0}f} ms"
 
 
-def plural(count: float, noun: str) -> str:
-    """Return a number with its noun.
+def plural(count: float, noun: str, several: str = "") -> str:
+    """Return a number with its noun. `several` is its plural, if that is not formed with an s.
 
-    >>> plural(1, "key"), plural(1200, "key")
-    ('1 key', '1,200 keys')
+    >>> plural(1, "key"), plural(1200, "key"), plural(2, "copy", "copies")
+    ('1 key', '1,200 keys', '2 copies')
     """
-    return f"{count:,.0f} {noun}{'' if count == 1 else 's'}"
+    return f"{count:,.0f} {noun if count == 1 else several or noun + 's'}"
 
 
 def listed(words: Iterable[str]) -> str:
