@@ -17,6 +17,9 @@ from raftkv.testing import until
 from tests.cluster.http_pages import get
 from tests.support.processes import Cluster, Process
 
+NORMAL_WRITE_SECONDS = 0.05
+"""Time between two writes of `writing` above which the machine or its disk counts as stalled."""
+
 
 class Write(NamedTuple):
     """An acknowledged write of a new key, whose value is the key."""
@@ -82,3 +85,22 @@ def exported_keys(bucket: Bucket, target: Target, directory: Path) -> dict[bytes
     export(bucket, Opener(), target, path)
     with EtcdFile(path) as file:
         return {kv.key: kv.value for kv in range_of_file(file, rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")).kvs}
+
+
+def lost_seconds(writes: list[Write], revision: int) -> float:
+    """Return for how long the cluster acknowledged writes after a revision.
+
+    The promise holds while the archive keeps up. A stall of this machine holds up the archive together with the writes,
+    so it does not count.
+    """
+    times = [one.time for one in writes if one.revision >= revision]
+    return sum(min(later - earlier, NORMAL_WRITE_SECONDS) for earlier, later in itertools.pairwise(times))
+
+
+def seconds_not_exported(bucket: Bucket, writes: list[Write], directory: Path) -> float:
+    """Check that the archive holds the writes up to some point, and return the `lost_seconds` after it."""
+    kept = exported_keys(bucket, Target(), directory)
+    count = sum(one.key in kept for one in writes)
+    assert count
+    assert all(kept[one.key] == one.key for one in writes[:count])
+    return lost_seconds(writes, writes[count - 1].revision)

@@ -6,20 +6,24 @@ import re
 import shutil
 import signal
 import time
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
 from raftkv.archive import ArchiveError, ArchiveOptions, Bucket, Catalog, Opener, Span, Target, open_bucket, verify
 from raftkv.testing import Program, until
-from tests.cluster.archives import Write, exported_keys, metric, wait_archived, wait_for_more, writing
+from tests.cluster.archives import (
+    exported_keys,
+    lost_seconds,
+    metric,
+    seconds_not_exported,
+    wait_archived,
+    wait_for_more,
+    writing,
+)
 from tests.support.paths import PYTHONPATH
 from tests.support.processes import STABLE_LEADER, Cluster, cluster, wait_log
 from tests.support.restoring import raftctl, restore_flags
-
-NORMAL_WRITE_SECONDS = 0.05
-"""Time between two writes of `writing` above which the machine or its disk counts as stalled."""
 
 
 @pytest.fixture
@@ -77,16 +81,6 @@ def test_a_stop_archives_the_last_write_and_a_start_continues_there(bucket: Buck
         check_no_gap(bucket, first, put(running, "after"))
 
 
-def lost_seconds(writes: list[Write], revision: int) -> float:
-    """Return for how long the cluster acknowledged writes after a revision.
-
-    The promise holds while the archive keeps up. A stall of this machine holds up the archive together with the writes,
-    so it does not count.
-    """
-    times = [one.time for one in writes if one.revision >= revision]
-    return sum(min(later - earlier, NORMAL_WRITE_SECONDS) for earlier, later in pairwise(times))
-
-
 def test_the_loss_of_all_members_costs_at_most_two_seconds(bucket: Bucket, tmp_path: Path) -> None:
     def keeps_up() -> bool:
         acknowledged = writes[:]
@@ -100,10 +94,7 @@ def test_the_loss_of_all_members_costs_at_most_two_seconds(bucket: Bucket, tmp_p
             until(keeps_up, "the cluster has written for four seconds")
             for member in running.members:
                 member.signal(signal.SIGKILL)
-    kept = exported_keys(bucket, Target(), tmp_path)
-    count = sum(one.key in kept for one in writes)
-    assert all(kept[one.key] == one.key for one in writes[:count])
-    assert lost_seconds(writes, writes[count - 1].revision) <= 2
+    assert seconds_not_exported(bucket, writes, tmp_path) <= 2
 
 
 def point(link: Path, target: Path) -> None:

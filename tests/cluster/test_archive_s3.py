@@ -1,6 +1,7 @@
 """Continuous backup to a real S3 server."""
 
 import shutil
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,10 +11,10 @@ from pyrage import x25519
 from raftkv.archive import ArchiveError, Catalog, Opener, Target, export, open_bucket, verify
 from raftkv.client import Client, Refused
 from raftkv.testing import until
-from tests.cluster.archives import metric, wait_archived, wait_for_more, writing
+from tests.cluster.archives import lost_seconds, metric, seconds_not_exported, wait_archived, wait_for_more, writing
 from tests.support import etcd_programs, secrets, users
 from tests.support.buckets import check_bucket
-from tests.support.processes import Cluster, cluster
+from tests.support.processes import STABLE_LEADER, Cluster, cluster
 from tests.support.restoring import all_keys, restore_flags, restored
 from tests.support.s3_server import BUCKET, S3Server, s3_server
 
@@ -137,3 +138,25 @@ def test_a_wrong_secret_is_explained_without_showing_it(server: S3Server, monkey
 def test_a_misspelled_bucket_is_not_taken_for_an_empty_one(server: S3Server) -> None:
     with pytest.raises(ArchiveError, match=r"NoSuchBucket\): create the bucket"):
         open_bucket("s3://absent/folder").list()
+
+
+def test_the_loss_of_all_members_costs_at_most_two_seconds(server: S3Server, tmp_path: Path) -> None:
+    """The server sometimes delays an upload for seconds, so the test waits for a period in which it does not."""
+    bucket, since = open_bucket(f"s3://{BUCKET}/loss"), 0
+
+    def keeps_up() -> bool:
+        nonlocal since
+        archived = Catalog.read(bucket).spans[-1].last.revision
+        behind = lost_seconds(writes, archived)
+        if behind > 2:
+            since = writes[-1].revision
+        # The remaining second is for a delay that begins just before the kill.
+        return lost_seconds(writes, since) > 4 and behind <= 1
+
+    with cluster(tmp_path, 3, "--backup-url", bucket.url, *STABLE_LEADER) as running:
+        wait_archived(bucket, 1)
+        with writing(running) as writes:
+            until(keeps_up, "the archive stays within two seconds during four seconds of writes", pause=0.1)
+            for member in running.members:
+                member.signal(signal.SIGKILL)
+    assert seconds_not_exported(bucket, writes, tmp_path) <= 2
