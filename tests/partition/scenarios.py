@@ -207,6 +207,11 @@ def few_entries(cluster: FaultyCluster) -> None:
 
 def snapshot_installed(cluster: FaultyCluster, recorder: Recorder) -> None:
     """A follower that was down receives a snapshot. It is isolated during the transfer, which must then be repeated."""
+    assert any(snapshot_interrupted(cluster, recorder) for _ in range(3)), "the follower never needed a snapshot"
+
+
+def snapshot_interrupted(cluster: FaultyCluster, recorder: Recorder) -> bool:
+    """Return whether the snapshot was installed. None is needed if the member with the whole log is elected."""
     first = cluster.members[0]
     lead_without(cluster, first)
     leader = cluster.leader()
@@ -221,19 +226,19 @@ def snapshot_installed(cluster: FaultyCluster, recorder: Recorder) -> None:
     for member in cluster.others(first, away):
         until(partial(log_begins_after, member, known), "the log begins after the follower's")
     wait_writes(recorder, "without one member")
-    received = away.log().count(RECEIVING)
+    logged = len(away.log())
     cluster.note(f"start {away}")
     away.start()
 
-    def installed() -> bool:
-        # After an election, the leader may have the whole log. Then no snapshot is needed.
-        return INSTALLED in away.log() or cluster.leader() is first
+    def reached(words: str) -> bool:
+        return words in away.log()[logged:] or cluster.leader() is first
 
-    until(lambda: away.log().count(RECEIVING) > received or installed(), "a snapshot is received", pause=0.001)
+    until(partial(reached, RECEIVING), "a snapshot is received", pause=0.001)
     cluster.isolate(away)
     wait_writes(recorder, "while a snapshot is delayed")
     cluster.reconnect()
-    until(installed, "the snapshot is installed")
+    until(partial(reached, INSTALLED), "the snapshot is installed")
+    return INSTALLED in away.log()[logged:]
 
 
 RECEIVING = "receiving a snapshot from"
