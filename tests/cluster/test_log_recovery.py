@@ -52,6 +52,7 @@ def get(member: MemberProcess) -> bytes | None:
 
 def wait_recovered(member: MemberProcess) -> None:
     until(lambda: "has recovered its log" in member.log(), f"{member} has recovered")
+    assert "is recovering: it may have lost acknowledged entries" in member.log()
     assert (metric(member, "raftkv_log_recovering"), metric(member, "raftkv_log_losses_total")) == (0, 1)
 
 
@@ -97,6 +98,38 @@ def test_a_write_on_two_members_survives_damage_to_one(cluster: Cluster, tmp_pat
         assert "is not recovering" in accept_loss(damaged).stdout
         cluster.restart(damaged)
         assert get(damaged) is None
+        cluster.remove_member(holder)
+        put(behind)
+
+
+def test_a_store_that_cannot_be_opened_waits_until_the_loss_of_another_member_is_accepted(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    holder = cluster.leader()
+    recovering, unopened = cluster.others(holder)
+    cluster.kill(unopened)
+    lose_write(cluster, recovering, [holder], tmp_path / "store")
+    (unopened.data / "member/store/manifest").write_bytes(b"damaged")
+    for member in cluster.members:
+        member.start()
+    until(lambda: "`raftkv wal accept-loss DATA_DIR`" in recovering.log(), "they wait, and the log says why")
+    assert [metric(member, "etcd_server_has_leader") for member in (holder, recovering)] == [0, 0]
+    cluster.kill(recovering)
+    assert accept_loss(recovering).returncode == 0
+    recovering.start()
+    assert [get(member) for member in cluster.members] == [VALUE] * 3
+    assert "repaired the store" in unopened.log()
+
+
+def test_the_last_voter_leads_after_force_new_cluster_although_it_is_recovering(tmp_path: Path) -> None:
+    with Cluster(2) as cluster:
+        last, gone = cluster.members
+        lose_write(cluster, last, [gone], tmp_path / "store")
+        last.arguments.append("--force-new-cluster")
+        last.start()
+        assert get(last) is None
+        put(last)
+        assert metric(last, "raftkv_log_recovering") == 0
 
 
 def test_a_follower_whose_store_is_ahead_of_its_log_recovers_from_the_same_leader(cluster: Cluster) -> None:

@@ -89,13 +89,14 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def test_a_member_that_reads_a_damaged_value_is_repaired(three: Cluster, role: str) -> None:
     victim = three.leader() if role == "leader" else follower_of(three)
     before, pid, repairs = victim.status(), victim.pid, victim.log().count(REPAIRED)
-    path = damage_value(victim)
+    logged, path = len(victim.log()), damage_value(victim)
     with victim.client() as client, pytest.raises(ClientError) as error:
         client.get("bad")
     assert error.value.code == Code.DATA_LOSS
     check_returned(three, victim, repairs + 1)
     assert (victim.pid, victim.status().member_id) == (pid, before.member_id)
     assert three.leader() is not victim
+    assert role == "follower" or "transferring leadership" in victim.log()[logged:]
     assert list(kept(victim).values())[-1] == [path.name, MANIFEST, "reason.txt"]
     assert "raftkv_store_repairs_total 0" not in page(victim, "/metrics")[1]
 

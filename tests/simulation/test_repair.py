@@ -192,6 +192,19 @@ def test_a_store_that_is_older_than_the_log_is_refused(
     assert files.items() <= machine.disk.synced_files(machine.data_dir.store).items()
 
 
+def test_a_store_that_no_majority_confirms_is_not_installed(
+    quiet: SimulatedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The other two are a quorum, but one of them differs, and nothing shows which."""
+    machine, files = quiet.machines[0], restart_damaged(quiet)
+    running(quiet.machines[1]).replica.state.store.backend.put(META, MARK, b"differs")
+    quiet.run_for(20.0)
+    assert quiet.repair_checks.repairs == 0
+    assert files.items() <= machine.disk.synced_files(machine.data_dir.store).items()
+    assert "nothing was deleted" in caplog.text
+    assert "start those that are down, or " in caplog.text
+
+
 def check_refused_until_undone(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     machine, files = cluster.machines[0], restart_damaged(cluster)
     cluster.run_for(10.0)

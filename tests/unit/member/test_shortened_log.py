@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
-from raftkv.member.first_start import check_store_follows, continue_from_store
+from raftkv.member.first_start import DamagedStore, check_store_follows, continue_from_store
 from raftkv.member.identity import DataLost, Identity
 from raftkv.mvcc import Store
 from raftkv.raft import Entry, EntryKind
@@ -52,4 +52,16 @@ def test_a_recovery_does_not_excuse_a_store_that_contradicts_a_committed_entry(t
         check_store_follows(DataDir(str(tmp_path)), store, contents)
         contents.hard_state = (2, 0, 2)
         with pytest.raises(DataLost, match="contains entry 2 of term 2"):
+            check_store_follows(DataDir(str(tmp_path)), store, contents)
+
+
+@pytest.mark.parametrize("recovering", [False, True])
+def test_an_older_store_that_ends_before_the_log_begins_is_damaged(tmp_path: Path, recovering: bool) -> None:
+    contents = WalContents(b"", (1, 0, 6), [(1, 6, 0, b"")], snapshot=(5, 1, b""), recovering=recovering)
+    with contextlib.closing(Backend(str(tmp_path))) as backend:
+        store = Store(backend)
+        set_applied_position(store, 5, 1)
+        check_store_follows(DataDir(str(tmp_path)), store, contents)
+        set_applied_position(store, 4, 1)
+        with pytest.raises(DamagedStore, match="up to 4, but the log begins after 5"):
             check_store_follows(DataDir(str(tmp_path)), store, contents)

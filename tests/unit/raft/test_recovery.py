@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft import AppendEntries, Heartbeat, LostEntries, Message, Role
+from raftkv.raft import AppendEntries, AppendEntriesResponse, Heartbeat, LostEntries, Message, Role
 from tests.unit.raft.group import Group
 
 
@@ -54,6 +54,41 @@ def test_all_voters_elect_a_leader_although_all_are_recovering() -> None:
     assert campaign(group, 1) is Role.FOLLOWER
     assert campaign(group, 3) is Role.LEADER
     assert [disk.hard_state.recovering for disk in group.disks.values()] == [False] * 3
+
+
+def accept_loss(group: Group, node: int) -> None:
+    group.disks[node].hard_state = replace(group.disks[node].hard_state, recovering=False)
+    group.crash(node)
+
+
+@pytest.mark.parametrize("removed", [False, True])
+def test_the_wait_for_a_missing_voter_ends_when_enough_losses_are_accepted(removed: bool) -> None:
+    """The others also wait for a removed voter, if they have forgotten that its removal was committed."""
+    group = written()
+    if removed:
+        group.nodes[1].propose_conf_change(b"-3")
+        group.take(1)
+        group.settle()
+        assert group.nodes[1].conf_state.voters == (1, 2)
+    for node in (1, 2):
+        group.disks[node].hard_state = replace(group.disks[node].hard_state, commit=2)
+        lose(group, node, len(group.disks[node].entries))
+    for node in (1, 2):
+        assert campaign(group, 1, absent=3) is Role.PRE_CANDIDATE
+        accept_loss(group, node)
+    assert campaign(group, 1, absent=3) is Role.LEADER
+
+
+def test_a_recovery_needs_all_entries_that_the_leader_had_when_it_was_told() -> None:
+    group = written()
+    lose(group, 2)
+    group.tick(1)
+    group.settle(lambda message: isinstance(message, AppendEntries))
+    held = AppendEntriesResponse(2, 1, 1, False, 1, 0, 0, 1)
+    group.deliver(held)
+    group.tick(1)
+    group.settle(lambda message: isinstance(message, AppendEntries))
+    assert (group.nodes[1].match_indexes()[2], group.nodes[2].recovering) == (1, True)
 
 
 def test_a_recovery_ends_only_when_the_entries_are_durable() -> None:

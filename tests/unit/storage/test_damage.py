@@ -9,12 +9,15 @@ from itertools import permutations
 import pytest
 
 from raftkv.backup.etcd_writer import etcd_database
+from raftkv.member import first_start
+from raftkv.member.data_dir import DataDir
 from raftkv.mvcc import Events, Store, hash_as_etcd
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.simulation.disk import FaultyDisk
 from raftkv.status import Code
 from raftkv.steps import finish
 from raftkv.storage import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, manifest
+from raftkv.wal import WalContents
 from tests.support.recording_disk import RecordingDisk
 from tests.support.store_steps import compact
 from tests.unit.mvcc.contents import contents
@@ -118,21 +121,39 @@ def flipped(image: bytes, offset: int) -> bytes:
     return image[:offset] + bytes([image[offset] ^ 1 << offset % 8]) + image[offset + 1 :]
 
 
-def test_a_flipped_bit_is_noticed_in_every_byte_except_those_of_dead_values(original: Original) -> None:
-    dead = [
+def dead_bytes(original: Original) -> list[tuple[str, int]]:
+    return [
         (segment.file.path, offset)
         for segment in Backend(DIRECTORY, disk_with(original.images)).history.segments
         for row in range(len(segment.keys))
         if segment.file is not None and segment.dead[row]
         for offset in range(segment.offset[row], segment.offset[row + 1])
     ]
+
+
+def test_a_flipped_bit_is_noticed_in_every_byte_except_those_of_dead_values(original: Original) -> None:
     harmless = [
         (path, offset)
         for path, image in original.images.items()
         for offset in range(len(image))
         if not original.noticed({path: flipped(image, offset)})
     ]
-    assert harmless == dead != []
+    assert harmless == dead_bytes(original) != []
+
+
+def test_a_scan_finds_a_bit_that_flips_after_the_start_in_the_same_bytes(original: Original) -> None:
+    def is_found(path: str, offset: int) -> bool:
+        disk = disk_with(original.images)
+        backend, first = Backend(DIRECTORY, disk), 0
+        disk.flip(path, offset, offset % 8)
+        while (scan := backend.begin_scan(first)) is not None:
+            first = scan.end
+            with suppress(StoreDamaged):
+                sum(scan.pieces())
+        return backend.damage is not None and backend.damage.path == path
+
+    places = [(path, at) for path, image in original.images.items() if path != MANIFEST for at in range(len(image))]
+    assert [place for place in places if not is_found(*place)] == dead_bytes(original)
 
 
 def test_a_start_refuses_files_that_are_truncated_missing_or_exchanged(original: Original) -> None:
@@ -256,6 +277,15 @@ def test_a_read_error_is_reported_as_damage() -> None:
     with pytest.raises(StoreDamaged, match=r"\.seg cannot be read at byte \d+: Input/output error"):
         contents(store)
     assert len(contents(store)) == 5
+
+
+@pytest.mark.parametrize("earlier_reads", [0, 1], ids=["manifest", "index"])
+def test_a_read_error_at_a_start_is_reported_as_damage(original: Original, earlier_reads: int) -> None:
+    data_dir = DataDir("data")
+    disk = disk_with({path.replace(DIRECTORY, data_dir.store, 1): image for path, image in original.images.items()})
+    disk.fail("read", errno.EIO, after=earlier_reads)
+    with pytest.raises(first_start.DamagedStore, match="cannot be read"):
+        first_start.open_store(disk, data_dir, WalContents(b"", (1, 0, 0)))
 
 
 @pytest.mark.parametrize("version", [0, 2])

@@ -3,13 +3,14 @@
 import contextlib
 import random
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
 from raftkv.raft import Entry, EntryKind
 from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.wal import CorruptLog, RefusedLog, Wal, WalContents
+from raftkv.wal.format import SECTOR_BYTES
 from raftkv.wal.log import BLOCK_BYTES
 
 SEGMENT_BYTES = 4 * BLOCK_BYTES
@@ -91,6 +92,55 @@ def test_no_fault_in_one_file_goes_unnoticed(seed: int) -> None:
             again = start(disk)[1]
             assert (again.entries, again.losses, again.repaired) == (found.entries, found.losses, None)
     assert len(outcomes) == 3
+
+
+def replaced(data: bytes, at: int, new: bytes) -> bytes:
+    return data[:at] + new + data[at + len(new) :]
+
+
+def end_of(data: bytes) -> int:
+    return len(data.rstrip(b"\0"))
+
+
+def in_value(data: bytes) -> int:
+    """Return the offset of a sector in the last value of a segment."""
+    return (data.rindex(b"\xa5" * 8) // SECTOR_BYTES - 1) * SECTOR_BYTES
+
+
+SECOND, LAST = (f"wal/{number:016x}.wal" for number in (1, 2))
+Fault = Callable[[bytes, bytes], bytes | None]
+"""Returns the damaged file, given the intact one and its version before the last group."""
+OUTCOMES: dict[str, tuple[str, Fault, str]] = {
+    "last marker": (LAST, lambda data, _: replaced(data, end_of(data) - 4, b"junk"), "recovering"),
+    "sector of the last group": (LAST, lambda data, _: replaced(data, in_value(data), bytes(512)), "recovering"),
+    "truncated": (LAST, lambda data, _: data[:BLOCK_BYTES], "recovering"),
+    "zeroed last block": (LAST, lambda data, _: replaced(data, 2 * BLOCK_BYTES, bytes(BLOCK_BYTES)), "recovering"),
+    "stale last block": (LAST, lambda _, old: old, "recovering"),
+    "byte of the last group": (LAST, lambda data, _: replaced(data, in_value(data), b"x"), "refused"),
+    "sector of an earlier group": (LAST, lambda data, _: replaced(data, BLOCK_BYTES, bytes(512)), "refused"),
+    "end of an earlier segment": (SECOND, lambda data, _: replaced(data, in_value(data), bytes(512)), "refused"),
+    "missing first segment": (FIRST, lambda *_: None, "refused"),
+    "missing second segment": (SECOND, lambda *_: None, "refused"),
+    "missing last segment": (LAST, lambda *_: None, "refused"),
+    "missing extent": ("wal/extent", lambda *_: None, "rewritten"),
+    "damaged extent": ("wal/extent", lambda data, _: replaced(data, 16, b"junk"), "rewritten"),
+    "stale extent": ("wal/extent", lambda _, old: old, "rewritten"),
+}
+"""The table in docs/explanations/guarantees.md. tests/unit/wal/test_votes.py has the rows of the vote."""
+
+
+@pytest.mark.parametrize(("path", "fault", "outcome"), OUTCOMES.values(), ids=OUTCOMES)
+def test_each_fault_has_the_documented_outcome(path: str, fault: Fault, outcome: str) -> None:
+    *_, older, intact = history([9000, 9000, 9000, 2000])
+    damaged = intact | {path: fault(intact[path], older[path])}
+    assert damaged != intact
+    disk = disk_of({name: data for name, data in damaged.items() if data is not None})
+    if outcome == "refused":
+        with pytest.raises(CorruptLog):
+            start(disk)
+    else:
+        assert start(disk)[1].recovering == (outcome == "recovering")
+        assert (files(disk) == intact) == (outcome == "rewritten")
 
 
 def test_a_deleted_first_segment_is_refused_although_no_entry_follows() -> None:
