@@ -51,8 +51,8 @@ class Model:
         self.revision = 1
         self.index = 0
         self.compacted = -1
-        self.compactions: set[int] = set()
-        """Revision of each successful compaction."""
+        self.compactions: dict[int, int] = {}
+        """Log index of each successful compaction, by its revision."""
         self.state: dict[bytes, kv_pb2.KeyValue] = {}
         self.versions: dict[bytes, list[tuple[int, kv_pb2.KeyValue | None]]] = {}
         """Revision of each change of a key, and the key after it, or None if it was deleted."""
@@ -195,7 +195,7 @@ class Model:
         if request.revision > self.revision:
             raise errors.FutureRev
         self.compacted = request.revision
-        self.compactions.add(request.revision)
+        self.compactions[request.revision] = self.index
         return rpc_pb2.CompactionResponse()
 
     def _alarm(self, request: rpc_pb2.AlarmRequest) -> None:

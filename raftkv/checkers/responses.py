@@ -10,6 +10,7 @@ Unlike a search for a linearization, this is exact for all keys and transactions
 from collections.abc import Sequence
 from typing import Any
 
+from raftkv import errors
 from raftkv.checkers.history import ClientOperation, History, one_line
 from raftkv.checkers.model import Model, ProposalOutcome
 from raftkv.checkers.violation import Violation
@@ -37,7 +38,7 @@ def check(history: History, model: Model, committed_at: Sequence[int]) -> None:
         elif op.kind in _CHECKED and op.ok:
             _check_response(op, model, committed_at)
     _check_order(history, model)
-    _check_compactions(history, model)
+    _check_old_reads(history, model, committed_at)
 
 
 def _check_error(op: ClientOperation, outcome: ProposalOutcome | None) -> None:
@@ -132,18 +133,26 @@ def _is_serializable(op: ClientOperation) -> bool:
     return isinstance(op.request, rpc_pb2.RangeRequest) and op.request.serializable
 
 
-def _check_compactions(history: History, model: Model) -> None:
-    """Check that reads of old revisions fail if, and only if, a compaction has removed them."""
+def _check_old_reads(history: History, model: Model, committed_at: Sequence[int]) -> None:
+    """Check that reads of old revisions fail if, and only if, a compaction has removed them (I13)."""
     compactions = [(op, op.request.revision) for op in history.operations if op.kind == "compact" and op.ok]  # type: ignore[attr-defined]
     for op in history.operations:
         requested = op.request.revision if isinstance(op.request, rpc_pb2.RangeRequest) else 0
         if not requested:
             continue
-        if op.error is not None and "compacted" in op.error.message and requested >= model.compacted:
-            raise Violation(
-                f"I13: {_named(op)} was refused as compacted, but the compacted revision is {model.compacted}"
-            )
-        if op.ok and not _is_serializable(op):
+        refusal = "" if op.error is None else op.error.message
+        if refusal == errors.Compacted.TEXT:
+            done = [revision for revision, index in model.compactions.items() if committed_at[index - 1] <= op.returned]
+            if requested >= max(done, default=0):
+                raise Violation(f"I13: {_named(op)} was refused as compacted, but the compactions were at {done}")
+        elif _is_serializable(op):
+            continue
+        elif refusal == errors.FutureRev.TEXT:
+            for other in history.operations:
+                answered = other.ok and other.kind in _ORDERED and other.returned < op.invoked
+                if answered and _revision(other) >= requested:
+                    raise Violation(f"I13: {_named(op)} was refused as a future revision, after {_named(other)}")
+        elif op.ok:
             for compaction, revision in compactions:
                 if requested < revision and compaction.returned < op.invoked:
                     raise Violation(f"I13: {_named(op)} succeeded after a compaction at {revision}")

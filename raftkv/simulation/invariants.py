@@ -41,6 +41,7 @@ class Progress(NamedTuple):
 
     term: int = 0
     last_index: int = 0
+    last_term: int = 0
     commit: int = 0
     applied: int = -1
     role: Role | None = None
@@ -132,7 +133,7 @@ class Invariants:
         before = self._progress.get(node.id, _UNKNOWN)
         # In the middle of an entry, the state belongs to no index.
         applied = before.applied if replica.state.applying else replica.state.index
-        now = Progress(node.term, log.last_index, log.commit, applied, node.role, node.recovering)
+        now = Progress(node.term, log.last_index, log.last_term, log.commit, applied, node.role, node.recovering)
         if now == before or replica.lifecycle.failed.done():
             return
         self._progress[node.id] = now
@@ -148,7 +149,7 @@ class Invariants:
             self._check_acknowledged(replica)
         if now.role is not before.role or now.term != before.term:
             self._check_role(process)
-        if now.last_index != before.last_index or now.term != before.term:
+        if now.last_index != before.last_index or now.last_term != before.last_term or now.term != before.term:
             self._check_log(replica, before.last_index)
         if now.commit != before.commit:
             self._check_committed(replica, before.commit)

@@ -290,11 +290,13 @@ class Simulation:
             while store.compaction_step():
                 pass
             hashes.add(hash_history(store.view()))
-            self.cluster.invariants.check_hash(process.replica)
             # Reading verifies the old versions too.
             list(store.view().records())
         if len(hashes) > 1:
             raise Violation(f"I19: members have different histories: {sorted(hashes)}")
+        # This hash includes the history, so it would report I19 as I5 if it came first.
+        for process in self.cluster.serving():
+            self.cluster.invariants.check_hash(process.replica)
 
     def _check_members(self) -> None:
         """Check the configuration (I10) and the peer URLs (I22) of all members."""

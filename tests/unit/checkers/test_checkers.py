@@ -10,7 +10,8 @@ from raftkv.checkers.history import ClientOperation, History, WatchRecord, Watch
 from raftkv.checkers.linearizability import FOREVER, Access, linearizable
 from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
-from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
+from raftkv.pb import kv_pb2, log_pb2, rpc_pb2, v3lock_pb2
+from raftkv.status import StatusError
 
 
 def put(value: bytes, invoked: int, returned: int = FOREVER) -> Access:
@@ -72,6 +73,14 @@ class Run:
         operation = ClientOperation(number, 0, 0, kind, request, invoked, returned, response)  # type: ignore[arg-type]
         self.history.operations.append(operation)
 
+    def commit(self, when: int, *proposals: log_pb2.Proposal) -> None:
+        self.committed_at.append(when)
+        self.model.apply(len(self.committed_at), 1, log_pb2.Batch(proposals=proposals).SerializeToString())
+
+    def refuse(self, error: StatusError, position: int = -1) -> None:
+        operation = self.history.operations[position]
+        operation.response, operation.error = None, error
+
     def check(self) -> None:
         responses.check(self.history, self.model, self.committed_at)
 
@@ -101,6 +110,22 @@ def too_early(run: Run) -> None:
     run.committed_at[1] = 36
 
 
+def refused_with_an_effect(run: Run) -> None:
+    run.refuse(errors.NoSpace(), position=1)
+
+
+def at_another_revision(run: Run) -> None:
+    run.history.operations[1].response.header.revision = 2
+
+
+def lock_out_of_turn(run: Run) -> None:
+    run.commit(60, *(log_pb2.Proposal(put=rpc_pb2.PutRequest(key=key)) for key in (b"lock/b", b"lock/a")))
+    response = v3lock_pb2.LockResponse(header=rpc_pb2.ResponseHeader(revision=5), key=b"lock/b")
+    run.add("lock", 4, v3lock_pb2.LockRequest(name=b"lock"), 55, 65, response)
+    run.check()
+    response.key = b"lock/a"
+
+
 @pytest.mark.parametrize(
     ("damage", "guarantee"),
     [
@@ -110,6 +135,9 @@ def too_early(run: Run) -> None:
         (lost, "I7 durability"),
         (twice, "I21"),
         (too_early, "I8"),
+        (refused_with_an_effect, "I26"),
+        (at_another_revision, "I11: put 2 .* at revision 2, but the log says 3"),
+        (lock_out_of_turn, "I18 lock"),
     ],
 )
 def test_the_revision_checker_finds(damage: Callable[[Run], None], guarantee: str) -> None:
@@ -118,6 +146,49 @@ def test_the_revision_checker_finds(damage: Callable[[Run], None], guarantee: st
     damage(run)
     with pytest.raises(Violation, match=guarantee):
         run.check()
+
+
+def verdict_of(check: Callable[[], None]) -> str:
+    try:
+        check()
+    except Violation as violation:
+        return str(violation)
+    return "correct"
+
+
+@pytest.mark.parametrize(
+    ("revision", "compacted_at", "answer", "verdict"),
+    [
+        (2, None, 2, "correct"),
+        (2, None, 3, "I11"),
+        (2, None, errors.Compacted(), "I13"),
+        (2, 60, errors.Compacted(), "correct"),
+        (3, 60, errors.Compacted(), "I13"),
+        (2, 60, 2, "I13"),
+        # A read during the compaction may have either outcome.
+        (2, 75, errors.Compacted(), "correct"),
+        (2, 75, 2, "correct"),
+        (2, 90, errors.Compacted(), "I13"),
+        (3, None, errors.FutureRev(), "I13"),
+        (4, None, errors.FutureRev(), "correct"),
+    ],
+)
+def test_reads_of_old_revisions(
+    revision: int, compacted_at: int | None, answer: int | StatusError, verdict: str
+) -> None:
+    """The read lasts from 70 to 80. `answer` is its error, or the revision whose state it returns."""
+    run, header = Run(), rpc_pb2.ResponseHeader(revision=3)
+    if compacted_at is not None:
+        request = rpc_pb2.CompactionRequest(revision=3)
+        run.commit(compacted_at, log_pb2.Proposal(compaction=rpc_pb2.CompactionRequest.FromString(marked(request, 4))))
+        run.add("compact", 4, request, compacted_at - 1, compacted_at + 1, rpc_pb2.CompactionResponse(header=header))
+    response = rpc_pb2.RangeResponse(header=header, count=1)
+    run.add("range", 5, rpc_pb2.RangeRequest(key=b"k", revision=revision), 70, 80, response)
+    if isinstance(answer, int):
+        response.kvs.append(events(answer)[0].kv)
+    else:
+        run.refuse(answer)
+    assert verdict_of(run.check).startswith(verdict)
 
 
 def events(*revisions: int) -> list[kv_pb2.Event]:
@@ -153,6 +224,56 @@ def test_the_watch_checker_finds(batches: list[list[int]], reached: int, guarant
         return
     with pytest.raises(Violation, match=guarantee):
         guarantees.check_watches(run.history, run.model, drained=True)
+
+
+def watch(run: Run, watched: WatchRecord, start: int, *batches: list[kv_pb2.Event]) -> str:
+    """Return the verdict on a watcher that has received these responses, up to the last revision."""
+    watched.segments = [WatchSegment(start, run.model.revision, list(batches))]
+    return verdict_of(lambda: guarantees.check_watches(History(watches=[watched]), run.model, drained=True))
+
+
+def test_a_watcher_receives_previous_values_and_filtered_events_only_as_requested() -> None:
+    run, with_previous = Run(), events(2, 3)
+    with_previous[1].prev_kv.CopyFrom(with_previous[0].kv)
+    requests = [
+        rpc_pb2.WatchCreateRequest(key=b"k"),
+        rpc_pb2.WatchCreateRequest(key=b"k", prev_kv=True),
+        rpc_pb2.WatchCreateRequest(key=b"k", filters=[rpc_pb2.WatchCreateRequest.NOPUT]),
+    ]
+    for number, request in enumerate(requests):
+        for other, received in enumerate([events(2, 3), with_previous, []]):
+            verdict = watch(run, WatchRecord(1, request), 1, received)
+            assert verdict.startswith("correct" if other == number else "I14 watch")
+
+
+def test_a_watcher_receives_a_revision_in_one_response() -> None:
+    run, watched = Run(), WatchRecord(1, rpc_pb2.WatchCreateRequest(key=b"a", range_end=b"c"))
+    puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key)) for key in (b"a", b"b")]
+    run.commit(60, log_pb2.Proposal(txn=rpc_pb2.TxnRequest(success=puts)))
+    first, second = run.model.events[4]
+    assert watch(run, watched, 1, [first, second]) == "correct"
+    assert watch(run, watched, 1, [first], [second]).startswith("I14 atomic")
+
+
+def test_a_watcher_skips_only_to_a_compaction_that_is_in_the_log() -> None:
+    run, watched = Run(), WatchRecord(1, rpc_pb2.WatchCreateRequest(key=b"k"), gaps=[(1, 3)])
+    assert watch(run, watched, 3, events(3)) == "I14: watcher 0 from 1 was cancelled by a compaction at 3"
+    run.commit(60, log_pb2.Proposal(compaction=rpc_pb2.CompactionRequest(revision=3)))
+    assert watch(run, watched, 3, events(3)) == "correct"
+
+
+@pytest.mark.parametrize(
+    ("renewed_at", "fastest", "verdict"),
+    [(4, 1.0, "correct"), (6, 1.0, "expired at 10.000 s"), (6, 1.25, "correct"), (11, 1.0, "after its end")],
+)
+def test_a_lease_of_five_seconds_that_expires_at_ten(renewed_at: int, fastest: float, verdict: str) -> None:
+    run = Run()
+    run.commit(60, log_pb2.Proposal(lease_grant=rpc_pb2.LeaseGrantRequest(ID=7, TTL=5)))
+    run.commit(10 * guarantees.SECOND, log_pb2.Proposal(lease_expiry=log_pb2.LeaseExpiry(term=1, grants=1, ids=[7])))
+    run.history.renewals.append((7, renewed_at * guarantees.SECOND, 5))
+    assert verdict in verdict_of(
+        lambda: guarantees.check_leases(run.history, run.model, run.committed_at, fastest=fastest)
+    )
 
 
 def test_in_the_model_only_an_operator_ends_the_alarm_of_an_operator() -> None:
