@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -11,17 +11,18 @@ import pytest
 from raftkv.checkers.violation import Violation
 from raftkv.member.kept import DIFFERED, Kept
 from raftkv.member.repair import StoreRepair
-from raftkv.pb import peer_pb2
+from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.replica.alarms import CORRUPT
 from raftkv.replica.corruption import Comparisons
 from raftkv.replica.repairs import Repairs
 from raftkv.replica.scan import Scanner
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.machine import Machine, Process
+from raftkv.simulation.machine import THREADS, Machine, Process
 from raftkv.simulation.options import REPAIRS, Options
-from raftkv.simulation.repair_checks import MARK
+from raftkv.simulation.repair_checks import MARK, BeyondRepair
+from raftkv.simulation.run import Simulation
 from raftkv.storage import MANIFEST, META
-from tests.simulation.calls import get, put
+from tests.simulation.calls import call, get, put
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim
 
@@ -260,3 +261,95 @@ def test_the_scan_keeps_to_its_rate_and_renews_the_manifest(quiet: SimulatedClus
     assert scanner.scans == 1
     assert machine.is_sound()
     assert not scanning.done()
+
+
+def move_leader(cluster: SimulatedCluster, number: int) -> None:
+    leader = cluster.leader()
+    assert leader is not None
+    request = rpc_pb2.MoveLeaderRequest(targetID=running(cluster.machines[number]).replica.node.id)
+    call(cluster, leader.number, "/etcdserverpb.Maintenance/MoveLeader", request.SerializeToString())
+
+
+@pytest.fixture
+def simulation() -> Iterator[Simulation]:
+    """Member 0 leads, and no other compacts its log. No member scans or compares periodically."""
+    simulation = Simulation(Options(seed=7, faults=REPAIRS, segment_bytes=1 << 17), plan=[])
+    cluster = simulation.cluster
+    for machine in cluster.machines:
+        machine.config = replace(machine.config, corrupt_check_time_seconds=0.0, scan_interval_seconds=0.0)
+        if machine.number == 0:
+            machine.config = replace(machine.config, snapshot_count=1, snapshot_catchup_entries=0)
+        machine.start()
+    put(cluster, 0, b"key", VALUE)
+    move_leader(cluster, 0)
+    cluster.run_for(3.0)
+    yield simulation
+    cluster.close()
+
+
+def commit_without_member_2(cluster: SimulatedCluster, *, lose_tail: bool) -> None:
+    """Let members 0 and 1 commit a write, and stop member 1 before it flushes. Its log may then lose the write."""
+    machine = cluster.machines[1]
+    cluster.kill(2, power=False)
+    running(machine).hold_flushes(60.0)
+    before = {path: data for path, data in machine.disk.synced_files(machine.data_dir.wal).items() if ".wal" in path}
+    put(cluster, 0, b"acknowledged", b"1")
+    cluster.run_for(3.0)
+    # Otherwise the kill might complete the flush.
+    running(machine)._threads[list(THREADS).index("flush")].jobs.clear()
+    cluster.kill(1, power=False)
+    if lose_tail:
+        for path, image in before.items():
+            machine.disk.restore(path, image)
+
+
+def erase_value(machine: Machine) -> Callable[[], None]:
+    """Damage the store of a running member. Return a function that undoes this."""
+    files = machine.disk.synced_files(machine.data_dir.store)
+    (path,) = (path for path, image in files.items() if VALUE in image)
+    machine.needs_repair = True
+    return machine.disk.damage(path, files[path].replace(VALUE, bytes(len(VALUE))))
+
+
+def test_entries_that_only_a_damaged_store_holds_are_beyond_repair_and_are_not_lost(simulation: Simulation) -> None:
+    cluster, machine = simulation.cluster, simulation.cluster.machines[0]
+    commit_without_member_2(cluster, lose_tail=True)
+    undo = erase_value(machine)
+    cluster.start(1)
+    cluster.start(2)
+    with pytest.raises(BeyondRepair):
+        simulation.recover()
+    assert [process.replica.node.recovering for process in cluster.processes()] == [False, True, False]
+    assert cluster.repair_checks.repairs == 0
+
+    # The operator puts the file back.
+    cluster.kill(0, power=False)
+    undo()
+    cluster.start(0)
+    cluster.run_for(10.0)
+    assert [get(cluster, number, b"acknowledged") for number in range(3)] == [b"1"] * 3
+
+
+def test_the_same_damage_is_repaired_if_another_log_holds_the_entries(simulation: Simulation) -> None:
+    """Member 2 needs a snapshot, which the damaged leader cannot send. So an operator moves the leadership."""
+    cluster, machine = simulation.cluster, simulation.cluster.machines[0]
+    commit_without_member_2(cluster, lose_tail=False)
+    erase_value(machine)
+    cluster.start(1)
+    cluster.start(2)
+    cluster.run_for(5.0)
+    assert not cluster.lacks_majority()
+    move_leader(cluster, 1)
+    await_repairs(cluster, 1)
+
+
+def test_a_recovering_member_cannot_help_to_repair_a_stopped_one(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    commit_without_member_2(cluster, lose_tail=True)
+    files = restart_damaged(cluster)
+    cluster.start(1)
+    cluster.start(2)
+    with pytest.raises(BeyondRepair):
+        simulation.recover()
+    assert cluster.leader() is None
+    assert files.items() <= cluster.machines[0].disk.synced_files(cluster.machines[0].data_dir.store).items()
