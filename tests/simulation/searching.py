@@ -5,9 +5,11 @@ import os
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 from tests.support.paths import PYTHONPATH
 
+GUARANTEES = Path(__file__).parents[2] / "docs/explanations/guarantees.md"
 SHORT_SEEDS, SHORT_SECONDS = 460, 8
 """Most runs are short, because more seeds combine more fault types."""
 LONG_SEEDS, LONG_SECONDS = 40, 20

@@ -1,9 +1,14 @@
-"""Existing seeds do not change when options or fault types are added."""
+"""Seeds draw what the documentation says, and do not change when options or fault types are added."""
 
+import re
+from collections.abc import Callable
 from dataclasses import replace
 
+import pytest
+
 from raftkv.simulation.faults import KINDS, plan_faults
-from raftkv.simulation.options import draw
+from raftkv.simulation.options import REJOINS, SEEDS_WITHOUT_BACKUP, Options, draw
+from tests.simulation.searching import GUARANTEES
 
 SEEDS = range(1, 60)
 MORE_KINDS = (*KINDS[:3], "meteorite", *KINDS[3:])
@@ -36,3 +41,26 @@ def test_a_given_option_does_not_change_the_others() -> None:
         given = draw(seed, kinds=KINDS, rate=7.0, seconds=3.0, nodes=drawn.nodes)
         assert (given.rate, given.seconds) == (7.0, 3.0)
         assert replace(given, rate=drawn.rate, seconds=drawn.seconds) == drawn
+
+
+FEATURES: dict[str, Callable[[Options], bool]] = {
+    "membership changes": lambda options: "member-changes" in options.faults,
+    "address changes": lambda options: "address-changes" in options.faults,
+    "rejoins": lambda options: bool(REJOINS & options.faults),
+    "repairs": lambda options: options.repairs,
+    "changes of roles": lambda options: options.roles,
+    "overload": lambda options: "overload" in options.faults,
+    "a long stall": lambda options: "long-stall" in options.faults,
+    "the leader's death": lambda options: options.faults & {"leader-death", "long-stall"} == {"leader-death"},
+    "a backup": lambda options: "backup" in options.faults,
+    "overlapping read rounds": lambda options: "LONG_ROUNDS" in options.limits,
+    "short iterations": lambda options: options.apply_budget <= 10,
+}
+"""Whether a run has each feature of the table in the documentation."""
+
+
+def test_seeds_have_each_feature_about_as_often_as_documented() -> None:
+    rows = re.findall(r"^\| ([a-z' ]+) \| (\d+) in (\d+)", GUARANTEES.read_text(), re.MULTILINE)
+    drawn = [draw(SEEDS_WITHOUT_BACKUP + seed, kinds=KINDS) for seed in range(1, 1001)]
+    found = {name: sum(map(has, drawn)) / len(drawn) for name, has in FEATURES.items()}
+    assert found == pytest.approx({name: int(some) / int(among) for name, some, among in rows}, abs=0.045)

@@ -1,11 +1,12 @@
 """The simulation finds known bugs that are put back on purpose, with the faults that provoke them."""
 
 import json
+import re
 
 import pytest
 
 from tests.simulation.mutants import MUTANTS
-from tests.simulation.searching import sim
+from tests.simulation.searching import GUARANTEES, sim
 
 pytestmark = pytest.mark.plain_python("mutants replace methods")
 
@@ -125,6 +126,8 @@ OTHERS = {
     "cuts-take-all-table-changes": "backup,slow-disk,overload",
 }
 """The other mutants, with their fault types. None: the seed draws them."""
+OUTDATED = re.compile("TypeError|AttributeError|NameError")
+"""Errors of a mutant that no longer fits the code it replaces. They stop a member too, but prove nothing."""
 
 
 @pytest.mark.parametrize(("mutant", "seeds", "faults", "guarantees"), QUICKLY_FOUND)
@@ -134,6 +137,7 @@ def test_a_known_bug_is_found(mutant: str, seeds: int, faults: str | None, guara
     assert done.returncode == 1, done.stderr
     (found,) = json.loads(done.stdout)["violations"]
     assert found["violation"].startswith(guarantees)
+    assert not OUTDATED.search(found["violation"])
     assert f"to see one: raftkv sim --seed {found['seed']}" in done.stderr
 
 
@@ -154,6 +158,7 @@ def test_every_other_known_bug_is_found(mutant: str) -> None:
     done = sim("--seeds", "2000", "--jobs", "1", *arguments, mutant=mutant)
     assert done.returncode == 1, done.stderr
     (found,) = json.loads(done.stdout)["violations"]
+    assert not OUTDATED.search(found["violation"])
     assert sim("--seed", str(found["seed"]), *arguments).returncode == 0, "the seed also fails without the mutant"
 
 
@@ -161,3 +166,9 @@ def test_every_mutant_is_searched_for() -> None:
     """docs/explanations/guarantees.md says why the search cannot find these."""
     searched = {*(mutant for mutant, *_ in QUICKLY_FOUND), *OTHERS, "promoted-learners-do-not-vote"}
     assert set(MUTANTS) - searched == {"accepts-concurrent-snapshots", "does-not-scan"}
+
+
+def test_the_documentation_lists_every_mutant() -> None:
+    section = GUARANTEES.read_text().partition("\n## The mutants\n")[2].partition("\n## ")[0]
+    assert sorted(re.findall(r"^\| `([a-z-]+)` \|", section, re.MULTILINE)) == sorted(MUTANTS)
+    assert f"All {len(MUTANTS)} are found" in section
