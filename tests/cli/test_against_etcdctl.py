@@ -4,13 +4,16 @@ Standard output must be equal, byte for byte, except for durations and the size 
 the server's errors on stderr must be equal as well. Other error messages differ in their wording.
 """
 
+import re
 import shlex
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import click
 import pytest
 
+from raftctl.main import raftctl as command_line
 from tests.cli.output import normal
 from tests.support.etcd_programs import required
 from tests.support.faulty import refusing
@@ -445,3 +448,30 @@ def test_a_failed_snapshot_has_the_exit_status_of_etcdctl(tmp_path: Path) -> Non
             arguments += ("snapshot", "save", str(tmp_path / path))
             assert zygote.raftctl(*arguments).status == etcdctl(*arguments).status == 5, arguments
     assert not [*tmp_path.glob("s.db*")]
+
+
+def test_every_command_and_flag_in_the_help_of_etcdctl_exists() -> None:
+    global_flags, checked, missing = etcdctl("options").stdout.decode(), set(), []
+
+    def check(command: click.Command, *path: str) -> None:
+        context = click.Context(command, **command_line.context_settings)
+        text = etcdctl(*path, "--help").stdout.decode()
+        names = re.findall(r"^  (?!etcdctl)([a-z][\w-]*) ", text.partition("[command]\n")[2], re.MULTILINE)
+        # In raftctl, the shell is an argument of `completion`.
+        for name in set(names) - {"completion"}:
+            found = command.get_command(context, name) if isinstance(command, click.Group) else None
+            if found is None:
+                missing.append((*path, name))
+            else:
+                check(found, *path, name)
+        # The help of a command repeats the flags of its group.
+        if not names:
+            listed = re.findall(r"^  (?:(-\w), |    )(--[\w-]+)", text + global_flags, re.MULTILINE)
+            flags = {flag for forms in listed for flag in forms if flag}
+            checked.update(flags)
+            known = {flag for option in command.get_params(context) for flag in option.opts}
+            missing.extend((*path, flag) for flag in flags - known)
+
+    check(command_line)
+    assert missing == []
+    assert checked >= {"--cacert", "-w", "--prefix", "--cluster", "--learner", "--no-password"}

@@ -6,6 +6,7 @@ import re
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -82,6 +83,7 @@ def test_five_members_serve_and_are_stopped_by_ctrl_c(tmp_path: Path, port: int)
         with five.client() as client:
             assert sorted(member.name for member in client.admin.members()) == ["m0", "m1", "m2", "m3", "m4"]
         assert len(alive(five.pids)) == 5
+        assert "The member is restarted after 10 seconds." in five.output()
         assert five.end(signal.SIGINT) == 0
         assert not alive(five.pids)
         assert sorted(re.findall(r"^(m\d) \| .* stopped$", five.output(), re.MULTILINE)) == [f"m{n}" for n in range(5)]
@@ -104,13 +106,22 @@ def test_a_second_run_continues_with_the_data_and_refuses_another_layout(tmp_pat
         assert len(re.findall(r"^m0 \| .* stopped$", second.output(), re.MULTILINE)) == 1, "only this run is printed"
 
 
-def test_a_killed_member_is_restarted_and_none_outlives_the_command(tmp_path: Path, port: int) -> None:
-    with started(tmp_path, "--port", port, "--restart-after", 0.1, "--", *STABLE_LEADER) as three:
+def test_a_killed_leader_is_restarted_and_no_member_outlives_the_command(tmp_path: Path, port: int) -> None:
+    with started(tmp_path, "--port", port, "--restart-after", 2, "--", *STABLE_LEADER) as three:
         assert len(three.pids) == 3
         assert STABLE_LEADER[1] in Path(f"/proc/{three.pids[2]}/cmdline").read_text()
-        os.kill(three.pids[1], signal.SIGKILL)
-        restarted = int(three.wait_for(r"^m1 \| restarted with PID (\d+)\n")[1])
-        three.wait_for(r"(?s)^m1 \| restarted.*^m1 \| [^\n]*clients on")
+        endpoints = three.endpoints.split(",")
+        with three.client() as client:
+            statuses = [client.admin.status(endpoint) for endpoint in endpoints]
+        (leader,) = (number for number, status in enumerate(statuses) if status.member_id == status.leader_id)
+        endpoint, killed_at = endpoints.pop(leader), time.monotonic()
+        os.kill(three.pids[leader], signal.SIGKILL)
+        restarted = int(three.wait_for(rf"^m{leader} \| restarted with PID (\d+)\n")[1])
+        assert time.monotonic() - killed_at >= 2
+        with Client(endpoints, timeout=CALL_SECONDS) as others, Client(endpoint, timeout=CALL_SECONDS) as old:
+            revision = until(lambda: others.put("key", "value"), "a write succeeds")
+            assert until(lambda: old.get("key"), "the old leader has caught up").revision == revision
+        three.wait_for(rf"(?s)^m{leader} \| restarted.*^m{leader} \| [^\n]*clients on")
         assert alive([restarted])
         three.end(signal.SIGKILL)
     until(lambda: not alive([*three.pids, restarted]), "all members have ended")

@@ -1,8 +1,9 @@
 """Runs the examples of docs/reference/cli.md in order and compares their output. Examples without output are only
-parsed. The Python code of README.md is run as well."""
+parsed. The Python code and the first commands of README.md are run as well."""
 
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import threading
@@ -12,13 +13,14 @@ from pathlib import Path
 import pytest
 
 from tests.cli.output import normal
-from tests.support.raftctl import BOUND_SECONDS, ROOT, environment
+from tests.support.raftctl import BOUND_SECONDS, ROOT, environment, run
 from tests.support.servers import serve
 from tests.support.zygote import raftctl
 
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 WITHOUT_OUTPUT = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-README_PYTHON = re.findall(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)
+README = (ROOT / "README.md").read_text()
+README_PYTHON = re.findall(r"^```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
 ENDPOINTS = "localhost:2379,localhost:22379,localhost:32379"
 VARYING = [
     (re.compile(r"\b[0-9a-f]{12,16}\b"), "ID"),
@@ -67,6 +69,40 @@ def test_examples_with_output(live: str) -> None:
             check=False,
         )
         assert normalized(done.stdout) == normalized(printed), command
+
+
+def test_the_readme_starts_and_uses_a_member_without_flags(tmp_path: Path) -> None:
+    """The default ports are free in a new network namespace. Its processes end with the shell."""
+    isolated = ["unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "sh", "-ec"]
+    if not (shutil.which("unshare") and shutil.which("ip")):
+        pytest.skip("unshare or ip is not installed")
+    if run([*isolated, "ip link set lo up"]).status:
+        pytest.skip("not permitted here: a network namespace")
+    server, *commands = re.search(r"^pip install \.\n(.*?)\n```", README, re.MULTILINE | re.DOTALL)[1].splitlines()
+    script = [
+        *(f'{name}() {{ "{sys.executable}" -m {name} "$@"; }}' for name in ("raftkv", "raftctl")),
+        *(f'cd "{tmp_path}"', "ip link set lo up", f"({server}\n) &", *commands),
+    ]
+    done = run([*isolated, "\n".join(script)], RAFTCTL_COMMAND_TIMEOUT="60s")
+    assert (done.status, done.stdout) == (0, b"OK\n/registry/hello\nworld\n"), done.stderr
+    assert [f"./{path.name}" for path in tmp_path.iterdir()] == re.findall(r"data in (\S+)", server)
+
+
+@pytest.mark.parametrize(
+    ("shown", "runs"),
+    [
+        ("make run", "raftkv"),
+        ("make lab", "raftkv lab"),
+        ("make cluster ARGS='--members 5'", "raftkv cluster --members 5"),
+        ("make partition", "python -m pytest tests/partition/test_partition.py -q -m 'soak or not soak'"),
+        ("make partition-compose", "python -m pytest tests/partition/test_compose.py -q -m 'soak or not soak'"),
+    ],
+)
+def test_the_make_targets_of_the_readme(shown: str, runs: str) -> None:
+    assert shown in README
+    # A make that runs these tests would pass on its own ARGS and COMPILED.
+    done = run([*shlex.split(shown), "--dry-run", "-sC", str(ROOT)], MAKEFLAGS="", ARGS="", COMPILED="")
+    assert done.stdout.decode().rstrip().rpartition(".venv/bin/")[2] == runs
 
 
 def test_the_client_example_of_the_readme(live: str, tmp_path: Path) -> None:

@@ -15,8 +15,10 @@ from tests.cluster.archives import lost_seconds, metric, seconds_not_exported, w
 from tests.support import etcd_programs, secrets, users
 from tests.support.buckets import check_bucket
 from tests.support.processes import STABLE_LEADER, Cluster, cluster
+from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.restoring import all_keys, restore_flags, restored
 from tests.support.s3_server import BUCKET, S3Server, s3_server
+from tests.support.zygote import raftctl
 
 LEASES = REVOKED, EARLY, LATE = 11, 12, 13
 
@@ -116,6 +118,27 @@ def test_a_lost_cluster_is_restored_into_raftkv_and_etcd(server: S3Server, tmp_p
         etcd.members[0].start(etcd_programs.ETCD)
         until(lambda: etcd.members[0].responds("/readyz"), "etcd is ready")
         check(etcd)
+
+
+def test_compacted_keys_are_reverted_from_the_archive(server: S3Server, tmp_path: Path) -> None:
+    bucket = open_bucket(f"s3://{BUCKET}/reverted")
+    with cluster(tmp_path, 1, "--backup-url", bucket.url) as running, running.client() as client:
+        wait_archived(bucket, client.put("/app/deleted", "old"))
+        then = client.put("/app/edited", "old")
+        client.delete("/app/deleted")
+        last = client.put("/app/edited", "new")
+        wait_archived(bucket, last)
+        client.admin.compact(last)
+        command = ("--endpoints", running.endpoints, *LONG_TIMEOUTS, "revert", "/app/", "--prefix", "--yes")
+        command += ("--rev", str(then), "--from", bucket.url)
+
+        refused = raftctl(*command, AWS_SECRET_ACCESS_KEY="s3cret-wrong")
+        assert (refused.status, "check AWS_ACCESS_KEY_ID" in refused.stderr) == (1, True), refused.stderr
+        assert client.range("any").revision == last
+
+        done = raftctl(*command)
+        assert done.status == 0, done.stderr
+        assert {item.key: item.value for item in client.scan()} == {"/app/deleted": b"old", "/app/edited": b"old"}
 
 
 def test_a_folder_is_a_bucket_that_does_not_see_its_neighbours(server: S3Server) -> None:

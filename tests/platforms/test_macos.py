@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import ClientError
-from raftkv.testing import Program, until
+from raftkv.testing import EmbeddedMember, Program, until
 from tests.platforms.site import emulating, fetch, read_until, run_on, started_on
 from tests.support.processes import Cluster, consecutive_ports
 from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, raftctl, run
@@ -165,6 +165,16 @@ def test_the_lab_shows_an_election() -> None:
         until(lambda: len(leaders()) > 1, "another leader is shown")
         lab.send_signal(signal.SIGINT)
         assert lab.wait(BOUND_SECONDS) == 0
+
+
+def test_the_console_works(raftkv: EmbeddedMember) -> None:
+    raftkv.client(timeout=BOUND_SECONDS).put("key", "value")
+    arguments = ("-m", "raftctl", "--endpoints", raftkv.endpoints, *LONG_TIMEOUTS, "console", "--no-browser")
+    with started_on("darwin", *arguments) as console:
+        url = read_until(console, r"^Open (\S+)")[1]
+        assert json.loads(fetch(f"{url}api/value", key="key"))["text"] == "value"
+        console.send_signal(signal.SIGINT)
+        assert console.wait(BOUND_SECONDS) == 0
 
 
 def test_the_simulation_has_the_same_results_as_on_linux() -> None:

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import statistics
 import subprocess
 import sys
@@ -25,11 +26,11 @@ def pytest_pyfunc_call(pyfuncitem):
 """
 
 
-def run_pytest(directory: Path, code: str) -> str:
+def run_pytest(directory: Path, code: str, *wrapper: str) -> str:
     """Run tests in a project of their own, in which every warning is an error, and return the output."""
     (directory / "conftest.py").write_text(ASYNC_RUNNER)
     (directory / "test_project.py").write_text(code)
-    command = [sys.executable, "-m", "pytest", "-q", "--strict-markers", "-W", "error"]
+    command = [*wrapper, sys.executable, "-m", "pytest", "-q", "--strict-markers", "-W", "error"]
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=600)
     assert done.returncode == ("1 failed" in done.stdout), done.stdout + done.stderr
     return done.stdout
@@ -40,6 +41,34 @@ def test_the_examples_pass(page: str, tests: int, tmp_path: Path) -> None:
     blocks = re.findall(r"^```python\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
     output = run_pytest(tmp_path, "\n".join(block for block in blocks if "def test_" in block))
     assert f"\n{tests} passed in" in output, output
+
+
+def test_no_fault_needs_root_and_other_programs_find_the_cluster(tmp_path: Path) -> None:
+    """Root cannot mount, trace or change the network without its capabilities. Another user may be unable to read this
+    installation."""
+    code = """
+import os, pathlib, pytest
+from raftkv.client import ClientError
+from raftkv.testing import until
+
+def test_faults(raftkv_cluster):
+    assert "CapEff:\\t0000000000000000" in pathlib.Path("/proc/self/status").read_text()
+    cluster, (a, b, c) = raftkv_cluster, raftkv_cluster.members
+    assert os.environ["ETCD_ENDPOINTS"].split(",") == [member.client_url for member in cluster.members]
+    for cut_off in (lambda: cluster.partition({a}, {b, c}), lambda: cluster.pause(a), cluster.lose_messages):
+        with cut_off(), a.client(timeout=0.3) as client, pytest.raises(ClientError):
+            client.get("key")
+    client = cluster.client()
+    with cluster.delay(0.01), cluster.reorder_messages(), cluster.slow_disk(a, 0.01):
+        until(lambda: client.put("key", "value"))
+    with cluster.full_disk(a):
+        assert until(client.admin.alarms)
+"""
+    wrapper = ("setpriv", "--bounding-set=-all", "--inh-caps=-all") if os.geteuid() == 0 else ()
+    if wrapper and not shutil.which("setpriv"):
+        pytest.skip("setpriv is not installed")
+    output = run_pytest(tmp_path, code, *wrapper)
+    assert "\n1 passed" in output, output
 
 
 def test_a_project_that_uses_no_fixture_imports_only_the_plugin(tmp_path: Path) -> None:

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.lab.tour import SCENES
+
 ROOT = Path(__file__).parents[2]
 SOURCES = {path: path.read_text() for tree in ("raftkv", "cli") for path in (ROOT / tree).rglob("*.py")}
 PAGES = ("README.md", "CONTRIBUTING.md", "docs/explanations/architecture.md")
@@ -48,3 +50,24 @@ def test_the_reading_path_is_about_as_long_as_it_says() -> None:
     lengths = [sum(SOURCES[ROOT / path].count("\n") for path in re.findall(r"\((.*?)\)", links)) for links, _ in rows]
     assert lengths == pytest.approx([int(lines) for _, lines in rows], rel=0.15)
     assert sum(lengths) == pytest.approx(3000, rel=0.1)
+
+
+@pytest.mark.parametrize(
+    ("sentence", "row"),
+    [
+        ("took {} in etcd, and {} in raftkv", "time of HashKV | 1 member, 500,000 keys"),
+        ("it used {1} of memory", "anonymous memory after sustained updates | 1 member, 500,000 keys"),
+        ("etcd used {0},", "anonymous memory after sustained updates | 1 member, 500,000 keys"),
+        ("made {1} updates a second", "sustained updates | 1 member, 500,000 keys"),
+        ("and made {0}.", "sustained updates | 1 member, 500,000 keys"),
+    ],
+)
+def test_the_figures_of_the_readme_are_those_of_the_last_benchmark(sentence: str, row: str) -> None:
+    table = (ROOT / "benchmarks/README.md").read_text()
+    (figures,) = re.findall(rf"^\| {re.escape(row)} \| (.*?)(?:/s)? \| (.*?)(?:/s)? \|", table, re.MULTILINE)
+    assert sentence.format(*figures) in (ROOT / "README.md").read_text()
+
+
+def test_the_tour_has_the_scenes_that_the_readme_says() -> None:
+    assert "ten scenes explains Raft, from one write to a snapshot transfer" in (ROOT / "README.md").read_text()
+    assert (len(SCENES), SCENES[0].title, SCENES[-1].title) == (10, "One write", "A snapshot transfer")
