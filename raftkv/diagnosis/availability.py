@@ -77,9 +77,10 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
         name, seen = one.name, one.seen
         if not one.member.client_urls:
             evidence = [f"It was added with the peer URLs {','.join(one.member.peer_urls)}, and has no name yet."]
-            advice = "Start it with --initial-cluster-state existing, or remove it."
+            commands = [_remove(one)] if has_quorum(facts) else []
+            advice = "Start it with --initial-cluster-state existing" + (", or remove it." if commands else ".")
             summary = f"Member {name} was added, but has never started."
-            yield Finding("warning", "not-started", [name], summary, evidence, advice, [_remove(one)])
+            yield Finding("warning", "not-started", [name], summary, evidence, advice, commands)
             continue
         # A proxy in front of a dead member closes the connection, which the client explains with TLS.
         evidence = [f"{seen.endpoint or name}: {seen.error.partition(': if it uses TLS')[0]}."]

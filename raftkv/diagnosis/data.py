@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterator
 
 from raftkv.client import Status
+from raftkv.diagnosis.availability import has_quorum
 from raftkv.diagnosis.facts import Facts, MemberFacts, Observation
 from raftkv.diagnosis.report import Finding
 from raftkv.diagnosis.wording import listed, plural, size
@@ -73,7 +74,7 @@ def space(facts: Facts) -> Iterator[Finding]:
         name = next((one.name for one in facts.members if one.member.id == member), f"{member:x}")
         summary = f"{name} ran out of space, so the whole cluster refuses puts."
         evidence = ["Its NOSPACE alarm is active, and it did not report its size."]
-        advice = "Make room on that member, or remove it. Then clear the alarm."
+        advice = f"Make room on that member{', or remove it' if has_quorum(facts) else ''}. Then clear the alarm."
         yield Finding("critical", "full", [name], summary, evidence, advice, ["raftctl alarm disarm"])
     if nearly_full:
         names, evidence = map(list, zip(*nearly_full, strict=True))
@@ -146,14 +147,15 @@ def differences(facts: Facts) -> Iterator[Finding]:
             if majority := next((names for names in group.values() if len(names) > len(facts.members) / 2), None):
                 suspects |= {name for names in group.values() if names is not majority for name in names}
     if evidence:
-        yield _differs([one for one in facts.members if one.name in suspects], evidence, alarmed=bool(alarmed))
+        found = [one for one in facts.members if one.name in suspects]
+        yield _differs(found, evidence, alarmed=bool(alarmed), quorum=has_quorum(facts))
     elif facts.unhashed:
         summary = f"The hashes of the members were not compared: {facts.unhashed}."
         advice = "Compare them when the cluster can bear the load."
         yield Finding("note", "not-compared", [], summary, [], advice, ["raftctl doctor --hash"])
 
 
-def _differs(suspects: list[MemberFacts], evidence: list[str], *, alarmed: bool) -> Finding:
+def _differs(suspects: list[MemberFacts], evidence: list[str], *, alarmed: bool, quorum: bool) -> Finding:
     names = [one.name for one in suspects]
     if len(suspects) == 1:
         (one,) = suspects
@@ -163,7 +165,10 @@ def _differs(suspects: list[MemberFacts], evidence: list[str], *, alarmed: bool)
             f"raftctl member remove {one.member.id:x}",
             f"raftctl member add {one.name} --learner --peer-urls {','.join(one.member.peer_urls)}",
         ]
-        if one.seen.is_raftkv and not alarmed:
+        if not quorum:
+            advice = "Keep a copy of its data directory. Bring back the quorum, and then run this command again."
+            commands = []
+        elif one.seen.is_raftkv and not alarmed:
             advice = "Restart it, so that it compares its state and is repaired. If that does not help, replace it:"
     else:
         summary = "The members have different data, and it is not clear which is right."

@@ -225,6 +225,24 @@ def test_without_a_quorum_no_removal_is_suggested(world: World) -> None:
     assert judge(world.facts()).tolerated_failures is None
 
 
+@pytest.mark.parametrize("code", ["not-started", "differs", "full"])
+def test_only_a_cluster_with_a_quorum_is_told_to_remove_a_member(world: World, code: str) -> None:
+    """Without one, the removal cannot be committed."""
+    if code == "differs":
+        world.seen[3].hash = KeyHash(8, 50, -1)
+    else:
+        world.kill(3)
+    if code == "not-started":
+        world.members[3] = replace(world.members[3], name="", client_urls=[])
+    if code == "full":
+        world.status(1, errors=["memberID:3 alarm:NOSPACE"])
+    assert ["remove" in str(one) for one in world.findings() if one.code == code] == [True]
+    for n in world.numbers:
+        world.isolate(n)
+    assert {"no-quorum", code} <= {one.code for one in world.findings()}
+    assert "remove" not in str(world.findings())
+
+
 def test_a_busy_machine_is_no_problem(world: World) -> None:
     for n in world.numbers:
         world.seen[n].reads = [Read(seconds) for seconds in (2, 0.9, 0.3, 0.06, 1.5, 0.4)] + [Read(5, "no response")]
