@@ -116,10 +116,11 @@ def test_a_killed_leader_is_restarted_and_no_member_outlives_the_command(tmp_pat
         (leader,) = (number for number, status in enumerate(statuses) if status.member_id == status.leader_id)
         endpoint, killed_at = endpoints.pop(leader), time.monotonic()
         os.kill(three.pids[leader], signal.SIGKILL)
+        with Client(endpoints, timeout=CALL_SECONDS) as others:
+            revision = until(lambda: others.put("key", "value"), "a write succeeds")
         restarted = int(three.wait_for(rf"^m{leader} \| restarted with PID (\d+)\n")[1])
         assert time.monotonic() - killed_at >= 2
-        with Client(endpoints, timeout=CALL_SECONDS) as others, Client(endpoint, timeout=CALL_SECONDS) as old:
-            revision = until(lambda: others.put("key", "value"), "a write succeeds")
+        with Client(endpoint, timeout=CALL_SECONDS) as old:
             assert until(lambda: old.get("key"), "the old leader has caught up").revision == revision
         three.wait_for(rf"(?s)^m{leader} \| restarted.*^m{leader} \| [^\n]*clients on")
         assert alive([restarted])
