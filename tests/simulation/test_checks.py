@@ -15,7 +15,6 @@ from raftkv.checkers.linearizability import Access
 from raftkv.checkers.violation import Violation
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, RequestVoteResponse, Role
-from raftkv.replica.alarms import CORRUPT
 from raftkv.simulation.archive_checks import ArchiveChecks
 from raftkv.simulation.archivers import AMPLE_BYTES, Archivers
 from raftkv.simulation.clients import RandomWatcher
@@ -24,6 +23,7 @@ from raftkv.simulation.machine import Process
 from raftkv.simulation.members import Operator
 from raftkv.simulation.options import BACKUP, REPAIRS, Options
 from raftkv.simulation.run import Simulation
+from raftkv.simulation.stalls import StallTrial
 from raftkv.status import Code, StatusError
 from raftkv.storage import AUTH, StoreDamaged
 from tests.simulation.calls import PUT, begin, call, put
@@ -64,6 +64,12 @@ def append(simulation: Simulation, process: Process, term: int, data: bytes = b"
     log = process.replica.node.log
     log.append([Entry(term, log.last_index + 1, EntryKind.NORMAL, data)])
     simulation.cluster.invariants.check(process)
+
+
+def raise_alarm(simulation: Simulation, alarm: rpc_pb2.AlarmType) -> None:
+    request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=follower(simulation).replica.node.id, alarm=alarm)
+    call(simulation.cluster, 0, "/etcdserverpb.Maintenance/Alarm", request.SerializeToString())
+    simulation.cluster.run_for(1.0)
 
 
 # After every iteration
@@ -373,6 +379,25 @@ def test_the_recovery_finds(simulation: Simulation, change: Change, violation: s
         simulation.recover()
 
 
+# During a long stall
+
+
+def test_failing_writes_are_found_although_leases_are_renewed(simulation: Simulation) -> None:
+    trial = StallTrial(simulation.cluster)
+    trial.prepare()
+    raise_alarm(simulation, rpc_pb2.NOSPACE)
+    with pytest.raises(Violation, match=f"^I27 stalled disks: {PUT} at member"):
+        # With this seed, both followers stay healthy.
+        trial._stall_leader(random.Random(0))
+
+
+def test_an_election_while_all_disks_are_slow_is_found(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    cluster.scheduler.after(0.1, cluster.kill_and_restart, leader(simulation).number, 0.1)
+    with pytest.raises(Violation, match=r"^I27 stalled disks: the term rose"):
+        StallTrial(cluster)._slow_down_all()
+
+
 # Repairs
 
 
@@ -382,14 +407,8 @@ def repairing() -> Iterator[Simulation]:
 
 
 def test_an_alarm_although_all_members_agree_is_found(repairing: Simulation) -> None:
-    request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=follower(repairing).replica.node.id, alarm=CORRUPT)
-
-    def raise_alarm() -> None:
-        call(repairing.cluster, 0, "/etcdserverpb.Maintenance/Alarm", request.SerializeToString())
-        repairing.cluster.run_for(1.0)
-
     with pytest.raises(Violation, match=r"^I35: CORRUPT is raised"):
-        raise_alarm()
+        raise_alarm(repairing, rpc_pb2.CORRUPT)
 
 
 # The backup
