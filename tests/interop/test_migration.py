@@ -21,7 +21,10 @@ from tests.support.raftctl import LONG_TIMEOUTS
 from tests.support.restoring import all_keys, changes, raftctl, restored
 from tests.support.zygote import Zygote
 
-pytestmark = pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcd is not installed")
+pytestmark = [
+    etcd_programs.required,
+    pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed"),
+]
 
 
 class Source(NamedTuple):
@@ -137,7 +140,6 @@ def test_a_snapshot_is_restored_to_three_members(source: Source, tmp_path: Path)
         assert len(hashes) == 1
 
 
-@etcd_programs.required
 def test_the_status_of_a_snapshot_matches_etcdutl(source: Source) -> None:
     status = ("snapshot", "status", str(source.file))
     for form in ("json", "fields", "table"):
