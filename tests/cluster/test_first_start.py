@@ -30,6 +30,7 @@ from raftkv.peer.unary import ConnectionPool
 from raftkv.raft import EntryKind
 from raftkv.replica.membership import Membership
 from raftkv.storage import Backend
+from raftkv.testing import until
 from raftkv.wal import WalContents
 from tests.support import virtual
 from tests.support.disk import WrappedDisk
@@ -229,6 +230,16 @@ def test_lost_known_peers_are_replaced_by_all_members(tmp_path: Path, caplog: py
     path.unlink()
     assert heard(contents) == [3, 4, 5]
     assert f"{path} is missing" in caplog.text
+
+
+def test_a_member_that_an_older_copy_of_the_known_peers_lacks_is_recorded_again(three: Cluster) -> None:
+    leader = three.leader()
+    leader_id, member = leader.member_id, three.serving_members(leader)[0]
+    member.kill()
+    directory = str(member.data / "member")
+    note_heard(OsDisk(), directory, [])
+    member.start()
+    until(lambda: leader_id in KnownPeers(OsDisk(), directory), "the leader is recorded again")
 
 
 def test_a_cancelled_call_does_not_affect_the_next_one(tmp_path: Path) -> None:

@@ -4,7 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.raft import AppendEntries, AppendEntriesResponse, Heartbeat, LostEntries, Message, Role
+from raftkv.raft import (
+    AppendEntries,
+    AppendEntriesResponse,
+    ConflictingHistories,
+    Heartbeat,
+    LostEntries,
+    Message,
+    Role,
+)
 from tests.unit.raft.group import Group
 
 
@@ -79,6 +87,33 @@ def test_the_wait_for_a_missing_voter_ends_when_enough_losses_are_accepted(remov
     assert campaign(group, 1, absent=3) is Role.LEADER
 
 
+def accepted_beside_the_last_holder(size: int) -> Group:
+    """Return a group in which 1 to 3 have acknowledged entry 2, 1 is gone, and 2 has accepted its loss of the entry."""
+    group = Group(size)
+    group.elect(1)
+    group.nodes[1].propose([b"acknowledged"])
+    group.take(1)
+    group.settle(lambda message: message.to > 3)
+    assert len(group.committed) == 2
+    for node in group.nodes:
+        group.crash(node)
+    lose(group, 2)
+    accept_loss(group, 2)
+    return group
+
+
+@pytest.mark.parametrize("size", [3, 4])
+def test_with_up_to_four_voters_an_accepted_loss_spares_what_a_remaining_member_holds(size: int) -> None:
+    group = accepted_beside_the_last_holder(size)
+    assert campaign(group, 2, absent=1) is not Role.LEADER
+    assert campaign(group, 3, absent=1) is Role.LEADER
+
+
+def test_with_five_voters_an_accepted_loss_can_outvote_the_last_holder() -> None:
+    with pytest.raises(AssertionError, match="leader 2 lacks committed entries"):
+        campaign(accepted_beside_the_last_holder(5), 2, absent=1)
+
+
 def test_a_recovery_needs_all_entries_that_the_leader_had_when_it_was_told() -> None:
     group = written()
     lose(group, 2)
@@ -132,6 +167,22 @@ def test_leadership_is_transferred_to_a_recovering_node_that_needs_its_own_vote(
 def test_a_node_that_has_forgotten_a_loss_stops() -> None:
     with pytest.raises(LostEntries, match="reported 1 losses"):
         written().nodes[2].step(Heartbeat(1, 2, 1, 0, b"", losses=1))
+
+
+def test_a_node_that_was_rolled_back_stops_if_the_leader_remembers_its_acknowledgement() -> None:
+    group = written()
+    disk = group.disks[2]
+    disk.entries, disk.hard_state = disk.entries[:1], replace(disk.hard_state, commit=1)
+    group.acknowledged.clear()
+    group.crash(2)
+    group.tick(1)
+    with pytest.raises(LostEntries, match="acknowledged entry 2, but its log ends at 1"):
+        group.settle()
+
+
+def test_a_leader_stops_if_a_member_has_committed_entries_beyond_its_log() -> None:
+    with pytest.raises(ConflictingHistories, match="member 2 has entry 3, but this leader's log ends at 2"):
+        written().deliver(AppendEntriesResponse(2, 1, 1, False, 3, 0, 0))
 
 
 @pytest.mark.parametrize("change", [b"+3", b"-3"], ids=["promotion", "removal"])

@@ -143,6 +143,19 @@ def test_each_fault_has_the_documented_outcome(path: str, fault: Fault, outcome:
         assert (files(disk) == intact) == (outcome == "rewritten")
 
 
+@pytest.mark.parametrize(("last_bytes", "noticed"), [(4096, True), (4104, False)])
+def test_vanished_groups_are_noticed_only_if_one_had_at_most_4_kib(last_bytes: int, noticed: bool) -> None:
+    def used(state: Files) -> int:
+        return -(-end_of(state[FIRST]) // 8) * 8
+
+    empty, one = history([1000])
+    overhead = used(one) - used(empty) - 1000
+    _, older, previous, intact = history([100, 5000, last_bytes - overhead])
+    assert used(intact) - used(previous) == last_bytes
+    _, found = start(disk_of(intact | {FIRST: older[FIRST]}))
+    assert (len(found.entries), found.recovering) == (1, noticed)
+
+
 def test_a_deleted_first_segment_is_refused_although_no_entry_follows() -> None:
     contents = history([SEGMENT_BYTES - 300, 0, 0, 0])[-1]
     del contents[FIRST]
