@@ -53,9 +53,10 @@ class Repairs:
         flusher: Flusher,
         outgoing: OutgoingSnapshots,
         hand_over: Callable[[], Awaitable[None]],
+        transfer_leadership: Callable[[], Awaitable[None]],
         fail: Callable[[StoreDamaged], None],
     ) -> None:
-        """`state` is only read. `fail` stops this member."""
+        """`state` is only read. `hand_over` also sends clients away. `fail` stops this member."""
         self._node = node
         self._state = state
         self._hashes = hashes
@@ -63,6 +64,7 @@ class Repairs:
         self._flusher = flusher
         self._outgoing = outgoing
         self._hand_over = hand_over
+        self._transfer_leadership = transfer_leadership
         self._fail = fail
         self._preparing = asyncio.Lock()
         self._leaving = False
@@ -85,6 +87,9 @@ class Repairs:
                 await self._hand_over()
                 self._fail(damage)
                 return
+            if any(map(self._outgoing.is_sending, self._node.conf_state.voters)):
+                # A damaged store cannot be sent, and the repair may need the voter that waits for it.
+                await self._transfer_leadership()
             if pause == RETRY_SECONDS[0]:
                 logger.warning(
                     "this member keeps serving its undamaged data, because a repair needs a healthy majority of "

@@ -322,6 +322,7 @@ def connect(
         flusher=flusher,
         outgoing=outgoing,
         hand_over=partial(availability.leave, leadership.hand_over, proposals),
+        transfer_leadership=leadership.hand_over,
         fail=lifecycle.fail,
     )
 

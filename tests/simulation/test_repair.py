@@ -331,15 +331,13 @@ def test_entries_that_only_a_damaged_store_holds_are_beyond_repair_and_are_not_l
 
 
 def test_the_same_damage_is_repaired_if_another_log_holds_the_entries(simulation: Simulation) -> None:
-    """Member 2 needs a snapshot, which the damaged leader cannot send. So an operator moves the leadership."""
+    """Member 2 needs a snapshot, which the damaged leader cannot send. So it transfers leadership."""
     cluster, machine = simulation.cluster, simulation.cluster.machines[0]
     commit_without_member_2(cluster, lose_tail=False)
     erase_value(machine)
     cluster.start(1)
     cluster.start(2)
-    cluster.run_for(5.0)
     assert not cluster.lacks_majority()
-    move_leader(cluster, 1)
     await_repairs(cluster, 1)
 
 
