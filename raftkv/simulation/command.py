@@ -8,6 +8,7 @@ violation of its seed only.
 import argparse
 import gc
 import json
+import logging
 import multiprocessing
 import os
 import signal
@@ -187,6 +188,9 @@ def _tell(line: str) -> None:
 
 
 def _run_one(options: Options, *, trace: bool, html: str | None, shrinking: bool) -> int:
+    # The tasks of killed processes fail when they are freed, because they have no event loop. That is not a result.
+    logging.getLogger("raftkv").addHandler(logging.NullHandler())
+    sys.unraisablehook = lambda _: None
     _tell(f"seed {options.seed}: {options}")
     plan = None
     if shrinking:

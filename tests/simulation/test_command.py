@@ -128,6 +128,12 @@ def test_a_trace_shows_roles_messages_faults_and_requests() -> None:
         assert re.search(pattern, done.stdout), pattern
 
 
+def test_the_garbage_of_killed_members_prints_nothing() -> None:
+    done = sim("--seed", "1", "--seconds", "5", "--faults", "crash,lost-volume,damaged-pair")
+    assert done.returncode == 0
+    assert "Traceback" not in done.stderr
+
+
 def test_faults_and_size_can_be_chosen() -> None:
     done = sim("--seed", "1", "--nodes", "5", "--faults", "none", "--seconds", "3")
     result = json.loads(done.stdout)
