@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv.archive.backlog import Applied
 from raftkv.archive.errors import ArchiveError
-from raftkv.archive.names import Copy, Stretch
+from raftkv.archive.names import MAX_TIME_US, Copy, Stretch
 from raftkv.mvcc.encoding import encode_tombstone
 from raftkv.pb import archive_pb2
 from raftkv.replica.changes import StateHash
@@ -63,6 +63,8 @@ def decode_changes(stretch: Stretch, blocks: Iterable[bytes]) -> Iterator[archiv
         end = expected + len(block.entries)
         indexes = [entry.index for entry in block.entries]
         if block.timeline != stretch.timeline or indexes != [*range(expected, end)] or end > stretch.last.index + 1:
+            raise _foreign(stretch.name)
+        if not all(0 <= entry.time_us <= MAX_TIME_US for entry in block.entries):
             raise _foreign(stretch.name)
         expected = end
         yield block

@@ -3,10 +3,13 @@
 import contextlib
 import hashlib
 import os
+import struct
 import tempfile
 import time
 from collections.abc import Iterator
 from typing import NamedTuple
+
+from google.protobuf.message import DecodeError
 
 from raftkv import system
 from raftkv.archive.bucket import Bucket
@@ -20,6 +23,11 @@ from raftkv.backup.conversion import ALL_KEYS
 from raftkv.backup.etcd_writer import etcd_database
 from raftkv.disk import OsDisk
 from raftkv.storage import StoreDamaged, View
+
+_INVALID_METADATA = (
+    "the restored store has leases, users or other metadata that raftkv did not write: "
+    "choose an earlier moment, or an intact copy of the archive"
+)
 
 
 class Exported(NamedTuple):
@@ -48,7 +56,7 @@ def scratch_directory(parent: str | None) -> Iterator[str]:
     """Create a private directory in `parent`, or with the system's temporary files, and remove it afterwards.
 
     Raises:
-        ArchiveError: it cannot be created, or the disk fails while it is used.
+        ArchiveError: it cannot be created, the disk fails while it is used, or the store in it cannot be read.
     """
     system.raise_file_limit()
     try:
@@ -59,6 +67,9 @@ def scratch_directory(parent: str | None) -> Iterator[str]:
         raise ArchiveError(f"cannot write in {where}: {(error.strerror or str(error)).lower()}") from error
     except StoreDamaged as error:
         raise ArchiveError(f"the restored store is damaged: {error.problem}") from error
+    except (DecodeError, struct.error) as error:
+        # A replay copies leases, users and members without decoding them. Only hashing and exporting do.
+        raise ArchiveError(_INVALID_METADATA) from error
 
 
 def export(bucket: Bucket, opener: Opener, target: Target, path: str, *, progress: Progress = no_progress) -> Exported:
@@ -97,7 +108,10 @@ def export(bucket: Bucket, opener: Opener, target: Target, path: str, *, progres
 
 def _write_snapshot(view: View, path: str, progress: Progress) -> int:
     """Write a database and its SHA-256 durably, and return their size."""
-    size_bytes, pages = etcd_database(view)
+    try:
+        size_bytes, pages = etcd_database(view)
+    except ValueError as error:
+        raise ArchiveError(_INVALID_METADATA) from error
     digest = hashlib.sha256()
     with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
         for data in pages:

@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 MICROSECONDS = 1_000_000
 """In a second."""
+MAX_TIME_US = 10**17 - 1
+"""Latest time that a name can have (Unix microseconds)."""
 CHANGES, VERIFIED = "changes", "verified"
 _NAME = re.compile(
     r"([0-9a-f]{16})-(base|changes|verified)-(\d{20})-r(\d{1,19})-t(\d{1,17})-(?:from(\d{1,20})|(\d{1,9})of(\d{1,9}))"

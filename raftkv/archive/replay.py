@@ -7,10 +7,11 @@ much space as a member did. All functions block.
 import contextlib
 import hashlib
 import heapq
+import struct
 from collections import deque
 from collections.abc import Callable, Iterator
 
-from raftkv import levels
+from raftkv import errors, levels
 from raftkv.archive.blocks import decode_changes, decode_piece
 from raftkv.archive.bucket import Bucket
 from raftkv.archive.catalog import Catalog, Span, Timeline
@@ -243,11 +244,11 @@ class Replay:
         writing = sub = 0
         for place, kv in enumerate(entry.kvs):
             revision = kv.mod_revision
-            if revision != writing:
+            if not place or revision != writing:
                 store.commit()
                 writing, sub = revision, 0
                 while items and items[0].place <= place:
-                    self._change(items.popleft())
+                    self._change(entry, items.popleft())
                 if revision > last:
                     if place:
                         self._reached(entry)
@@ -264,17 +265,24 @@ class Replay:
             sub += 1
         store.commit()
         for item in items:
-            self._change(item)
+            self._change(entry, item)
         self._reached(entry)
         return True
 
-    def _change(self, item: archive_pb2.ArchivedItem) -> None:
-        if not item.HasField("value"):
-            self.store.backend.delete(item.table, item.key)
-        elif (item.table, item.key) == (META, COMPACTED):
-            self.store.compact(NUMBER.unpack(item.value)[0])
-        else:
-            self.store.backend.put(item.table, item.key, item.value)
+    def _change(self, entry: archive_pb2.ArchivedEntry, item: archive_pb2.ArchivedItem) -> None:
+        try:
+            if not item.HasField("value"):
+                self.store.backend.delete(item.table, item.key)
+            elif (item.table, item.key) == (META, COMPACTED):
+                self.store.compact(NUMBER.unpack(item.value)[0])
+            else:
+                self.store.backend.put(item.table, item.key, item.value)
+        except (KeyError, struct.error, errors.Compacted, errors.FutureRev) as error:
+            # No other object can stand in, because a part of the entry is already in the store.
+            raise ArchiveError(
+                f"entry {entry.index} has an unknown table or an impossible compaction, so this cluster did not "
+                f"write it; {nearest(self.copy.moment)}"
+            ) from error
 
     def _reached(self, entry: archive_pb2.ArchivedEntry) -> None:
         self.moment, self._term = Moment(entry.index, self.store.revision, entry.time_us), entry.term
