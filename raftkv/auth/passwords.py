@@ -1,4 +1,4 @@
-"""Password hashing with bcrypt. Every call takes about 0.1 s of CPU time, so run them in a thread."""
+"""Password hashing with bcrypt. Hashing and checking take about 0.1 s of CPU time, so run them in a thread."""
 
 import base64
 
@@ -9,6 +9,7 @@ from raftkv.status import Code, StatusError
 DEFAULT_COST = 10
 MAX_BYTES = 72
 """bcrypt ignores everything after this many bytes of a password."""
+_DIGEST_CHARACTERS = 31
 
 
 def hash_password(password: str, cost: int) -> str:
@@ -29,6 +30,11 @@ def hash_password(password: str, cost: int) -> str:
 def decode_hash(hashed: str) -> bytes:
     """Return the bcrypt hash as it is stored."""
     return base64.b64decode(hashed)
+
+
+def decoy_hash(cost: int) -> bytes:
+    """Return a hash that takes as long to check as a real one of this cost. Does not block."""
+    return bcrypt.gensalt(cost) + b"." * _DIGEST_CHARACTERS
 
 
 def matches(password: str, hashed: bytes) -> bool:

@@ -187,17 +187,11 @@ class AuthStore:
             raise errors.PermissionDenied
 
     def password_hash(self, name: str) -> bytes | None:
-        """Return the bcrypt hash of a user's password, or None if the user does not exist.
-
-        Raises:
-            NoPasswordUser: the user was created without a password.
-        """
+        """Return the bcrypt hash of a user's password: empty if it has none, and None if the user does not exist."""
         user = self._users.get(name)
         if user is None:
             return None
-        if user.options.no_password:
-            raise errors.NoPasswordUser
-        return user.password
+        return b"" if user.options.no_password else user.password
 
     # Reads
 

@@ -47,7 +47,6 @@ class Authenticator:
         self._threads = threads
         self._bcrypt_cost = bcrypt_cost
         self._checks = 0
-        self._nobodys_hash: bytes | None = None
 
     # Callers
 
@@ -95,8 +94,7 @@ class Authenticator:
 
         Raises:
             AuthNotEnabled: authentication is disabled.
-            AuthFailed: the user does not exist, or the password is wrong.
-            NoPasswordUser: the user can only authenticate with a certificate.
+            AuthFailed: the user does not exist or has no password, or the password is wrong.
             RequestTooManyRequests: too many checks are waiting.
         """
         await self._linearizable()
@@ -119,12 +117,13 @@ class Authenticator:
 
     async def _check(self, name: str, password: str) -> None:
         hashed = self._store.password_hash(name)
-        if hashed is None:
-            # Take as long as for an existing user, so that timing does not reveal user names.
-            if self._nobodys_hash is None:
-                self._nobodys_hash = passwords.decode_hash(await self.hash_password(""))
-            await self._blocking(lambda: passwords.matches(password, self._nobodys_hash or b""))
-            logger.warning("refused a login: unknown user")
+        if not hashed:
+            # Neither the time nor the error may reveal which users exist.
+            await self._blocking(lambda: passwords.matches(password, passwords.decoy_hash(self._bcrypt_cost)))
+            if hashed is None:
+                logger.warning("refused a login: unknown user")
+            else:
+                logger.warning("refused a login of user %r: it has no password", name)
             raise errors.AuthFailed
         if not await self._blocking(lambda: passwords.matches(password, hashed)):
             logger.warning("refused a login of user %r: wrong password", name)

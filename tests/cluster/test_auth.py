@@ -23,6 +23,7 @@ from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
+from tests.cluster.http_pages import get
 from tests.support.certificates import Authority
 from tests.support.processes import Process, cluster
 from tests.support.raftctl import LONG_TIMEOUTS
@@ -120,6 +121,21 @@ def test_anonymous_clients_can_read_the_auth_status(one: Process) -> None:
     assert answer.authRevision > 1
     assert call(one.endpoint, status, token_of(one.endpoint, "ann")) == (grpc.StatusCode.OK, "")
     assert errors.InvalidAuthToken.TEXT in call(one.endpoint, status, "forged.1")[1]
+
+
+@pytest.mark.parametrize("path", ["/metrics", "/health", "/livez", "/readyz", "/version", "/debug/vars"])
+def test_pages_need_no_user(path: str, one: Process) -> None:
+    assert get(one, path)[0] == 200
+
+
+def test_a_failed_login_does_not_reveal_whether_the_user_exists(one: Process) -> None:
+    with client_of(one, "root") as root:
+        root.call(rpcs.USER_ADD, pb.AuthUserAddRequest(name="machine", options={"no_password": True}))
+    for name in ("ann", "machine", "nobody"):
+        for password in ("", "wrong"):
+            request = pb.AuthenticateRequest(name=name, password=password).SerializeToString()
+            refusal = call(one.endpoint, "/etcdserverpb.Auth/Authenticate", "", request)
+            assert refusal == (grpc.StatusCode.INVALID_ARGUMENT, errors.AuthFailed.TEXT)
 
 
 def test_a_user_without_permissions_can_list_alarms_but_not_change_them(one: Process) -> None:

@@ -115,6 +115,7 @@ def test_tokens_of_every_method_can_be_verified(method: str, keys: Callable[[str
     assert signing.caller(token) == Caller("ann", 7)
     assert signing.caller(token[:-6] + "AAAAAA") is None
     claims = jwt.decode(token, options={"verify_signature": False})
+    assert claims["exp"] == NOW + 600
     assert claims["username"] == "ann"
     assert claims["revision"] == 7
     if not method.startswith("HS"):

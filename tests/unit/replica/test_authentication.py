@@ -5,6 +5,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import cast
 
+import bcrypt
 import pytest
 
 from raftkv import errors
@@ -15,14 +16,15 @@ from raftkv.replica import authentication as module
 from raftkv.replica.authentication import Authenticator, apply_login
 
 KEY = b"a secret of at least sixty-four bytes, the minimum length for HS512"
+COST = 5
 
 
 class World:
-    """A store at revision 7 with one user. Work for threads waits until the test runs it."""
+    """A store at revision 7 in which only ann has a password. Work for threads waits until the test runs it."""
 
     def __init__(self, tokens: SimpleTokens | JwtTokens) -> None:
-        hashed = passwords.decode_hash(passwords.hash_password("right", 4))
-        self.store = SimpleNamespace(enabled=True, revision=7, password_hash={"ann": hashed}.get)
+        hashed = passwords.decode_hash(passwords.hash_password("right", COST))
+        self.store = SimpleNamespace(enabled=True, revision=7, password_hash={"ann": hashed, "machine": b""}.get)
         self.work: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
         self.authenticator = Authenticator(
             cast(AuthStore, self.store),
@@ -30,7 +32,7 @@ class World:
             propose=self.propose,
             linearizable=self.linearizable,
             threads=lambda work, done: self.work.append((work, done)),
-            bcrypt_cost=4,
+            bcrypt_cost=COST,
         )
 
     def linearizable(self) -> "asyncio.Future[None]":
@@ -59,13 +61,19 @@ def simple() -> SimpleTokens:
     return SimpleTokens(300.0, lambda: 0.0)
 
 
-def test_a_login_of_an_unknown_user_takes_one_password_check_as_well() -> None:
-    async def scenario() -> None:
-        world = World(simple())
-        await world.checks("nobody")
-        assert await world.checks("nobody") == await world.checks("ann") == 1
+@pytest.mark.parametrize("name", ["ann", "machine", "nobody"])
+def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This includes the first login after a start."""
+    world, check = World(simple()), bcrypt.checkpw
+    checked: list[bytes] = []
 
-    asyncio.run(scenario())
+    def record(password: bytes, hashed: bytes) -> bool:
+        checked.append(hashed[:7])
+        return check(password, hashed)
+
+    monkeypatch.setattr(bcrypt, "checkpw", record)
+    assert asyncio.run(world.checks(name)) == 1
+    assert checked == [b"$2b$%02d$" % COST]
 
 
 def test_the_number_of_waiting_password_checks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
