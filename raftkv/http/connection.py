@@ -22,7 +22,7 @@ from raftkv.http.away import (
 from raftkv.http.frames import ErrorCode, ProtocolError
 from raftkv.http.http2 import MAX_BLOCK_BYTES, unpadded
 from raftkv.http.limits import SLICE_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
-from raftkv.http.requests import HeaderReader, address_of, connection_scope
+from raftkv.http.requests import SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
 from raftkv.http.stream import Stream, StreamOwner
 from raftkv.sent_away import FAILOVER_HEADER_BYTES
 
@@ -269,11 +269,19 @@ class Connection(StreamOwner):
         if self._draining:
             # Our GOAWAY told the client that this request is not processed; it retries on another connection.
             return
-        if len(self._streams) + len(self._running) >= 2 * self._max_streams or len(self._streams) >= self._max_streams:
+        # A call keeps its headers twice: as they arrived, and as its metadata.
+        counted = 2 * request.header_bytes if request.header_bytes > SMALL_HEADER_BYTES else 0
+        if (
+            len(self._streams) + len(self._running) >= 2 * self._max_streams
+            or len(self._streams) >= self._max_streams
+            or (counted and self.load.bytes >= self.load.max_bytes)
+        ):
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.REFUSED_STREAM))
             return
         self._last_started = stream_id
         stream = Stream(self, stream_id, STREAM_WINDOW_BYTES, request)
+        stream.counted_header_bytes = counted
+        self.load.bytes += counted
         self._streams[stream_id] = stream
         self._new_requests.append(stream)
         if flags & frames.END_STREAM:
@@ -405,7 +413,9 @@ class Connection(StreamOwner):
         self._streams.pop(stream.id, None)
         if stream.unread_bytes:
             self._acknowledge(stream.unread_bytes)
-        self.load.bytes -= stream.unsent_bytes
+        self._unread_responses.pop(stream, None)
+        self.load.bytes -= stream.unsent_bytes + stream.counted_header_bytes
+        stream.counted_header_bytes = 0
         stream.close()
         if self._draining:
             self._loop.call_soon(self._close_if_drained)

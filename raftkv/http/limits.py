@@ -113,7 +113,8 @@ class IterationBudget:
 class ServerLoad:
     """The current load and its limits, shared by the servers and applications of a process.
 
-    `bytes` counts request messages that are arriving or being processed, and responses that wait for their client.
+    `bytes` counts request messages that are arriving or being processed, large headers of open HTTP/2 streams, and
+    responses that wait for their client.
     `streams` counts streaming calls, and requests of any kind that were incomplete when they started.
     """
 

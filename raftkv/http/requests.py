@@ -12,6 +12,8 @@ from raftkv.http.hpack import ENTRY_BYTES, Decoder
 
 MAX_HEADER_BYTES = 256 << 10
 """Maximum size of a request's headers. Each counts 32 bytes more than its name and value, as in HTTP/2."""
+SMALL_HEADER_BYTES = 2 << 10
+"""Maximum size of headers that do not count as bytes in flight. Those of ordinary calls fit, including a token."""
 
 _CACHED_BLOCKS = 256
 _CACHED_LISTS = 16
@@ -32,6 +34,8 @@ class Request(NamedTuple):
     """Shared; do not change it."""
     content_length: int | None
     """Announced size of the body."""
+    header_bytes: int
+    """Size of the headers, as `MAX_HEADER_BYTES` counts it."""
 
 
 class HeaderReader:
@@ -74,9 +78,10 @@ class HeaderReader:
                 return None
             if len(self._without_timeout) >= _CACHED_LISTS:
                 self._without_timeout.clear()
-            if sum([len(name) + len(value) + ENTRY_BYTES for name, value in others]) < _CACHED_LIST_BYTES:
+            if found.header_bytes < _CACHED_LIST_BYTES:
                 self._without_timeout[others] = found
-        return Request({**found.scope, "headers": [*found.scope["headers"], headers[at]]}, found.content_length)
+        scope = {**found.scope, "headers": [*found.scope["headers"], headers[at]]}
+        return Request(scope, found.content_length, found.header_bytes + _size(headers[at][0], headers[at][1]))
 
     def trailers(self, block: bytes) -> bool:
         """Decode the trailers of a request, and return whether they are valid."""
@@ -95,7 +100,9 @@ def _request(headers: Iterable[tuple[bytes, bytes]], connection: Scope) -> Reque
     pseudo: dict[bytes, bytes] = {}
     regular: list[tuple[bytes, bytes]] = []
     lengths = set()
+    size = 0
     for name, value in headers:
+        size += _size(name, value)
         if name[:1] == b":":
             if regular or name in pseudo or name not in _PSEUDO:
                 return None
@@ -114,7 +121,11 @@ def _request(headers: Iterable[tuple[bytes, bytes]], connection: Scope) -> Reque
     if b":authority" in pseudo:
         regular.insert(0, (b"host", pseudo[b":authority"]))
     scope = request_scope("2", method, scheme.decode("latin-1"), path, regular, connection)
-    return Request(scope, int(lengths.pop()) if lengths else None)
+    return Request(scope, int(lengths.pop()) if lengths else None, size)
+
+
+def _size(name: bytes, value: bytes) -> int:
+    return len(name) + len(value) + ENTRY_BYTES
 
 
 def _is_field(name: bytes, value: bytes) -> bool:

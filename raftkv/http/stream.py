@@ -54,6 +54,8 @@ class Stream(SendQueue):
         """Cancelled when the client disconnects."""
         self.closed = False
         # Request
+        self.counted_header_bytes = 0
+        """Bytes in flight that the connection has counted for the headers."""
         self.receive_window = receive_window
         """Bytes that the client may still send."""
         self.request_ended = False

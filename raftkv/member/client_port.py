@@ -20,7 +20,7 @@ from raftkv.gateway import (
 )
 from raftkv.gateway.metrics import Metrics, starting_metrics
 from raftkv.http import ServerLoad
-from raftkv.http.asgi import Receive, Scope, Send
+from raftkv.http.asgi import ASGIApp, Receive, Scope, Send
 from raftkv.http.limits import connections_allowed
 from raftkv.member.assembly import (
     REQUEST_OVERHEAD_BYTES,
@@ -38,6 +38,11 @@ from raftkv.replica.replica import Replica
 from raftkv.rpc import App, ClientVersionCounter, Multiplexer
 from raftkv.rpc.responses import send_status
 from raftkv.status import Code, StatusError
+
+METRICS_INFLIGHT_BYTES = 64 << 20
+"""Bytes in flight on the metrics port above which requests with large headers are refused."""
+METRICS_STREAMS = 1024
+"""Maximum number of incomplete requests on the metrics port. Those of probes and scrapers arrive complete."""
 
 
 class ClientPort:
@@ -66,9 +71,16 @@ class ClientPort:
         self._replica_metrics: Callable[[], bytes] = starting_metrics
         self._checks = HealthChecks(lambda: self._serving, repairs.absence)
 
-    def monitoring_pages(self) -> Router:
-        """Return the application for --listen-metrics-urls."""
-        return Router(metrics_pages(self._checks, self._render_metrics))
+    async def serve_monitoring(self, listeners: Listeners) -> None:
+        """Serve the pages of --listen-metrics-urls. The caller stops `listeners`."""
+        load = ServerLoad(METRICS_INFLIGHT_BYTES, max_streams=METRICS_STREAMS)
+        await listeners.serve(_limited(Router(metrics_pages(self._checks, self._render_metrics)), load), load)
+
+    def _new_load(self) -> ServerLoad:
+        config = self._config
+        return ServerLoad(
+            config.max_inflight_bytes, config.max_connections or connections_allowed(), config.max_streams
+        )
 
     def _render_metrics(self) -> bytes:
         return self._replica_metrics() + self._repairs.render() + self._diversion.render() + self._backup.render()
@@ -91,9 +103,7 @@ class ClientPort:
         checks = self._checks
         self._serving = replica.api
         versions = ClientVersionCounter(b"client-api-version")
-        load = ServerLoad(
-            config.max_inflight_bytes, config.max_connections or connections_allowed(), config.max_streams
-        )
+        load = self._new_load()
         metrics = Metrics(config, replica.parts, transport, checks, methods, versions, log_times, flush_seconds, load)
         self._replica_metrics = metrics.render
         self._run.closing.callback(self.forget_replica)
@@ -125,7 +135,10 @@ class ClientPort:
 
         This lasts until `stop`, because a repair or a rejoin takes several runs. Safe to call twice.
         """
-        pages = Router(client_pages(self._checks, self._render_metrics, debug=self._config.enable_pprof))
+        load = self._new_load()
+        pages = _limited(
+            Router(client_pages(self._checks, self._render_metrics, debug=self._config.enable_pprof)), load
+        )
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
             if dict(scope["headers"]).get(b"content-type", b"").startswith(b"application/grpc"):
@@ -137,7 +150,7 @@ class ClientPort:
 
         if not self._without_replica:
             self._without_replica = True
-            await self._listeners.serve(app)
+            await self._listeners.serve(app, load)
         self._diversion.begin(self._repairs.absence(), served_without_replica)
 
     async def stop(self) -> None:
@@ -145,3 +158,8 @@ class ClientPort:
         if self._without_replica:
             self._without_replica = False
             await completed(self._listeners.stop())
+
+
+def _limited(pages: Router, load: ServerLoad) -> ASGIApp:
+    """Return `pages` with the limit of `load` on incomplete requests, for a port without gRPC methods."""
+    return partial(App({}, load=load).pass_on, pages)

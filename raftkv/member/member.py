@@ -167,7 +167,7 @@ class Member:
             # First, so that connections are refused while the member stops.
             self._exit.callback(listeners.unbind)
         self._count_kept()
-        await monitors.serve(self._client_port.monitoring_pages())
+        await self._client_port.serve_monitoring(monitors)
         await self._begin_replica()
         self._supervisor = asyncio.get_running_loop().create_task(self._supervise())
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import queue
+import re
 import socket
 import time
 import urllib.error
@@ -22,9 +23,11 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
 from raftkv.status import Code
+from raftkv.testing import until
 from tests.cluster.audit_log import await_line, lines, of
-from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports
 from tests.support.users import CHEAP, PASSWORD, call, client_of, set_up, token_of
+from tests.unit.test_promises import SECURITY
 
 CHANNEL = [("grpc.max_send_message_length", -1)]
 NEVER = 1e-6
@@ -289,20 +292,133 @@ def test_ghsa_6vch_q96h_7gc3_the_size_of_a_body_on_the_peer_port_is_limited(name
         root.put("a", "x")
 
 
-def hold_calls_open(member: Process, opened: contextlib.ExitStack) -> None:
-    """Open so many unfinished calls on the peer port that further ones are rejected."""
-    host, _, port = member.peer_url.removeprefix("http://").rpartition(":")
-    connection = opened.enter_context(socket.create_connection((host, int(port)), timeout=60))
-    fields = {":method": "POST", ":scheme": "http", ":path": join.MEMBERS, ":authority": "x"}
-    fields |= {"content-type": "application/grpc", "te": "trailers"}
+GRPC = {"content-type": "application/grpc", "te": "trailers"}
+HANDSHAKE = frames.PREFACE + frames.settings([]) + frames.number_frame(frames.WINDOW_UPDATE, 0, 1 << 30)
+
+
+def connect(address: str, opened: contextlib.ExitStack) -> socket.socket:
+    host, _, port = address.removeprefix("http://").rpartition(":")
+    return opened.enter_context(socket.create_connection((host, int(port)), timeout=60))
+
+
+def unfinished(path: str, fields: dict[str, str], count: int = 1, body: bytes = b"") -> bytes:
+    """Return the output of a new connection with requests whose bodies do not end."""
+    fields = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "x"} | fields
     block = frames.header_block(tuple((name.encode(), value.encode()) for name, value in fields.items()))
-    begun = b"".join(frames.header_frames(block, 2 * number + 1, 0) for number in range(6000))
-    connection.sendall(frames.PREFACE + frames.settings([]) + begun)
-    found = b""
-    while b"too many streams are open" not in found:
-        data = connection.recv(1 << 16)
-        assert data
-        found = found[-100:] + data
+    pieces = [body[start : start + frames.FRAME_BYTES] for start in range(0, len(body), frames.FRAME_BYTES)]
+    output = [HANDSHAKE]
+    for stream in range(1, 2 * count, 2):
+        output.append(frames.header_frames(block, stream, 0))
+        output += [frames.frame(frames.DATA, 0, stream, piece) for piece in pieces]
+    return b"".join(output)
+
+
+def first_stream_with(kind: int, connection: socket.socket, from_stream: int = 0) -> int:
+    """Read up to the first frame of a kind, and return its stream. Frames of lower streams are skipped."""
+    with connection.makefile("rb") as received:
+        while True:
+            high, low, found, _, stream = frames.FRAME_HEADER.unpack(received.read(frames.FRAME_HEADER_BYTES))
+            received.read(high << 16 | low)
+            if found == kind and stream >= from_stream:
+                return int(stream)
+
+
+def hold_open(address: str, path: str, fields: dict[str, str], opened: contextlib.ExitStack) -> int:
+    """Open so many unfinished requests that further ones are rejected. Return how many were accepted."""
+    connection = connect(address, opened)
+    connection.sendall(unfinished(path, fields, 6000))
+    return first_stream_with(frames.RST_STREAM, connection) // 2
+
+
+def test_flags_limit_the_streams_of_a_connection_and_large_headers(tmp_path: Path) -> None:
+    flags = ("--max-concurrent-streams", "20", "--max-inflight-bytes", "1000000")
+    with cluster(tmp_path, 1, *flags) as running, contextlib.ExitStack() as opened:
+        [member] = running.members
+        # Headers count twice.
+        for fields, accepted in (({}, 20), ({"x": "y" * 100_000}, 5)):
+            connection = connect(member.endpoint, opened)
+            connection.sendall(unfinished("/health", fields, accepted + 1))
+            assert first_stream_with(frames.RST_STREAM, connection) // 2 == accepted
+        with urllib.request.urlopen(f"http://{member.endpoint}/health", timeout=60) as answer:
+            assert answer.status == 200
+
+
+def test_the_peer_port_accepts_the_documented_number_of_incomplete_requests(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1) as running, contextlib.ExitStack() as opened:
+        accepted = hold_open(running.members[0].peer_url, join.MEMBERS, GRPC, opened)
+        assert f" {accepted:,} incomplete requests" in SECURITY.partition("on peer ports:")[2].partition(" - ")[0]
+
+
+def test_the_limits_apply_to_the_metrics_port_and_to_a_member_that_waits_for_the_others(tmp_path: Path) -> None:
+    metrics = f"http://127.0.0.1:{free_ports(1)[0]}"
+    flags = ("--auto-rejoin", "--listen-metrics-urls", metrics, "--max-streams", "7", "--max-connections", "2")
+    with Cluster(tmp_path, 3, *flags) as waiting, contextlib.ExitStack() as opened:
+        member = waiting.members[0]
+        member.start()
+
+        def connected() -> socket.socket | None:
+            with contextlib.suppress(ConnectionRefusedError):
+                return connect(member.endpoint, opened)
+            return None
+
+        first = until(connected, "the port is open", START_SECONDS)
+        first.sendall(unfinished("/health", {}, 10))
+        assert first_stream_with(frames.RST_STREAM, first) // 2 == 7
+        second = connect(member.endpoint, opened)
+        second.sendall(unfinished("/health", {}))
+        assert first_stream_with(frames.RST_STREAM, second) == 1
+        assert connect(member.endpoint, opened).recv(1) == b""
+
+        accepted = hold_open(metrics, "/metrics", {}, opened)
+        assert f"on metrics ports: {accepted:,} incomplete requests" in SECURITY
+        with urllib.request.urlopen(f"{metrics}/metrics", timeout=60) as answer:
+            assert answer.status == 200
+
+
+CREATE = pb.WatchRequest(create_request={"key": b"k"}).SerializeToString()
+WATCHES = {
+    "{} KiB for a Watch": ("/etcdserverpb.Watch/Watch", GRPC, len(CREATE).to_bytes(5, "big") + CREATE),
+    "{} KiB through JSON": ("/v3/watch", {}, b'{"create_request":{"key":"aw=="}}'),
+}
+MEMORY_MARGIN = 1.4
+"""Sizes vary with the version of Python, and with what the allocator can reuse."""
+
+
+def documented_bytes(words: str) -> int:
+    """Return the size that SECURITY.md has at the place of `{}` in these words."""
+    (kib,) = re.findall(words.format(r"(\d+)"), SECURITY)
+    return int(kib) << 10
+
+
+@pytest.mark.parametrize("words", WATCHES, ids=["gRPC", "JSON"])
+def test_a_watch_needs_at_most_the_documented_memory(words: str, tmp_path: Path) -> None:
+    path, fields, body = WATCHES[words]
+    count = 2000
+    with cluster(tmp_path, 1) as running, contextlib.ExitStack() as opened:
+        [member] = running.members
+        resident = []
+        # The first round fills the memory that the start has freed.
+        for _ in range(2):
+            connection = connect(member.endpoint, opened)
+            connection.sendall(unfinished(path, fields, count, body))
+            first_stream_with(frames.DATA, connection, 2 * count - 1)
+            resident.append(member.resident_bytes())
+        assert gauge(member, "raftkv_client_streams") == 2 * count
+        assert (resident[1] - resident[0]) / count < MEMORY_MARGIN * documented_bytes(words)
+
+
+def test_an_idle_connection_needs_at_most_the_documented_memory(tmp_path: Path) -> None:
+    count = 400
+    with cluster(tmp_path, 1) as running, contextlib.ExitStack() as opened:
+        [member] = running.members
+        resident = []
+        for _ in range(2):
+            for _ in range(count):
+                connection = connect(member.peer_url, opened)
+                connection.sendall(HANDSHAKE)
+                first_stream_with(frames.SETTINGS, connection)
+            resident.append(member.resident_bytes())
+        assert (resident[1] - resident[0]) / count < MEMORY_MARGIN * documented_bytes("An idle connection needs {} KiB")
 
 
 def status_of_stream(member: Process, name: str) -> grpc.StatusCode:
@@ -319,13 +435,7 @@ def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) ->
 
     The limit is a multiple of the size of one body, and they fill it to the last byte.
     """
-    fields = {":method": "POST", ":scheme": "http", ":path": join.MEMBERS, ":authority": "x"}
-    fields |= {"content-type": "application/grpc", "te": "trailers"}
-    block = frames.header_block(tuple((name.encode(), value.encode()) for name, value in fields.items()))
-    body = b"\0" + (4 << 20).to_bytes(4, "big") + bytes((4 << 20) - 5)
-    pieces = [body[start : start + frames.FRAME_BYTES] for start in range(0, len(body), frames.FRAME_BYTES)]
-    output = frames.PREFACE + frames.settings([]) + frames.header_frames(block, 1, 0)
-    output += b"".join(frames.frame(frames.DATA, 0, 1, piece) for piece in pieces)
+    output = unfinished(join.MEMBERS, GRPC, body=b"\0" + (4 << 20).to_bytes(4, "big") + bytes((4 << 20) - 5))
 
     async def ask(url: str) -> bytes:
         pool = ConnectionPool(Dialer())
@@ -337,12 +447,11 @@ def test_the_total_size_of_bodies_on_the_peer_port_is_limited(tmp_path: Path) ->
     with cluster(tmp_path, 2) as running, contextlib.ExitStack() as opened:
         first, second = running.members
         before = first.peak_resident_bytes()
-        host, _, port = first.peer_url.removeprefix("http://").rpartition(":")
         for _ in range(100):
-            connection = opened.enter_context(socket.create_connection((host, int(port)), timeout=60))
+            connection = connect(first.peer_url, opened)
             with contextlib.suppress(ConnectionError):
                 connection.sendall(output)
-        hold_calls_open(first, opened)
+        hold_open(first.peer_url, join.MEMBERS, GRPC, opened)
         for name in ("Messages", "Snapshot"):
             assert status_of_stream(first, name) is grpc.StatusCode.FAILED_PRECONDITION, (
                 "the caller is checked before the number of open streams"

@@ -211,6 +211,8 @@ LISTENERS: dict[str, tuple[str, Attempt]] = {
     "JSON": ("client", http(GATEWAY)),
     "WebSocket": ("client", http(WEBSOCKET)),
     "page": ("client", http(METRICS)),
+    "health page": ("client", http(METRICS.replace(b"/metrics", b"/health"))),
+    "version page": ("client", http(METRICS.replace(b"/metrics", b"/version"))),
     "metrics page": ("metrics", http(METRICS)),
     "gRPC of peers": ("peer", rpc(PEER_RENEW)),
     "page of peers": ("peer", http(METRICS)),

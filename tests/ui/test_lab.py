@@ -16,6 +16,7 @@ from raftkv.lab.tour import SCENES
 from raftkv.testing import until
 from tests.ui.browser import check_usable, figure, named, serving
 from tests.ui.lab import Event, call, having, journal, press
+from tests.ui.test_site import request
 
 
 @pytest.fixture(scope="module")
@@ -45,6 +46,15 @@ def state(url: str, member: str) -> Event:
 def select(page: Page, member: str) -> None:
     page.get_by_role("button", name=re.compile(f"^{member}: ")).press("Enter")
     expect(page.get_by_text(f"Member {member}")).to_be_visible()
+
+
+def test_the_lab_listens_only_on_loopback_and_needs_the_token_and_the_same_origin(url: str) -> None:
+    origin = url.rsplit("/", 2)[0]
+    assert request(url, headers={"Origin": origin}).status == 200
+    assert request(url, headers={"Origin": "http://127.0.0.1:1"}).status == 403
+    assert request(f"{origin}/").status == 403
+    with pytest.raises(ConnectionRefusedError):
+        request(url.replace("127.0.0.1", "127.0.0.2"))
 
 
 def test_one_click_cuts_a_link(page: Page, url: str) -> None:

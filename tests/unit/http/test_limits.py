@@ -145,6 +145,25 @@ def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
     run(scenario)
 
 
+@pytest.mark.parametrize("name", ["x", "grpc-timeout"])
+def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
+    async def scenario() -> None:
+        load, large = ServerLoad(30_000), [*GET, (name, "1" * 10_000)]
+        client = Client(App(wait), load=load)
+        for stream, headers in ((1, large), (3, large), (5, large), (7, GET)):
+            client.send(client.headers(stream, headers))
+            await all_processed(client)
+        await run_iterations()
+        assert client.resets() == [(5, frames.ErrorCode.REFUSED_STREAM)]
+        assert 40_000 < load.bytes < 42_000
+        client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
+        assert 20_000 < load.bytes < 21_000
+        client.connection.connection_lost(None)
+        assert load.bytes == 0
+
+    run(scenario)
+
+
 def test_connections_over_the_limit_are_refused(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         load = ServerLoad(max_connections=3)
