@@ -5,13 +5,15 @@ import re
 import urllib.request
 from typing import Any
 
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, ViewportSize, expect
 
 from raftkv.lab.stage import Scene
 from tests.support.websocket import first_message
 from tests.ui.browser import named
 
 Event = dict[str, Any]
+SMALL_LAPTOP: ViewportSize = {"width": 1366, "height": 650}
+"""The part of a screen of 768 rows that a browser leaves to the page."""
 
 
 def journal(url: str) -> list[Event]:
@@ -28,6 +30,12 @@ def call(url: str, name: str, **arguments: object) -> Any:
 
 def having(events: list[Event], **fields: object) -> list[Event]:
     return [event for event in events if fields.items() <= event.items()]
+
+
+def overflowing(page: Page, parts: str = "html, .card, .card header, .side") -> list[str]:
+    """Return those of these parts of the page that would have to be scrolled."""
+    cut = "one => one.scrollHeight > one.clientHeight || one.scrollWidth > one.clientWidth"
+    return list(page.locator(parts).evaluate_all(f"all => all.filter({cut}).map(one => one.ariaLabel ?? one.tagName)"))
 
 
 def press(page: Page, label: str, status: int = 200, key: str = "") -> None:

@@ -8,14 +8,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Locator, Page, expect
 
 from raftkv.client import Client
 from raftkv.lab import journal as journal_module
 from raftkv.lab.tour import SCENES
 from raftkv.testing import until
+from tests.support.raftctl import LONG_TIMEOUTS, ROOT, raftctl
 from tests.ui.browser import check_usable, figure, named, serving
-from tests.ui.lab import Event, call, having, journal, press
+from tests.ui.lab import SMALL_LAPTOP, Event, call, having, journal, overflowing, press
 from tests.ui.test_site import request
 
 
@@ -48,6 +49,10 @@ def select(page: Page, member: str) -> None:
     expect(page.get_by_text(f"Member {member}")).to_be_visible()
 
 
+def timer(page: Page, member: str) -> Locator:
+    return page.get_by_role("button", name=re.compile(f"^{member}: ")).locator(".timer")
+
+
 def test_the_lab_listens_only_on_loopback_and_needs_the_token_and_the_same_origin(url: str) -> None:
     origin = url.rsplit("/", 2)[0]
     assert request(url, headers={"Origin": origin}).status == 200
@@ -64,6 +69,8 @@ def test_one_click_cuts_a_link(page: Page, url: str) -> None:
     # Only links to the leader carry messages, and one of any two links leads there.
     press(page, "Link m0 to m2: up", key="Enter")
     wait_for_event(url, fate="cut")
+    # No heartbeat refills the timer of m0 now. A full one has at least six ticks.
+    expect(timer(page, "m0")).to_have_attribute("stroke-dasharray", re.compile("^[12] "))
     press(page, "Link m0 to m2: cut")
     press(page, "End partition m0 | m1")
     named(page, "button", "One way").click()
@@ -79,6 +86,7 @@ def test_one_write_is_sent_and_inspected(page: Page, url: str) -> None:
     page.goto(url)
     expect(page.locator(".member .timer")).to_have_count(2)
     expect(page.locator(".member.leader .timer")).to_have_count(0)
+    expect(page.locator(".member .timer").first).to_have_attribute("stroke-dasharray", re.compile(r"^([5-9]|1\d) "))
     press(page, "Stop traffic")
     stopped = having(journal(url), track="traffic", on=False)[-1]["time"]
     press(page, "Send one write")
@@ -97,20 +105,12 @@ def test_one_write_is_sent_and_inspected(page: Page, url: str) -> None:
 
 
 def test_the_page_fits_a_small_laptop(page: Page, url: str) -> None:
-    """A browser leaves about 650 of the 768 rows to the page."""
-    page.set_viewport_size({"width": 1366, "height": 650})
+    page.set_viewport_size(SMALL_LAPTOP)
     page.goto(url)
     for scene in SCENES:
         named(page, "navigation", "Scenes").get_by_role("button", name=scene.title).click()
         expect(named(page, "heading", scene.title)).to_be_visible()
         assert overflowing(page) == []
-
-
-def overflowing(page: Page) -> list[str]:
-    """Return the parts of the page that would have to be scrolled."""
-    cut = "one => one.scrollHeight > one.clientHeight || one.scrollWidth > one.clientWidth"
-    parts = page.locator("html, .card, .card header, .side")
-    return list(parts.evaluate_all(f"all => all.filter({cut}).map(one => one.ariaLabel ?? one.tagName)"))
 
 
 @pytest.mark.soak
@@ -139,6 +139,19 @@ def test_problems_that_the_lab_has_not_caused_are_shown_and_healed(page: Page, u
     expect(faults).to_contain_text("m2 has exited")
     expect(faults).not_to_contain_text("No faults")
     press(page, "Heal all")
+    expect(faults).to_contain_text("No faults.")
+
+
+def test_writes_that_fail_for_another_reason_are_shown(page: Page, url: str) -> None:
+    page.goto(url)
+    faults = named(page, "group", "Faults")
+    flags = ("--endpoints", ",".join(member["endpoint"] for member in call(url, "overview")), *LONG_TIMEOUTS)
+    assert raftctl(*flags, "user", "add", "root:s3cret").status == 0
+    assert raftctl(*flags, "auth", "enable").status == 0
+    try:
+        expect(faults).to_have_text("Writes fail: etcdserver: user name is empty")
+    finally:
+        assert raftctl(*flags, "--user", "root:s3cret", "auth", "disable").status == 0
     expect(faults).to_contain_text("No faults.")
 
 
@@ -207,16 +220,22 @@ def test_a_damaged_member_waits_for_a_majority_and_is_repaired(page: Page, url: 
 
 
 def test_faults_and_changes_of_the_cluster(page: Page, url: str) -> None:
+    page.set_viewport_size(SMALL_LAPTOP)
     page.goto(url)
     for label, effect, count in (("Partition", ": cut", 2), ("Kill leader", ": down", 1)):
         press(page, label)
         expect(page.get_by_role("button", name=effect)).to_have_count(count)
         press(page, "Heal all")
-    press(page, "Add member")
-    wait_for_event(url, track="m3", voters=4)
-    select(page, "m3")
-    press(page, "Remove")
-    expect(page.get_by_role("button", name="m3: ")).to_have_count(0)
+    for member, voters in (("m3", 4), ("m4", 5)):
+        press(page, "Add member")
+        wait_for_event(url, track=member, voters=voters)
+    expect(page.get_by_role("img", name="Log of m4")).to_be_visible()
+    assert overflowing(page) == []
+    press(page, "Add member", 409)
+    for member in ("m3", "m4"):
+        select(page, member)
+        press(page, "Remove")
+        expect(page.get_by_role("button", name=f"{member}: ")).to_have_count(0)
     expect(figure(page, "Linearizable")).to_have_text("Yes")
     expect(figure(page, "Lost writes")).to_have_text("0")
 
@@ -260,11 +279,23 @@ def test_the_console_works_after_all_first_members_are_replaced(page: Page) -> N
         for member in ("m0", "m1", "m2"):
             call(url, "act", action="add")
             call(url, "act", action="remove", member=member)
-        page.goto(url + "#overview")
+        page.set_viewport_size(SMALL_LAPTOP)
+        page.goto(url)
+        expect(page.get_by_role("img", name="Log of m5")).to_be_visible()
+        # The timeline still has lanes for members that are gone.
+        assert overflowing(page) == []
+        named(page, "link", "Overview").click()
         expect(page.get_by_text("3 of 3 members healthy")).to_be_visible()
         named(page, "link", "Keys").click()
         expect(page.get_by_role("treeitem", name="receipts/")).to_be_visible()
         assert not [one for one in call(url, "doctor")["findings"] if "endpoint" in one["summary"]]
+
+
+def test_the_documentation_lists_the_scenes() -> None:
+    tour = (ROOT / "docs/guides/lab.md").read_text().partition("## The tour")[2]
+    assert re.findall(r"^\| ([A-Z].*?) \|", tour, re.MULTILINE) == [scene.title for scene in SCENES]
+    assert "ten scenes" in (ROOT / "README.md").read_text()
+    assert len(SCENES) == 10
 
 
 def test_the_journal_drops_old_events_but_not_current_states(monkeypatch: pytest.MonkeyPatch) -> None:

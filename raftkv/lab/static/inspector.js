@@ -74,6 +74,7 @@ export class Inspector {
   details(message) {
     const text = (value) => (Array.isArray(value) ? value.join("\n") || "none" : String(value));
     const names = [...FIELDS.split(" ").filter((name) => name in message), "fate"];
+    const style = (value) => (Array.isArray(value) && value.length > 0 ? "wide" : "");
     const back = () => (this.selected = null);
     return html(
       "div.inspector",
@@ -82,7 +83,7 @@ export class Inspector {
       html("p.muted", PURPOSES[message.kind]),
       html(
         "dl",
-        names.map((name) => [html("dt", name), html("dd", text(message[name]))]),
+        names.map((name) => [html("dt", name), html(`dd.${style(message[name])}`, text(message[name]))]),
       ),
     );
   }

@@ -8,12 +8,13 @@ const [CELL, ROW, LEFT, TOP, RIGHT] = [25, 26, 44, 24, 196];
 const FIGURES = [160, 116, 68, 12];
 const MAX_ENTRIES = 32; // as in probe.py
 const TERM_COLOURS = 4;
-const SCROLL_STEP = 5;
+const SCALE_STEP = 5;
 
 export function logs({ members }, width) {
   const columns = Math.min(MAX_ENTRIES, Math.floor((width - LEFT - RIGHT) / CELL));
-  // Entries are easier to follow if they do not move with each new one.
-  const end = Math.ceil(Math.max(...members.map(({ last }) => last)) / SCROLL_STEP) * SCROLL_STEP;
+  // Entries are easier to follow if they do not move with each new one. A narrow chart has few cells to spare.
+  const step = Math.min(SCALE_STEP, Math.ceil(columns / 4));
+  const end = Math.ceil(Math.max(...members.map(({ last }) => last)) / step) * step;
   const first = Math.max(1, end - columns + 1);
   const indexes = Array.from({ length: columns }, (_, column) => first + column);
   const x = (index) => LEFT + (index - first) * CELL;
@@ -50,7 +51,7 @@ export function logs({ members }, width) {
     );
   }
 
-  const marks = indexes.filter((index) => index % SCROLL_STEP === 0);
+  const marks = indexes.filter((index) => index % SCALE_STEP === 0);
   const scale = marks.map((index) => svg("text.middle", { x: x(index) + 11, y: 17 }, index));
   const heading = svg("g", { "aria-hidden": true }, figures(17, ["Vote", "First", "Last", "Commit"]), scale);
   const attributes = { height: TOP + members.length * ROW + 8, role: "group" };

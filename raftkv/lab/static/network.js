@@ -104,9 +104,9 @@ export function network(run, controls) {
       svg("circle.halo", { r: RADIUS + 4 }),
       svg("circle.body", { r: RADIUS }),
       timer(name, role),
-      svg("text.name", { y: -11 }, name),
+      svg("text.name", { y: -12 }, name),
       svg("text.role", { y: 6 }, role),
-      svg("text", { y: 22 }, term ? `term ${term}` : "no data"),
+      svg("text", { y: 23 }, term ? `term ${term}` : "no data"),
       damaged && svg("g.damage", svg("rect", DAMAGE_BADGE), svg("text", { y: 45 }, "damaged")),
     );
   }

@@ -4,7 +4,9 @@ import { button, card, html, svg, update } from "../dom.js";
 import { duration } from "../format.js";
 import { family, reach, SLOW_MOTION } from "./run.js";
 
-const [LEFT, RIGHT, TOP, LANE, BAR] = [44, 12, 28, 32, 18];
+const [LEFT, RIGHT, TOP, AXIS] = [44, 12, 28, 14];
+/** Heights of a lane and of the bar in it, if the window has room for them. */
+const [LANE, BAR] = [32, 18];
 const CHARACTER_WIDTH = 6.2;
 const SPANS = [2, 5, 10, 20, 50, 100];
 const SPEEDS = { Stop: 0, "Slow motion": SLOW_MOTION, Play: 1 };
@@ -69,7 +71,10 @@ export class Timeline {
     this.scale = (this.chart.clientWidth - LEFT - RIGHT) / span;
     const memberships = run.periods("cluster", this.from, this.to, ({ members }) => members.join());
     this.names = [...new Set(memberships.flatMap(({ state }) => state.members))];
-    this.bottom = TOP + this.names.length * LANE - 4;
+    this.chart.setAttribute("height", TOP + this.names.length * LANE + AXIS);
+    this.laneHeight = (this.chart.clientHeight - TOP - AXIS) / this.names.length;
+    this.barHeight = Math.round((BAR * this.laneHeight) / LANE);
+    this.bottom = this.chart.clientHeight - AXIS - 4;
 
     const lanes = this.names.map((name) => this.lane(name, memberships));
     const cursor = !run.live && svg("path.now", { d: `M${this.x(run.time)} 4V${this.bottom}` });
@@ -85,7 +90,6 @@ export class Timeline {
       this.chart,
       layers.map((layer) => svg("g", layer)),
     );
-    this.chart.setAttribute("height", this.bottom + 18);
     this.chart.ariaLabel = lanes.map(({ summary }) => summary).join(" ");
     update(this.tools, this.buttons());
     // A screen reader would announce every step of a slider that has the focus.
@@ -98,7 +102,7 @@ export class Timeline {
   }
 
   y(name) {
-    return TOP + this.names.indexOf(name) * LANE;
+    return TOP + this.names.indexOf(name) * this.laneHeight;
   }
 
   axis() {
@@ -115,7 +119,8 @@ export class Timeline {
     const [x, width] = [this.x(from), Math.max(1, this.x(to) - this.x(from) - 1)];
     const label = [text, shortText].find((one) => one.length * CHARACTER_WIDTH + 8 < width);
     const shape = svg("rect", { x, y, width, height, rx: 3 });
-    return svg(`g.${style}`, svg("title", text), shape, svg("text", { x: x + 5, y: y + 13 }, label));
+    const baseline = y + Math.min(height, BAR) / 2 + 4;
+    return svg(`g.${style}`, svg("title", text), shape, svg("text", { x: x + 5, y: baseline }, label));
   }
 
   faults() {
@@ -132,10 +137,10 @@ export class Timeline {
     const describe = ({ role, term }) => (["down", "starting", "repairing"].includes(role) ? role : `${role}, term ${term}`);
     const periods = this.run.periods(name, this.from, until, describe);
     const boxes = periods.map((period) =>
-      this.box(`period.${period.state.role}`, period, this.y(name), BAR, period.state.role),
+      this.box(`period.${period.state.role}`, period, this.y(name), this.barHeight, period.state.role),
     );
     return {
-      shapes: svg("g", svg("text.name", { x: 14, y: this.y(name) + 13 }, name), boxes),
+      shapes: svg("g", svg("text.name", { x: 14, y: this.y(name) + this.barHeight / 2 + 4 }, name), boxes),
       summary: `${name}: ${periods.map(({ text }) => text).join(", then ")}.`,
     };
   }
@@ -144,9 +149,9 @@ export class Timeline {
   messages() {
     const line = (message) => {
       const [from, to] = [this.y(message.from), this.y(message.to)];
-      const edge = (Math.sign(to - from) * BAR) / 2;
+      const edge = (Math.sign(to - from) * this.barHeight) / 2;
       const way = [message.seconds * this.scale, to - from - 2 * edge].map((part) => part * reach(message));
-      return `M${this.x(message.time)} ${from + BAR / 2 + edge}l${way}`;
+      return `M${this.x(message.time)} ${from + this.barHeight / 2 + edge}l${way}`;
     };
     const known = ({ from, to }) => this.names.includes(from) && this.names.includes(to);
     const groups = Object.groupBy(this.run.between("message", this.from, this.to).filter(known), family);
@@ -155,7 +160,8 @@ export class Timeline {
 
   operations() {
     return this.run.between("operation", this.from, this.to).map(({ member, kind, began, time, outcome, error }) => {
-      const place = { x: this.x(began), y: this.y(member) + BAR + 3, width: Math.max(2, this.x(time) - this.x(began)) };
+      const y = this.y(member) + (this.barHeight * 7) / 6;
+      const place = { x: this.x(began), y, width: Math.max(2, this.x(time) - this.x(began)) };
       const title = svg("title", `${kind}, ${duration(time - began)}: ${error ?? "ok"}`);
       return this.names.includes(member) && svg(`rect.operation.${outcome}`, { ...place, height: 3, rx: 1.5 }, title);
     });
