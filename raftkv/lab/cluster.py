@@ -65,6 +65,9 @@ class LabCluster(Cluster):
             if not member.running() and not self._faults_of(member, "kill", "wipe", "full_disk"):
                 member.start()
         super().heal()
+
+    def _end_alarms(self) -> None:
+        # Waiting is not enough: a member does not clear an alarm that a client has raised.
         if self.alarms():
             with self.client() as client:
                 until(lambda: not client.admin.disarm(), "the alarms are disarmed", _NOTICE_SECONDS)

@@ -135,8 +135,7 @@ class Cluster(MemberGroup):
         for fault in sorted(self.faults, key=lambda fault: order.get(fault.kind, 0)):
             fault.undo()
         self.wait_ready()
-        for member in {fault.member for fault in self._faults if fault.kind == "full_disk"}:
-            self._wait_cleared(member)
+        self._end_alarms()
 
     def close(self) -> None:
         """Kill all members, and remove the network and the temporary directory. Safe to call twice.
@@ -402,6 +401,10 @@ class Cluster(MemberGroup):
                 yield _QUORUM_SECONDS
         else:
             yield PATIENCE_SECONDS
+
+    def _end_alarms(self) -> None:
+        for member in {fault.member for fault in self._faults if fault.kind == "full_disk"}:
+            self._wait_cleared(member)
 
     def _wait_cleared(self, member: MemberProcess, seconds: float = PATIENCE_SECONDS) -> None:
         def cleared() -> bool:

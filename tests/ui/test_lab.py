@@ -129,19 +129,6 @@ def test_an_alarm_is_shown_until_it_ends(page: Page, url: str) -> None:
     until(lambda: having(journal(url), kind="put")[-1]["outcome"] == "ok", "writes succeed again", pause=0.3)
 
 
-def test_problems_that_the_lab_has_not_caused_are_shown_and_healed(page: Page, url: str) -> None:
-    page.goto(url)
-    faults = named(page, "group", "Faults")
-    with Client([member["endpoint"] for member in call(url, "overview")], timeout=60) as client:
-        client.admin.raise_alarm(int(state(url, "m0")["id"], 16), "NOSPACE")
-    expect(faults).to_contain_text("NOSPACE alarm of m0")
-    os.kill(state(url, "m2")["pid"], signal.SIGKILL)
-    expect(faults).to_contain_text("m2 has exited")
-    expect(faults).not_to_contain_text("No faults")
-    press(page, "Heal all")
-    expect(faults).to_contain_text("No faults.")
-
-
 def test_writes_that_fail_for_another_reason_are_shown(page: Page, url: str) -> None:
     page.goto(url)
     faults = named(page, "group", "Faults")
@@ -180,6 +167,20 @@ def test_faults_of_a_member(page: Page, url: str) -> None:
     press(page, "Heal all")
     expect(figure(page, "Linearizable")).to_have_text("Yes")
     expect(figure(page, "Lost writes")).to_have_text("0")
+
+
+def test_problems_that_the_lab_has_not_caused_are_shown_and_healed(page: Page, url: str) -> None:
+    """The previous test has filled the disk of m1. *Heal all* must not expect m1 to clear this alarm too."""
+    page.goto(url)
+    faults = named(page, "group", "Faults")
+    with Client([member["endpoint"] for member in call(url, "overview")], timeout=60) as client:
+        client.admin.raise_alarm(int(state(url, "m1")["id"], 16), "NOSPACE")
+    expect(faults).to_contain_text("NOSPACE alarm of m1")
+    os.kill(state(url, "m2")["pid"], signal.SIGKILL)
+    expect(faults).to_contain_text("m2 has exited")
+    expect(faults).not_to_contain_text("No faults")
+    press(page, "Heal all")
+    expect(faults).to_contain_text("No faults.")
 
 
 def test_a_member_is_restarted_wiped_and_replaced(page: Page, url: str) -> None:
