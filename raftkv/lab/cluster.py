@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import json
 import socket
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from itertools import product
 
 from raftkv import system
@@ -35,6 +35,7 @@ class LabCluster(Cluster):
         super().__init__(members, flags=_FLAGS, program=Program.python(probe.__name__), start=False)
         self.journal = journal
         self._links_of: dict[ActiveFault, list[tuple[str, str]]] = {}
+        self._labels: dict[ActiveFault, str] = {}
         self._reports: dict[MemberProcess, Json] = {}
         # The latency is not a fault, so `heal` must leave it.
         self._faults.remove(self.delay(LINK_SECONDS))
@@ -115,6 +116,13 @@ class LabCluster(Cluster):
         """Add `DELAY_SECONDS` to both directions of a link."""
         fault = self.delay(DELAY_SECONDS, (one, other), (one, other))
         self._links_of[fault] = [(one, other), (other, one)]
+        self._labels[fault] = f"delay {one} ↔ {other}"
+        return fault
+
+    def hold_back(self, name: str, where: Callable[[Envelope], bool]) -> ActiveFault:
+        """Hold back the messages for which `where` is true. The page calls them `name`."""
+        fault = self.hold_messages(where=where)
+        self._labels[fault] = f"hold {name}"
         return fault
 
     # Recording
@@ -166,7 +174,7 @@ class LabCluster(Cluster):
 
     def _describe(self, fault: ActiveFault) -> Json:
         links = self._links_of.get(fault, [])
-        label = "delay {} ↔ {}".format(*links[0]) if links and fault.kind == "delay" else str(fault).replace("->", "→")
+        label = self._labels.get(fault) or str(fault).replace("->", "→")
         member = next((member.name for member in self.members if fault.affects(member)), None)
         return {"id": id(fault), "kind": fault.kind, "label": label, "member": member, "links": links}
 

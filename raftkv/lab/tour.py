@@ -201,10 +201,8 @@ def split_vote(stage: Stage) -> Observations:
     def voters(rival: str, kind: str, granted: bool) -> int:
         return len({vote["from"] for vote in stage.events(to=rival, kind=kind, term=tied, granted=granted)})
 
-    def hold(kind: type[RequestVote | RequestVoteResponse], *, pre_vote: bool) -> ActiveFault:
-        return cluster.hold_messages(
-            where=lambda one: isinstance(one.message, kind) and one.message.pre_vote == pre_vote
-        )
+    def hold(name: str, kind: type[RequestVote | RequestVoteResponse], *, pre_vote: bool) -> ActiveFault:
+        return cluster.hold_back(name, lambda one: isinstance(one.message, kind) and one.message.pre_vote == pre_vote)
 
     # A member with a shorter log than the others would get no pre-votes.
     with stage.traffic.switched(on=False):
@@ -213,8 +211,8 @@ def split_vote(stage: Stage) -> Observations:
         # The followers of a killed leader would agree on a successor.
         frozen = cluster.pause(stage.leader)
     with frozen:
-        with hold(RequestVote, pre_vote=False):
-            with hold(RequestVoteResponse, pre_vote=True):
+        with hold("vote requests", RequestVote, pre_vote=False):
+            with hold("pre-votes", RequestVoteResponse, pre_vote=True):
                 stage.wait(lambda: all(voters(one, "PreVoteResponse", True) + 1 >= stage.quorum for one in rivals))
             for rival in rivals:
                 stage.event(track=rival, role="candidate", term=tied)

@@ -17,7 +17,7 @@ from raftkv.lab.stage import Scene
 from raftkv.lab.tour import SCENES, term_at
 from raftkv.testing import until
 from tests.ui.browser import figure, named, serving
-from tests.ui.lab import Event, call, having, journal, play
+from tests.ui.lab import SMALL_LAPTOP, Event, call, having, journal, overflowing, play
 
 
 class Claims:
@@ -115,6 +115,8 @@ class Claims:
             assert self.find(track=one, role="candidate", term=tied, vote=self.before[one]["id"])
             assert self.find(kind="RequestVoteResponse", term=tied, granted=False, to=other, **{"from": one})
         assert self.elected()["term"] > tied
+        labels = {fault["label"] for state in self.find(track="cluster") for fault in state["faults"]}
+        assert labels == {f"pause {self.leader}", "hold vote requests", "hold pre-votes"}
 
     def lost_disk(self) -> None:
         member = self.followers[0]
@@ -160,8 +162,10 @@ def url(request: pytest.FixtureRequest, browser: object) -> Iterator[str]:
 
 
 def check(page: Page, url: str, scene: Scene) -> Claims:
+    page.set_viewport_size(SMALL_LAPTOP)
     play(page, scene)
-    expect(page.locator(".faults button")).to_have_count(0)
+    assert overflowing(page, "html") == []
+    expect(page.locator(".faults .bad")).to_have_count(0)
     claims = Claims(journal(url))
     getattr(claims, scene.script.__name__)()
     expect(figure(page, "Linearizable")).to_have_text("Yes")

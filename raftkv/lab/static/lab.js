@@ -85,7 +85,9 @@ function status(run) {
 }
 
 function faults(run, controls) {
-  const caused = run.faults.map((fault) => (controls ? controls.faultButton(fault) : badge(fault.label, "bad")));
+  // Only a scene can end its own faults, and disabled buttons would be too pale to read.
+  const label = (fault) => (controls && !controls.locked ? controls.faultButton(fault) : badge(fault.label, "bad"));
+  const caused = run.faults.map(label);
   const found = problems(run).map((text) => badge(text, "warn"));
   if (caused.length + found.length > 0) return [caused, found];
   const slowed = `Links are slowed to ${duration(run.state("cluster").latency)}, so that you can see the messages.`;
