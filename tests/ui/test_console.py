@@ -84,7 +84,7 @@ def test_the_overview_shows_health_rates_and_alarms(page: Page, client: Client, 
         client.admin.disarm()
 
 
-@one_server
+@both_servers
 def test_the_tree_works_with_the_keyboard_and_follows_changes(page: Page, client: Client, url: str) -> None:
     put_all(client, [("a/1", b"one"), ("a/2", b"two"), ("b/1", b"")])
     page.goto(url + "#keys")

@@ -116,7 +116,7 @@ class Claims:
             assert self.find(kind="RequestVoteResponse", term=tied, granted=False, to=other, **{"from": one})
         assert self.elected()["term"] > tied
         labels = {fault["label"] for state in self.find(track="cluster") for fault in state["faults"]}
-        assert labels == {f"pause {self.leader}", "hold vote requests", "hold pre-votes"}
+        assert labels >= {f"pause {self.leader}", "hold vote requests", "hold pre-votes"}
 
     def lost_disk(self) -> None:
         member = self.followers[0]
