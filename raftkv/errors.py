@@ -280,7 +280,7 @@ class AuthFailed(EtcdError):
 
 
 class NoPasswordUser(EtcdError):
-    """The user has no password to authenticate with. Only etcd returns this error, without a code."""
+    """The user has no password to authenticate with. etcd returns this error without a code."""
 
     CODE = Code.UNKNOWN
     TEXT = "auth: authentication failed, password was given for no password user"

@@ -187,11 +187,17 @@ class AuthStore:
             raise errors.PermissionDenied
 
     def password_hash(self, name: str) -> bytes | None:
-        """Return the bcrypt hash of a user's password: empty if it has none, and None if the user does not exist."""
+        """Return the bcrypt hash of a user's password, or None if the user does not exist.
+
+        Raises:
+            NoPasswordUser: the user was created without a password.
+        """
         user = self._users.get(name)
         if user is None:
             return None
-        return b"" if user.options.no_password else user.password
+        if user.options.no_password:
+            raise errors.NoPasswordUser
+        return user.password
 
     # Reads
 

@@ -94,7 +94,8 @@ class Authenticator:
 
         Raises:
             AuthNotEnabled: authentication is disabled.
-            AuthFailed: the user does not exist or has no password, or the password is wrong.
+            AuthFailed: the user does not exist, or the password is wrong.
+            NoPasswordUser: the user can only authenticate with a certificate.
             RequestTooManyRequests: too many checks are waiting.
         """
         await self._linearizable()
@@ -118,12 +119,9 @@ class Authenticator:
     async def _check(self, name: str, password: str) -> None:
         hashed = self._store.password_hash(name)
         if not hashed:
-            # Neither the time nor the error may reveal which users exist.
+            # Take as long as for an existing user, so that timing does not reveal user names.
             await self._blocking(lambda: passwords.matches(password, passwords.decoy_hash(self._bcrypt_cost)))
-            if hashed is None:
-                logger.warning("refused a login: unknown user")
-            else:
-                logger.warning("refused a login of user %r: it has no password", name)
+            logger.warning("refused a login: the user is unknown, or its password is not set")
             raise errors.AuthFailed
         if not await self._blocking(lambda: passwords.matches(password, hashed)):
             logger.warning("refused a login of user %r: wrong password", name)

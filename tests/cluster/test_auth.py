@@ -128,14 +128,18 @@ def test_pages_need_no_user(path: str, one: Process) -> None:
     assert get(one, path)[0] == 200
 
 
-def test_a_failed_login_does_not_reveal_whether_the_user_exists(one: Process) -> None:
+def test_a_failed_login_reveals_only_a_user_without_a_password(one: Process) -> None:
     with client_of(one, "root") as root:
         root.call(rpcs.USER_ADD, pb.AuthUserAddRequest(name="machine", options={"no_password": True}))
-    for name in ("ann", "machine", "nobody"):
+    for name, error in {
+        "ann": errors.AuthFailed,
+        "nobody": errors.AuthFailed,
+        "machine": errors.NoPasswordUser,
+    }.items():
         for password in ("", "wrong"):
             request = pb.AuthenticateRequest(name=name, password=password).SerializeToString()
-            refusal = call(one.endpoint, "/etcdserverpb.Auth/Authenticate", "", request)
-            assert refusal == (grpc.StatusCode.INVALID_ARGUMENT, errors.AuthFailed.TEXT)
+            code, text = call(one.endpoint, "/etcdserverpb.Auth/Authenticate", "", request)
+            assert (code.value[0], text) == (error.CODE, error.TEXT)
 
 
 def test_a_user_without_permissions_can_list_alarms_but_not_change_them(one: Process) -> None:

@@ -185,7 +185,8 @@ def test_a_user_created_without_a_password_never_gets_one() -> None:
     store = new_store()
     add(store, "n", no_password=True)
     store.user_change_password("n", b"hash")
-    assert store.password_hash("n") == b""
+    with pytest.raises(errors.NoPasswordUser):
+        store.password_hash("n")
     assert store.password_hash("nobody") is None
 
 

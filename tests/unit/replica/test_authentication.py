@@ -24,7 +24,7 @@ class World:
 
     def __init__(self, tokens: SimpleTokens | JwtTokens) -> None:
         hashed = passwords.decode_hash(passwords.hash_password("right", COST))
-        self.store = SimpleNamespace(enabled=True, revision=7, password_hash={"ann": hashed, "machine": b""}.get)
+        self.store = SimpleNamespace(enabled=True, revision=7, password_hash={"ann": hashed, "unset": b""}.get)
         self.work: list[tuple[Callable[[], None], Callable[[BaseException | None], None]]] = []
         self.authenticator = Authenticator(
             cast(AuthStore, self.store),
@@ -61,7 +61,7 @@ def simple() -> SimpleTokens:
     return SimpleTokens(300.0, lambda: 0.0)
 
 
-@pytest.mark.parametrize("name", ["ann", "machine", "nobody"])
+@pytest.mark.parametrize("name", ["ann", "unset", "nobody"])
 def test_every_login_checks_one_hash_of_the_same_cost_in_a_thread(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """This includes the first login after a start."""
     world, check = World(simple()), bcrypt.checkpw
