@@ -88,7 +88,7 @@ def altered(data: bytes) -> bytes:
         parts += [entry, *entry.kvs, *entry.items]
     for _ in range(len(data) // 4):
         part = choices.choose(parts)
-        name = choices.choose(part.DESCRIPTOR.fields).name
+        name = choices.choose([field.name for field in part.DESCRIPTOR.fields])
         old, number, size = getattr(part, name), choices.choose(NUMBERS), choices.byte()
         if isinstance(old, bytes):
             like = [getattr(other, name) for other in parts if type(other) is type(part)]
