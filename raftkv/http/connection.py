@@ -38,6 +38,10 @@ ITERATION_WORK = 128
 unit, and one more per 64 bytes. The remaining data is processed later by the `FairScheduler`."""
 FIRST_READ_WORK = 16
 """The same for the first data of a connection, because a client can open a new connection for every flood."""
+UNREAD_STREAM_BYTES = 4 << 10
+"""Bytes in flight for the stream of a complete response that waits for its client, in addition to its data."""
+MAX_UNREAD_ABOVE_LIMIT = 8
+"""Maximum number of such responses per connection whose requests were served despite the limit on bytes in flight."""
 GRPC_GO_BDP_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
 BDP_PING_SECONDS = 0.05
@@ -100,6 +104,7 @@ class Connection(StreamOwner):
         self._unacknowledged = 0
         self._unread_responses: dict[Stream, int] = {}
         """Complete responses that wait for the client, and their unsent bytes at the last check."""
+        self._unread_above_limit: set[Stream] = set()
         self._progress_timer: asyncio.TimerHandle | None = None
         self._away = away
         self._delay_timer: asyncio.TimerHandle | None = None
@@ -271,16 +276,17 @@ class Connection(StreamOwner):
             return
         # A call keeps its headers twice: as they arrived, and as its metadata.
         counted = 2 * request.header_bytes if request.header_bytes > SMALL_HEADER_BYTES else 0
+        above_limit = self.load.bytes >= self.load.max_bytes
         if (
             len(self._streams) + len(self._running) >= 2 * self._max_streams
             or len(self._streams) >= self._max_streams
-            or (counted and self.load.bytes >= self.load.max_bytes)
+            or (counted and above_limit)
         ):
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.REFUSED_STREAM))
             return
         self._last_started = stream_id
         stream = Stream(self, stream_id, STREAM_WINDOW_BYTES, request)
-        stream.counted_header_bytes = counted
+        stream.counted_bytes, stream.above_limit = counted, above_limit
         self.load.bytes += counted
         self._streams[stream_id] = stream
         self._new_requests.append(stream)
@@ -380,7 +386,22 @@ class Connection(StreamOwner):
             self._write_output()
 
     def expect_progress(self, stream: Stream) -> None:
-        """Reset a stream whose response is complete if the client reads none of it for `STALLED_RESPONSE_SECONDS`."""
+        """Reset a stream whose response is complete if the client reads none of it for `STALLED_RESPONSE_SECONDS`.
+
+        Reset it at once if its request arrived above the limit on bytes in flight, and too many of these already wait.
+        """
+        if stream.above_limit:
+            if len(self._unread_above_limit) >= MAX_UNREAD_ABOVE_LIMIT:
+                # Not `reset`, which would cancel the task that is sending this response.
+                self.write_frames(frames.number_frame(frames.RST_STREAM, stream.id, ErrorCode.ENHANCE_YOUR_CALM))
+                self._close_stream(stream)
+                return
+            self._unread_above_limit.add(stream)
+        stream.counted_bytes += UNREAD_STREAM_BYTES
+        self.load.bytes += UNREAD_STREAM_BYTES
+        self._watch_progress(stream)
+
+    def _watch_progress(self, stream: Stream) -> None:
         self._unread_responses[stream] = stream.unsent_bytes
         if self._progress_timer is None:
             self._progress_timer = self._loop.call_later(limits.STALLED_RESPONSE_SECONDS, self._check_progress)
@@ -392,7 +413,7 @@ class Connection(StreamOwner):
             if stream.unsent_bytes == before and stream.unsent:
                 self.reset(stream, ErrorCode.CANCEL)
             elif stream.unsent:
-                self.expect_progress(stream)
+                self._watch_progress(stream)
 
     def reset(self, stream: Stream, code: ErrorCode, discarded: int = 0) -> None:
         """Reset a stream and cancel its request; `discarded` is the size of data received for it but not kept."""
@@ -413,9 +434,11 @@ class Connection(StreamOwner):
         self._streams.pop(stream.id, None)
         if stream.unread_bytes:
             self._acknowledge(stream.unread_bytes)
-        self._unread_responses.pop(stream, None)
-        self.load.bytes -= stream.unsent_bytes + stream.counted_header_bytes
-        stream.counted_header_bytes = 0
+        self.load.bytes -= stream.unsent_bytes + stream.counted_bytes
+        if stream.counted_bytes:
+            stream.counted_bytes = 0
+            self._unread_responses.pop(stream, None)
+            self._unread_above_limit.discard(stream)
         stream.close()
         if self._draining:
             self._loop.call_soon(self._close_if_drained)

@@ -53,9 +53,11 @@ class Stream(SendQueue):
         self.task: asyncio.Future[Any] | None = None
         """Cancelled when the client disconnects."""
         self.closed = False
+        self.counted_bytes = 0
+        """Bytes in flight that the connection has counted for large headers, and for a response that waits."""
+        self.above_limit = False
+        """Whether the limit on bytes in flight was reached when the request arrived."""
         # Request
-        self.counted_header_bytes = 0
-        """Bytes in flight that the connection has counted for the headers."""
         self.receive_window = receive_window
         """Bytes that the client may still send."""
         self.request_ended = False

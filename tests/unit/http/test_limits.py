@@ -17,6 +17,7 @@ from tests.unit.http.memory import GET, App, Client, all_processed, plain, run_i
 from tests.unit.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, get, read_to_end, requests, send_all, serving
 
 CALM = frames.ErrorCode.ENHANCE_YOUR_CALM
+UNREAD = connection.UNREAD_STREAM_BYTES
 
 
 def run(scenario: Callable[[], Awaitable[None]]) -> None:
@@ -89,12 +90,12 @@ def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch:
         client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
         client.send(client.headers(1, GET), client.headers(3, GET))
         await run_iterations()
-        assert load.bytes == 2000
+        assert load.bytes == 2 * (1000 + UNREAD)
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
         client.connection._check_progress()
         await run_iterations()
         assert client.resets() == [(1, frames.ErrorCode.CANCEL)]
-        assert load.bytes == 990
+        assert load.bytes == 990 + UNREAD
         for _ in range(5):
             client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
             client.connection._check_progress()
@@ -138,8 +139,34 @@ def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
         client.send(client.headers(1, GET), client.headers(3, GET))
         await run_iterations()
         client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
-        assert load.bytes == 1000
+        assert load.bytes == 1000 + UNREAD
         client.connection.connection_lost(None)
+        assert load.bytes == 0
+
+    run(scenario)
+
+
+def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None:
+    """Pages and urgent calls are served above the limit. They reach every client that reads, also with a delay."""
+
+    async def scenario() -> None:
+        load, allowed = ServerLoad(2 * UNREAD), connection.MAX_UNREAD_ABOVE_LIMIT
+        closed, app = [(frames.INITIAL_WINDOW_SIZE, 0)], App(plain(b"x"))
+        idle, slow, prompt = (Client(app, settings=settings, load=load) for settings in (closed, closed, []))
+        streams = range(1, 41, 2)
+        for stream in streams:
+            for client in (idle, prompt):
+                client.send(client.headers(stream, GET))
+                await run_iterations()
+        assert idle.resets() == [(stream, CALM) for stream in streams[2 + allowed :]]
+        for stream in streams:
+            slow.send(slow.headers(stream, GET))
+            await run_iterations()
+            slow.send(frames.number_frame(frames.WINDOW_UPDATE, stream, 1))
+        await run_iterations()
+        assert slow.resets() == prompt.resets() == []
+        assert load.bytes == (2 + allowed) * (1 + UNREAD)
+        idle.connection.connection_lost(None)
         assert load.bytes == 0
 
     run(scenario)
