@@ -26,8 +26,8 @@ from raftkv.status import Code
 from raftkv.testing import until
 from tests.cluster.audit_log import await_line, lines, of
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, free_ports, wait_log
+from tests.support.promises import SECURITY
 from tests.support.users import CHEAP, PASSWORD, call, client_of, set_up, token_of
-from tests.unit.test_promises import SECURITY
 
 CHANNEL = [("grpc.max_send_message_length", -1)]
 NEVER = 1e-6

@@ -1,9 +1,12 @@
 """Uses the lab's page, and reads its journal."""
 
+import contextlib
+import http.client
 import json
 import re
 import urllib.request
 from typing import Any
+from urllib.parse import urlsplit
 
 from playwright.sync_api import Page, ViewportSize, expect
 
@@ -19,6 +22,15 @@ SMALL_LAPTOP: ViewportSize = {"width": 1366, "height": 650}
 def journal(url: str) -> list[Event]:
     """Return all events so far."""
     return list(first_message(url + "api/events")["events"])
+
+
+def request(url: str, body: object = None, headers: dict[str, str] | None = None) -> http.client.HTTPResponse:
+    """Send a GET, or a POST with a JSON body, and return the response whatever its status."""
+    parts = urlsplit(url)
+    with contextlib.closing(http.client.HTTPConnection(parts.netloc, timeout=120)) as connection:
+        method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
+        connection.request(method, f"{parts.path}?{parts.query}", text, headers or {})
+        return connection.getresponse()
 
 
 def call(url: str, name: str, **arguments: object) -> Any:

@@ -16,8 +16,7 @@ from raftkv.lab.tour import SCENES
 from raftkv.testing import until
 from tests.support.raftctl import LONG_TIMEOUTS, ROOT, raftctl
 from tests.ui.browser import check_usable, figure, named, serving
-from tests.ui.lab import SMALL_LAPTOP, Event, call, having, journal, overflowing, press
-from tests.ui.test_site import request
+from tests.ui.lab import SMALL_LAPTOP, Event, call, having, journal, overflowing, press, request
 
 
 @pytest.fixture(scope="module")

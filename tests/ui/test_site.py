@@ -26,7 +26,7 @@ from tests.support.raftctl import raftctl
 from tests.support.servers import serve
 from tests.support.websocket import first_message
 from tests.ui.browser import console
-from tests.ui.lab import call
+from tests.ui.lab import call, request
 
 
 @pytest.fixture(scope="module")
@@ -39,14 +39,6 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def url(endpoint: str) -> Iterator[str]:
     with console(endpoint) as address:
         yield address
-
-
-def request(url: str, body: object = None, headers: dict[str, str] | None = None) -> http.client.HTTPResponse:
-    parts = urlsplit(url)
-    with contextlib.closing(http.client.HTTPConnection(parts.netloc, timeout=120)) as connection:
-        method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
-        connection.request(method, f"{parts.path}?{parts.query}", text, headers or {})
-        return connection.getresponse()
 
 
 def test_it_listens_only_on_loopback(url: str) -> None:

@@ -10,9 +10,9 @@ from raftctl.kubernetes.yaml import _Loader
 from raftkv.config.flags import parse
 from raftkv.config.help import shown_default
 from raftkv.member.peer_port import PEER_INFLIGHT_BYTES
+from tests.support.promises import SECURITY
 
 ROOT = Path(__file__).parents[2]
-SECURITY = " ".join((ROOT / "SECURITY.md").read_text().split())
 
 
 def test_no_code_can_execute_its_input() -> None:
