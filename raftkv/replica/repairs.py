@@ -15,7 +15,7 @@ from raftkv.raft import InstallSnapshot, NodeId, Role, SnapshotMetadata
 from raftkv.replica.corruption import Comparison, Comparisons
 from raftkv.replica.flush import Flusher
 from raftkv.replica.protocols import RaftView
-from raftkv.replica.snapshot_transfer import OutgoingSnapshots
+from raftkv.replica.snapshot_transfer import REPAIR_TERM, OutgoingSnapshots
 from raftkv.replica.state import ReplicatedState
 from raftkv.replica.state_hashes import StateHashes
 from raftkv.status import Code, StatusError
@@ -139,7 +139,7 @@ class Repairs:
                 raise StatusError(Code.UNAVAILABLE, "raftkv: this member cannot send its store now")
             with self._flusher.postponed():
                 metadata = await self._flush_at_check()
-                self._outgoing.send(InstallSnapshot(self._node.id, to, self._node.term, metadata))
+                self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
                 # The transfer takes the last flush in its first step.
                 await asyncio.sleep(0)
         found = await self._comparisons.compare(metadata.index, lambda found: found.majority(without={to}))

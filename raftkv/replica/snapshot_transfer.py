@@ -29,7 +29,8 @@ T = TypeVar("T")
 RETRY_SECONDS = (1.0, 30.0)
 HOLD_SECONDS = 30.0
 """Time after which the log is no longer kept for a follower that has its snapshot, but does not get any closer."""
-
+REPAIR_TERM = 0
+"""Term in the message of a store for a repair. Any member may send one, so it must not claim to lead a term."""
 
 SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaitable[bytes]]], Awaitable[None]]
 """The type of `Ports.send_snapshot`."""
@@ -165,8 +166,10 @@ class IncomingSnapshots:
         """Prepare to receive a snapshot.
 
         Raises:
-            StatusError: another one is being received.
+            StatusError: another one is being received, or this one is for a repair that has ended.
         """
+        if message.term == REPAIR_TERM:
+            raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member is no longer repairing its store")
         if not self._idle.is_set():
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is already receiving a snapshot")
         logger.info("receiving a snapshot from member %x: %s", message.sender, message.metadata)

@@ -49,7 +49,7 @@ from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.repairs import Repairs
 from raftkv.replica.scan import Scanner
 from raftkv.replica.snapshot_files import StoreCopy
-from raftkv.replica.snapshot_transfer import IncomingSnapshots
+from raftkv.replica.snapshot_transfer import REPAIR_TERM, IncomingSnapshots
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import _APPLIED, ReplicatedState, applied_position, set_applied_position
 from raftkv.replica.state_hashes import StateHashes
@@ -1020,7 +1020,7 @@ def repairs_with_older_store(original: Any) -> Any:
 
     async def send_store(self: Any, to: int, *, only_as_leader: bool) -> Any:
         metadata = StoreCopy(self._state.store.backend).metadata()
-        self._outgoing.send(InstallSnapshot(self._node.id, to, self._node.term, metadata))
+        self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
         return peer_pb2.ConfirmedStore(index=metadata.index)
 
     patch.object(StoreRepair, "_is_usable", lambda *_: True).start()

@@ -111,6 +111,19 @@ def test_damage_that_nobody_reads_is_repaired_only_thanks_to_the_scan(
     await_repairs(cluster, 1)
 
 
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_late_store_for_a_repair_is_not_taken_for_a_snapshot_of_a_leader(quiet: SimulatedCluster, role: str) -> None:
+    """The member that asked a follower for it may have restarted since, or have given up and serve again."""
+    leader = quiet.leader()
+    assert leader is not None
+    source, follower = (process for process in quiet.processes() if process is not leader)
+    receiver = (leader if role == "leader" else follower).replica.node
+    parts, expected = source.replica.parts, receiver.leader
+    source.loop.run_in(lambda: source.loop.create_task(parts.repairs.send_store(receiver.id, only_as_leader=False)))
+    assert not quiet.run_until(lambda: receiver.leader != expected, 3.0, step=0.001)
+    assert (quiet.stops, parts.outgoing.sent[receiver.id].failures) == (0, 1)
+
+
 def test_a_damaged_member_stays_until_the_others_are_a_majority(cluster: SimulatedCluster) -> None:
     cluster.kill(2, power=True)
     process = running(cluster.machines[0])
