@@ -41,7 +41,7 @@ FIRST_READ_WORK = 16
 UNREAD_STREAM_BYTES = 4 << 10
 """Bytes in flight for the stream of a complete response that waits for its client, in addition to its data."""
 MAX_UNREAD_ABOVE_LIMIT = 8
-"""Maximum number of such responses per connection whose requests were served despite the limit on bytes in flight."""
+"""Maximum number of such responses that a connection may add while the limit on bytes in flight is reached."""
 GRPC_GO_BDP_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """Payload of the pings with which grpc-go estimates the bandwidth-delay product (BDP), and so sizes its windows."""
 BDP_PING_SECONDS = 0.05
@@ -282,6 +282,7 @@ class Connection(StreamOwner):
             or len(self._streams) >= self._max_streams
             or (counted and above_limit)
         ):
+            self.load.refused_calls += 1
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.REFUSED_STREAM))
             return
         self._last_started = stream_id
@@ -388,9 +389,11 @@ class Connection(StreamOwner):
     def expect_progress(self, stream: Stream) -> None:
         """Reset a stream whose response is complete if the client reads none of it for `STALLED_RESPONSE_SECONDS`.
 
-        Reset it at once if its request arrived above the limit on bytes in flight, and too many of these already wait.
+        Above the limit on bytes in flight, reset it at once if too many already wait. A small response to a request
+        that arrived below the limit may always wait, because it is likely to acknowledge a write.
         """
-        if stream.above_limit:
+        load, size = self.load, stream.unsent_bytes
+        if stream.above_limit or (size > UNREAD_STREAM_BYTES and load.bytes - size >= load.max_bytes):
             if len(self._unread_above_limit) >= MAX_UNREAD_ABOVE_LIMIT:
                 # Not `reset`, which would cancel the task that is sending this response.
                 self.write_frames(frames.number_frame(frames.RST_STREAM, stream.id, ErrorCode.ENHANCE_YOUR_CALM))
@@ -398,7 +401,7 @@ class Connection(StreamOwner):
                 return
             self._unread_above_limit.add(stream)
         stream.counted_bytes += UNREAD_STREAM_BYTES
-        self.load.bytes += UNREAD_STREAM_BYTES
+        load.bytes += UNREAD_STREAM_BYTES
         self._watch_progress(stream)
 
     def _watch_progress(self, stream: Stream) -> None:

@@ -40,7 +40,7 @@ from raftkv.rpc.responses import send_status
 from raftkv.status import Code, StatusError
 
 METRICS_INFLIGHT_BYTES = 64 << 20
-"""Bytes in flight on the metrics port above which requests with large headers are refused."""
+"""Limit on the bytes in flight on the metrics port: large HTTP/2 headers, and responses that wait."""
 METRICS_STREAMS = 1024
 """Maximum number of incomplete requests on the metrics port. Those of probes and scrapers arrive complete."""
 

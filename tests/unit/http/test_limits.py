@@ -172,6 +172,20 @@ def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None
     run(scenario)
 
 
+@pytest.mark.parametrize(("size", "kept"), [(UNREAD, 20), (UNREAD + 1, 1 + connection.MAX_UNREAD_ABOVE_LIMIT)])
+def test_requests_that_arrived_below_the_limit_cannot_leave_many_large_responses(size: int, kept: int) -> None:
+    async def scenario() -> None:
+        load = ServerLoad(UNREAD)
+        client = Client(App(plain(b"x" * size)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
+        await all_processed(client)
+        client.send(*(client.headers(stream, GET) for stream in range(1, 41, 2)))
+        await all_processed(client)
+        await run_iterations()
+        assert (len(client.resets()), load.bytes) == (20 - kept, kept * (size + UNREAD))
+
+    run(scenario)
+
+
 @pytest.mark.parametrize("name", ["x", "grpc-timeout"])
 def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
     async def scenario() -> None:
@@ -183,6 +197,7 @@ def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) 
         await run_iterations()
         assert client.resets() == [(5, frames.ErrorCode.REFUSED_STREAM)]
         assert 40_000 < load.bytes < 42_000
+        assert load.refused_calls == 1
         client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
         assert 20_000 < load.bytes < 21_000
         client.connection.connection_lost(None)
