@@ -15,7 +15,7 @@ import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
 
@@ -187,10 +187,19 @@ def _tell(line: str) -> None:
 # One seed
 
 
-def _run_one(options: Options, *, trace: bool, html: str | None, shrinking: bool) -> int:
-    # The tasks of killed processes fail when they are freed, because they have no event loop. That is not a result.
+def _ignore_killed_tasks() -> None:
+    """Print nothing when the tasks of killed processes are freed. They fail, because they have no event loop."""
+
+    def report(failure: "sys.UnraisableHookArgs") -> None:
+        if not isinstance(failure.object, Coroutine | AsyncGenerator):
+            sys.__unraisablehook__(failure)
+
     logging.getLogger("raftkv").addHandler(logging.NullHandler())
-    sys.unraisablehook = lambda _: None
+    sys.unraisablehook = report
+
+
+def _run_one(options: Options, *, trace: bool, html: str | None, shrinking: bool) -> int:
+    _ignore_killed_tasks()
     _tell(f"seed {options.seed}: {options}")
     plan = None
     if shrinking:
