@@ -16,7 +16,7 @@ from raftkv.client import Client
 from raftkv.testing import Ports, layout, until
 from raftkv.testing.addresses import LOOPBACK
 from tests.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
-from tests.support.processes import CALL_SECONDS, STABLE_LEADER, consecutive_ports
+from tests.support.processes import CALL_SECONDS, consecutive_ports
 from tests.support.users import PASSWORD, set_up
 
 
@@ -107,9 +107,9 @@ def test_a_second_run_continues_with_the_data_and_refuses_another_layout(tmp_pat
 
 
 def test_a_killed_leader_is_restarted_and_no_member_outlives_the_command(tmp_path: Path, port: int) -> None:
-    with started(tmp_path, "--port", port, "--restart-after", 2, "--", *STABLE_LEADER) as three:
+    with started(tmp_path, "--port", port, "--restart-after", 2, "--", "--election-timeout", 10001) as three:
         assert len(three.pids) == 3
-        assert STABLE_LEADER[1] in Path(f"/proc/{three.pids[2]}/cmdline").read_text()
+        assert "10001" in Path(f"/proc/{three.pids[2]}/cmdline").read_text()
         endpoints = three.endpoints.split(",")
         with three.client() as client:
             statuses = [client.admin.status(endpoint) for endpoint in endpoints]

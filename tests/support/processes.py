@@ -32,7 +32,7 @@ CALL_SECONDS = 60.0
 _LONG_TIMEOUTS: dict[str, Any] = {"timeout": CALL_SECONDS}
 STABLE_LEADER = ("--election-timeout", "50000")
 """Flags of a cluster whose leader only changes if the test moves or stops it. The first election does not wait for this
-timeout, but an election after a crash would. Leases last at least 75 seconds."""
+timeout, but one after a pause or a partition would. Leases last at least 75 seconds."""
 
 _held: "collections.deque[socket.socket]" = collections.deque(maxlen=200)
 """Sockets bound to the ports chosen last, more than any test uses."""

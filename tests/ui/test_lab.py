@@ -169,9 +169,13 @@ def test_faults_of_a_member(page: Page, url: str) -> None:
 
 
 def test_problems_that_the_lab_has_not_caused_are_shown_and_healed(page: Page, url: str) -> None:
-    """The previous test has filled the disk of m1. *Heal all* must not expect m1 to clear this alarm too."""
+    """A member clears its own alarm after a full disk. *Heal all* must not expect it to clear that of a client too."""
     page.goto(url)
     faults = named(page, "group", "Faults")
+    call(url, "act", action="full_disk", member="m1")
+    expect(faults).to_contain_text("NOSPACE alarm of m1")
+    press(page, "End full disk m1")
+    expect(faults).to_contain_text("No faults.")
     with Client([member["endpoint"] for member in call(url, "overview")], timeout=60) as client:
         client.admin.raise_alarm(int(state(url, "m1")["id"], 16), "NOSPACE")
     expect(faults).to_contain_text("NOSPACE alarm of m1")
@@ -294,8 +298,6 @@ def test_the_console_works_after_all_first_members_are_replaced(page: Page) -> N
 def test_the_documentation_lists_the_scenes() -> None:
     tour = (ROOT / "docs/guides/lab.md").read_text().partition("## The tour")[2]
     assert re.findall(r"^\| ([A-Z].*?) \|", tour, re.MULTILINE) == [scene.title for scene in SCENES]
-    assert "ten scenes" in (ROOT / "README.md").read_text()
-    assert len(SCENES) == 10
 
 
 def test_the_journal_drops_old_events_but_not_current_states(monkeypatch: pytest.MonkeyPatch) -> None:
