@@ -26,7 +26,7 @@ def duration(seconds: float) -> str:
 
 
 def plural(count: float, noun: str, several: str = "") -> str:
-    """Return a number with its noun. `several` is its plural, if that is not formed with an s.
+    """Return a number with its noun. `several` is the plural form, if it is not `noun` + s.
 
     >>> plural(1, "key"), plural(1200, "key"), plural(2, "copy", "copies")
     ('1 key', '1,200 keys', '2 copies')

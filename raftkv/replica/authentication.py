@@ -121,7 +121,7 @@ class Authenticator:
         if not hashed:
             # Take as long as for an existing user, so that timing does not reveal user names.
             await self._blocking(lambda: passwords.matches(password, passwords.decoy_hash(self._bcrypt_cost)))
-            logger.warning("refused a login: the user is unknown, or its password is not set")
+            logger.warning("refused a login: unknown user, or no password set")
             raise errors.AuthFailed
         if not await self._blocking(lambda: passwords.matches(password, hashed)):
             logger.warning("refused a login of user %r: wrong password", name)
