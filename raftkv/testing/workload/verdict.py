@@ -176,12 +176,20 @@ def _compare_hashes(cluster: CheckedCluster, client: Client, revision: int) -> N
 
 
 def _compare_members(cluster: CheckedCluster) -> None:
-    """Check that the member list of each member contains exactly the current members."""
-    for member in cluster.members:
-        with Client(member.endpoint, timeout=10.0) as client:
-            known = sorted(one.name for one in client.admin.members())
-        if known != sorted(one.name for one in cluster.members):
-            raise Violation(f"I22: {member.name} knows the members {known}")
+    """Check that all members have the same member list, and that it contains exactly the current members."""
+
+    def lists_are_equal() -> bool:
+        lists = []
+        for member in cluster.members:
+            with Client(member.endpoint, timeout=10.0) as client:
+                lists.append(sorted(client.admin.members(), key=lambda one: one.name))
+            known = [one.name for one in lists[-1]]
+            if known != sorted(one.name for one in cluster.members):
+                raise Violation(f"I22: {member.name} knows the members {known}")
+        return all(listed == lists[0] for listed in lists)
+
+    # An abandoned update or promotion may take effect between two of the calls.
+    until(lists_are_equal, "all members list the same IDs, URLs and learners (I22)")
 
 
 def check(
