@@ -15,7 +15,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from raftkv.client import Client, ClientError, Refused
+from raftkv.client import Client, ClientError, Put, Refused
 from raftkv.http import frames
 from raftkv.member import join
 from raftkv.pb import peer_pb2, v3lock_pb2
@@ -341,6 +341,25 @@ def test_flags_limit_the_streams_of_a_connection_and_large_headers(tmp_path: Pat
             assert first_stream_with(frames.RST_STREAM, connection) // 2 == accepted
         with urllib.request.urlopen(f"http://{member.endpoint}/health", timeout=60) as answer:
             assert answer.status == 200
+
+
+def test_a_flag_limits_the_operations_of_a_transaction(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "--max-txn-ops", "3") as running, running.client() as client:
+        puts = [Put(f"k{number}", "") for number in range(4)]
+        with pytest.raises(ClientError, match="too many operations"):
+            client.txn(then=puts)
+        assert client.range(prefix="k").count == 0
+        assert client.txn(then=puts[:3]).succeeded
+
+
+def test_the_metrics_port_accepts_the_documented_size_of_large_headers(tmp_path: Path) -> None:
+    metrics, size = f"http://127.0.0.1:{free_ports(1)[0]}", 100_000
+    with cluster(tmp_path, 1, "--listen-metrics-urls", metrics), contextlib.ExitStack() as opened:
+        connection = connect(metrics, opened)
+        connection.sendall(unfinished("/metrics", {"x": "y" * size}, 350))
+        accepted = first_stream_with(frames.RST_STREAM, connection) // 2
+        # Headers count twice.
+        assert f"requests, {2 * accepted * size / 2**20:.0f} MiB of large headers" in SECURITY
 
 
 def test_the_peer_port_accepts_the_documented_number_of_incomplete_requests(tmp_path: Path) -> None:

@@ -178,7 +178,7 @@ def test_an_append_that_does_not_match_the_log_is_rejected_with_a_hint() -> None
 
 
 def test_a_conflict_removes_all_later_entries() -> None:
-    core = node([1, 1, 1])
+    core = node([1, 1, 1, 1, 1])
     core.step(AppendEntries(2, 1, 3, 1, 1, [entry(2, 2), entry(3, 3)], 0))
     assert [e.term for e in core.log.slice(1, core.log.last_index + 1)] == [1, 2, 3]
 
@@ -436,6 +436,19 @@ def test_a_read_needs_a_quorum_of_responses_to_its_own_round() -> None:
     assert not leader.has_ready()
     leader.step(HeartbeatResponse(2, 1, leader.term, name))
     assert [state.context for state in leader.ready().read_states] == [b"one"]
+
+
+def test_a_repeated_response_counts_once_for_a_read() -> None:
+    group = Group(5)
+    group.elect(1)
+    leader = group.nodes[1]
+    leader.read_index(b"one")
+    name = announced_round(leader)
+    for _ in range(2):
+        leader.step(HeartbeatResponse(2, 1, leader.term, name))
+    assert not leader.ready().read_states
+    leader.step(HeartbeatResponse(3, 1, leader.term, name))
+    assert leader.ready().read_states
 
 
 def recipients(leader: RaftNode) -> list[int]:
