@@ -47,7 +47,6 @@ class Authenticator:
         self._threads = threads
         self._bcrypt_cost = bcrypt_cost
         self._checks = 0
-        self._nobodys_hash: bytes | None = None
 
     # Callers
 
@@ -119,12 +118,10 @@ class Authenticator:
 
     async def _check(self, name: str, password: str) -> None:
         hashed = self._store.password_hash(name)
-        if hashed is None:
+        if not hashed:
             # Take as long as for an existing user, so that timing does not reveal user names.
-            if self._nobodys_hash is None:
-                self._nobodys_hash = passwords.decode_hash(await self.hash_password(""))
-            await self._blocking(lambda: passwords.matches(password, self._nobodys_hash or b""))
-            logger.warning("refused a login: unknown user")
+            await self._blocking(lambda: passwords.matches(password, passwords.decoy_hash(self._bcrypt_cost)))
+            logger.warning("refused a login: unknown user, or no password set")
             raise errors.AuthFailed
         if not await self._blocking(lambda: passwords.matches(password, hashed)):
             logger.warning("refused a login of user %r: wrong password", name)

@@ -15,7 +15,7 @@ from raftkv.raft import InstallSnapshot, NodeId, Role, SnapshotMetadata
 from raftkv.replica.corruption import Comparison, Comparisons
 from raftkv.replica.flush import Flusher
 from raftkv.replica.protocols import RaftView
-from raftkv.replica.snapshot_transfer import OutgoingSnapshots
+from raftkv.replica.snapshot_transfer import REPAIR_TERM, OutgoingSnapshots
 from raftkv.replica.state import ReplicatedState
 from raftkv.replica.state_hashes import StateHashes
 from raftkv.status import Code, StatusError
@@ -53,9 +53,10 @@ class Repairs:
         flusher: Flusher,
         outgoing: OutgoingSnapshots,
         hand_over: Callable[[], Awaitable[None]],
+        transfer_leadership: Callable[[], Awaitable[None]],
         fail: Callable[[StoreDamaged], None],
     ) -> None:
-        """`state` is only read. `fail` stops this member."""
+        """`state` is only read. `hand_over` also sends clients away. `fail` stops this member."""
         self._node = node
         self._state = state
         self._hashes = hashes
@@ -63,6 +64,7 @@ class Repairs:
         self._flusher = flusher
         self._outgoing = outgoing
         self._hand_over = hand_over
+        self._transfer_leadership = transfer_leadership
         self._fail = fail
         self._preparing = asyncio.Lock()
         self._leaving = False
@@ -85,6 +87,9 @@ class Repairs:
                 await self._hand_over()
                 self._fail(damage)
                 return
+            if any(map(self._outgoing.is_sending, self._node.conf_state.voters)):
+                # A damaged store cannot be sent, and the repair may need the voter that waits for it.
+                await self._transfer_leadership()
             if pause == RETRY_SECONDS[0]:
                 logger.warning(
                     "this member keeps serving its undamaged data, because a repair needs a healthy majority of "
@@ -134,7 +139,7 @@ class Repairs:
                 raise StatusError(Code.UNAVAILABLE, "raftkv: this member cannot send its store now")
             with self._flusher.postponed():
                 metadata = await self._flush_at_check()
-                self._outgoing.send(InstallSnapshot(self._node.id, to, self._node.term, metadata))
+                self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
                 # The transfer takes the last flush in its first step.
                 await asyncio.sleep(0)
         found = await self._comparisons.compare(metadata.index, lambda found: found.majority(without={to}))

@@ -23,6 +23,7 @@ from raftkv.client.tls import ClientTls
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb import v3election_pb2 as election
 from raftkv.pb import v3lock_pb2 as lock
+from tests.cluster.http_pages import get
 from tests.support.certificates import Authority
 from tests.support.processes import Process, cluster
 from tests.support.raftctl import LONG_TIMEOUTS
@@ -120,6 +121,25 @@ def test_anonymous_clients_can_read_the_auth_status(one: Process) -> None:
     assert answer.authRevision > 1
     assert call(one.endpoint, status, token_of(one.endpoint, "ann")) == (grpc.StatusCode.OK, "")
     assert errors.InvalidAuthToken.TEXT in call(one.endpoint, status, "forged.1")[1]
+
+
+@pytest.mark.parametrize("path", ["/metrics", "/health", "/livez", "/readyz", "/version", "/debug/vars"])
+def test_pages_need_no_user(path: str, one: Process) -> None:
+    assert get(one, path)[0] == 200
+
+
+def test_a_failed_login_reveals_only_a_user_without_a_password(one: Process) -> None:
+    with client_of(one, "root") as root:
+        root.call(rpcs.USER_ADD, pb.AuthUserAddRequest(name="machine", options={"no_password": True}))
+    for name, error in {
+        "ann": errors.AuthFailed,
+        "nobody": errors.AuthFailed,
+        "machine": errors.NoPasswordUser,
+    }.items():
+        for password in ("", "wrong"):
+            request = pb.AuthenticateRequest(name=name, password=password).SerializeToString()
+            code, text = call(one.endpoint, "/etcdserverpb.Auth/Authenticate", "", request)
+            assert (code.value[0], text) == (error.CODE, error.TEXT)
 
 
 def test_a_user_without_permissions_can_list_alarms_but_not_change_them(one: Process) -> None:

@@ -1,22 +1,36 @@
 """Uses the lab's page, and reads its journal."""
 
+import contextlib
+import http.client
 import json
 import re
 import urllib.request
 from typing import Any
+from urllib.parse import urlsplit
 
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, ViewportSize, expect
 
 from raftkv.lab.stage import Scene
 from tests.support.websocket import first_message
 from tests.ui.browser import named
 
 Event = dict[str, Any]
+SMALL_LAPTOP: ViewportSize = {"width": 1366, "height": 650}
+"""The part of a screen of 768 rows that a browser leaves to the page."""
 
 
 def journal(url: str) -> list[Event]:
     """Return all events so far."""
     return list(first_message(url + "api/events")["events"])
+
+
+def request(url: str, body: object = None, headers: dict[str, str] | None = None) -> http.client.HTTPResponse:
+    """Send a GET, or a POST with a JSON body, and return the response whatever its status."""
+    parts = urlsplit(url)
+    with contextlib.closing(http.client.HTTPConnection(parts.netloc, timeout=120)) as connection:
+        method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
+        connection.request(method, f"{parts.path}?{parts.query}", text, headers or {})
+        return connection.getresponse()
 
 
 def call(url: str, name: str, **arguments: object) -> Any:
@@ -28,6 +42,12 @@ def call(url: str, name: str, **arguments: object) -> Any:
 
 def having(events: list[Event], **fields: object) -> list[Event]:
     return [event for event in events if fields.items() <= event.items()]
+
+
+def overflowing(page: Page, parts: str = "html, .card, .card header, .side") -> list[str]:
+    """Return those of these parts of the page that would have to be scrolled."""
+    cut = "one => one.scrollHeight > one.clientHeight || one.scrollWidth > one.clientWidth"
+    return list(page.locator(parts).evaluate_all(f"all => all.filter({cut}).map(one => one.ariaLabel ?? one.tagName)"))
 
 
 def press(page: Page, label: str, status: int = 200, key: str = "") -> None:
