@@ -1174,7 +1174,7 @@ def cuts_take_all_table_changes(original: Any) -> Any:
 @_replaces(Replay, "_change")
 def restores_forget_users(original: Any) -> Any:
     """A restore does not repeat the changes of users and roles, which a watch would not report either."""
-    return lambda self, item: None if item.table == AUTH else original(self, item)
+    return lambda self, entry, item: None if item.table == AUTH else original(self, entry, item)
 
 
 @_replaces(retention, "expired")
