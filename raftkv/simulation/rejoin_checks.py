@@ -5,7 +5,7 @@ The checks have their own record of which responses reached the leader, counted 
 
 from raftkv.checkers.violation import Violation
 from raftkv.pb import log_pb2
-from raftkv.raft import EntryKind, HeartbeatResponse, Message, NodeId, Role
+from raftkv.raft import AppendEntriesResponse, EntryKind, HeartbeatResponse, Message, NodeId, Role
 from raftkv.replica.replica import Replica
 
 SILENT_ELECTIONS = 3
@@ -27,11 +27,18 @@ class ReplacementCheck:
         """Tick of each member's last response, before the current iteration."""
         self._arrived: set[NodeId] = set()
         """Members that have responded in the current iteration: before or after a decision."""
+        self._losses: dict[tuple[int, NodeId], int] = {}
+        """Highest number of lost log tails that a member has reported, by term and member."""
 
     def received(self, message: Message) -> None:
         """Record a message that the process is about to handle."""
-        if type(message) is HeartbeatResponse and message.term == self._replica.node.term:
-            self._arrived.add(message.sender)
+        if isinstance(message, (HeartbeatResponse, AppendEntriesResponse)) and message.term == self._replica.node.term:
+            source = message.term, message.sender
+            # A late response from before a restart with a shortened log is no sign of life (docs/decisions/0027).
+            if message.losses >= self._losses.get(source, 0):
+                self._losses[source] = message.losses
+                if type(message) is HeartbeatResponse:
+                    self._arrived.add(message.sender)
 
     def check(self) -> None:
         """Check the entries that the process has appended in an event loop iteration.

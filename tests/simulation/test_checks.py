@@ -14,7 +14,7 @@ from raftkv.checkers.history import ClientOperation
 from raftkv.checkers.linearizability import Access
 from raftkv.checkers.violation import Violation
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import Entry, EntryKind, RequestVoteResponse, Role
+from raftkv.raft import Entry, EntryKind, HeartbeatResponse, RequestVoteResponse, Role
 from raftkv.simulation.archive_checks import ArchiveChecks
 from raftkv.simulation.archivers import AMPLE_BYTES, Archivers
 from raftkv.simulation.clients import RandomWatcher
@@ -22,6 +22,7 @@ from raftkv.simulation.invariants import HASH_INTERVAL, LOOK_BACK
 from raftkv.simulation.machine import Process
 from raftkv.simulation.members import Operator
 from raftkv.simulation.options import BACKUP, REPAIRS, Options
+from raftkv.simulation.rejoin_checks import ReplacementCheck
 from raftkv.simulation.run import Simulation
 from raftkv.simulation.stalls import StallTrial
 from raftkv.status import Code, StatusError
@@ -513,3 +514,25 @@ def test_an_unchanged_archive_passes_its_checks(archiving: Simulation) -> None:
     checks = ArchiveChecks(archiving.cluster, archivers(archiving))
     checks.run()
     assert checks.statistics()["restores"]
+
+
+# Replacements
+
+
+def test_only_a_response_since_the_last_loss_of_entries_ends_a_silence(simulation: Simulation) -> None:
+    replica = leader(simulation).replica
+    node, check = replica.node, ReplacementCheck(replica)
+    old, other = node.followers()
+
+    def respond_and_replace(losses: int) -> None:
+        check.received(HeartbeatResponse(old, node.id, node.term, b"", losses=losses))
+        check.received(HeartbeatResponse(other, node.id, node.term, b""))
+        check.check()
+        check._check_replacement(old, replica.parts.ticker.ticks)
+
+    with pytest.raises(Violation, match=r"I33: .* after 0 ticks of silence"):
+        respond_and_replace(losses=2)
+    simulation.cluster.run_for(10.0)
+    respond_and_replace(losses=1)
+    with pytest.raises(Violation, match=r"I33: .* after 0 ticks of silence"):
+        respond_and_replace(losses=2)
