@@ -1,10 +1,15 @@
-"""The first half of the seeds of this commit."""
+"""The first half of the seeds of this commit, and the fixed ones of other targets."""
 
 import pytest
 
-from tests.simulation.searching import LONG_SECONDS, LONG_SEEDS, SHORT_SECONDS, SHORT_SEEDS, search
+from tests.simulation.searching import LONG_SECONDS, LONG_SEEDS, SHORT_SECONDS, SHORT_SEEDS, search, sim
 
 
 @pytest.mark.parametrize(("seeds", "seconds"), [(SHORT_SEEDS, SHORT_SECONDS), (LONG_SEEDS, LONG_SECONDS)])
 def test_every_check_passes(seeds: int, seconds: int) -> None:
     search(0, seeds, seconds)
+
+
+def test_the_seeds_of_make_check_and_make_test_portable_pass() -> None:
+    done = sim("--seeds", "20", "--jobs", "1")
+    assert done.returncode == 0, done.stdout
