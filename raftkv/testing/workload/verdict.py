@@ -15,7 +15,7 @@ from raftkv.checkers.history import ClientOperation, one_line
 from raftkv.checkers.linearizability import linearizable
 from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
-from raftkv.client import Client, ClientError, rpcs
+from raftkv.client import Client, ClientError, Member, rpcs
 from raftkv.disk import OsDisk
 from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
 from raftkv.testing.cluster import Cluster
@@ -177,19 +177,24 @@ def _compare_hashes(cluster: CheckedCluster, client: Client, revision: int) -> N
 
 def _compare_members(cluster: CheckedCluster) -> None:
     """Check that all members have the same member list, and that it contains exactly the current members."""
+    lists: dict[str, list[Member]] = {}
 
     def lists_are_equal() -> bool:
-        lists = []
         for member in cluster.members:
             with Client(member.endpoint, timeout=10.0) as client:
-                lists.append(sorted(client.admin.members(), key=lambda one: one.name))
-            known = [one.name for one in lists[-1]]
+                lists[member.name] = sorted(client.admin.members(), key=lambda one: one.name)
+            known = [one.name for one in lists[member.name]]
             if known != sorted(one.name for one in cluster.members):
                 raise Violation(f"I22: {member.name} knows the members {known}")
-        return all(listed == lists[0] for listed in lists)
+        return all(one == other for one, other in itertools.pairwise(lists.values()))
 
     # An abandoned update or promotion may take effect between two of the calls.
-    until(lists_are_equal, "all members list the same IDs, URLs and learners (I22)")
+    try:
+        until(lists_are_equal, "every member responds with its member list")
+    except TimeoutError as error:
+        if isinstance(error.__cause__, ClientError):
+            raise
+        raise Violation(f"I22: the member lists differ: {lists}") from None
 
 
 def check(
