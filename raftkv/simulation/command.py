@@ -11,11 +11,12 @@ import json
 import logging
 import multiprocessing
 import os
+import re
 import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
 
@@ -191,7 +192,8 @@ def _ignore_killed_tasks() -> None:
     """Print nothing when the tasks of killed processes are freed. They fail, because they have no event loop."""
 
     def report(failure: "sys.UnraisableHookArgs") -> None:
-        if not isinstance(failure.object, Coroutine | AsyncGenerator):
+        # Since Python 3.14, only the message names the object.
+        if not re.search("<(coroutine|async_generator) object ", f"{failure.err_msg} {failure.object}"):
             sys.__unraisablehook__(failure)
 
     logging.getLogger("raftkv").addHandler(logging.NullHandler())

@@ -39,6 +39,29 @@ def test_the_number_of_processes_does_not_change_the_results() -> None:
     assert found[0] == found[1]
 
 
+FAILURES_WHILE_FREEING = """
+import asyncio
+from raftkv.simulation import command
+async def task():
+    try:
+        await asyncio.sleep(0)
+    finally:
+        raise RuntimeError("killed task")
+class Other:
+    def __del__(self):
+        raise RuntimeError("other object")
+command._ignore_killed_tasks()
+task().send(None)
+Other()
+"""
+
+
+def test_only_the_failures_of_killed_tasks_are_hidden() -> None:
+    printed = python("-c", FAILURES_WHILE_FREEING).stderr
+    assert "other object" in printed
+    assert "killed task" not in printed
+
+
 FORK_AFTER_A_SEARCH = """
 import multiprocessing, signal
 from raftkv.simulation import command
