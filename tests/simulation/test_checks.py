@@ -14,7 +14,7 @@ from raftkv.checkers.history import ClientOperation
 from raftkv.checkers.linearizability import Access
 from raftkv.checkers.violation import Violation
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import Entry, EntryKind, HeartbeatResponse, RequestVoteResponse, Role
+from raftkv.raft import AppendEntriesResponse, Entry, EntryKind, HeartbeatResponse, RequestVoteResponse, Role
 from raftkv.simulation.archive_checks import ArchiveChecks
 from raftkv.simulation.archivers import AMPLE_BYTES, Archivers
 from raftkv.simulation.clients import RandomWatcher
@@ -534,5 +534,14 @@ def test_only_a_response_since_the_last_loss_of_entries_ends_a_silence(simulatio
         respond_and_replace(losses=2)
     simulation.cluster.run_for(10.0)
     respond_and_replace(losses=1)
+    # The response to an append reports a loss, but does not end the silence.
+    check.received(AppendEntriesResponse(old, node.id, node.term, False, 0, 0, 0, losses=3))
+    respond_and_replace(losses=2)
     with pytest.raises(Violation, match=r"I33: .* after 0 ticks of silence"):
-        respond_and_replace(losses=2)
+        respond_and_replace(losses=3)
+    # The leader of a new term knows of no losses.
+    node.term += 1
+    check.check()
+    replica.parts.ticker.ticks += 1000
+    with pytest.raises(Violation, match=r"I33: .* after 0 ticks of silence"):
+        respond_and_replace(losses=0)
