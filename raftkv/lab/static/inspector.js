@@ -21,6 +21,7 @@ const PURPOSES = {
   ReadIndex: "A follower asks how far it must apply the log before it may serve a read.",
   ReadIndexResponse: "A majority has confirmed the leader. The follower may serve the read once it has applied index.",
 };
+const REPAIR = "A member sends its store to replace a damaged one. Term 0 shows that it does not claim to lead.";
 
 export class Inspector {
   heartbeats = false;
@@ -80,7 +81,7 @@ export class Inspector {
       "div.inspector",
       { role: "group", "aria-label": "Message" },
       html("div.row", html("b", title(message)), button("Back", back)),
-      html("p.muted", PURPOSES[message.kind]),
+      html("p.muted", purpose(message)),
       html(
         "dl",
         names.map((name) => [html("dt", name), html(`dd.${style(message[name])}`, text(message[name]))]),
@@ -89,6 +90,7 @@ export class Inspector {
   }
 }
 
+const purpose = ({ kind, term }) => (kind === "InstallSnapshot" && term === 0 ? REPAIR : PURPOSES[kind]);
 const title = ({ from, to, kind }) => `${from} → ${to} ${kind}`;
 
 /** Return what tells a message from the others of its kind. */
