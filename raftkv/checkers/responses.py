@@ -4,7 +4,7 @@ A response must equal the one of the model at that revision, a refused operation
 must be in the log at most once. Revisions must agree with real time: an operation never has a lower revision than one
 that was answered before it began (strict serializability). No response may contain uncommitted data.
 
-Unlike a search for a linearization, this is fast, and exact for all keys and transactions together.
+The log gives the order, so no search for a linearization is needed. The check is exact for all keys and transactions.
 """
 
 from collections.abc import Sequence

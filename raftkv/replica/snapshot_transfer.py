@@ -30,7 +30,7 @@ RETRY_SECONDS = (1.0, 30.0)
 HOLD_SECONDS = 30.0
 """Time after which the log is no longer kept for a follower that has its snapshot, but does not get any closer."""
 REPAIR_TERM = 0
-"""Term in the message of a store for a repair. Any member may send one, so it must not claim to lead a term."""
+"""Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
 
 SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaitable[bytes]]], Awaitable[None]]
 """The type of `Ports.send_snapshot`."""

@@ -324,7 +324,7 @@ def first_stream_with(kind: int, connection: socket.socket, from_stream: int = 0
 
 
 def hold_open(address: str, path: str, fields: dict[str, str], opened: contextlib.ExitStack) -> int:
-    """Open so many unfinished requests that further ones are rejected. Return how many were accepted."""
+    """Open unfinished requests until further ones are rejected. Return how many were accepted."""
     connection = connect(address, opened)
     connection.sendall(unfinished(path, fields, 6000))
     return first_stream_with(frames.RST_STREAM, connection) // 2

@@ -1,4 +1,4 @@
-"""The first half of the seeds of this commit, and the fixed ones of other targets."""
+"""The first half of the seeds of this commit, and those of `make check` and `make test-portable`."""
 
 import pytest
 
@@ -12,4 +12,4 @@ def test_every_check_passes(seeds: int, seconds: int) -> None:
 
 def test_the_seeds_of_make_check_and_make_test_portable_pass() -> None:
     done = sim("--seeds", "20", "--jobs", "1")
-    assert done.returncode == 0, done.stdout
+    assert done.returncode == 0, done.stdout + done.stderr
