@@ -16,7 +16,7 @@ from raftkv.storage import MANIFEST
 from raftkv.testing import Cluster, MemberGroup, until
 from tests.cluster.store_files import flip_bit
 from tests.support.certificates import Authority
-from tests.support.servers import ETCD, KINDS, serve, serve_members
+from tests.support.servers import ETCD, KINDS, SLOW_KINDS, serve, serve_members
 from tests.support.zygote import raftctl
 
 # A busy machine must not cause elections, which would be a real problem.
@@ -167,7 +167,7 @@ def secured(kind: str, directory: Path) -> Iterator[tuple[MemberGroup, list[str]
         yield group, [f"--cacert={tls.ca}", f"--cert={tls.certificate}", f"--key={tls.key}"]
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", SLOW_KINDS)
 def test_tls_and_authentication_down_to_a_lost_quorum(kind: str, tmp_path: Path) -> None:
     with secured(kind, tmp_path) as (group, tls):
         root, endpoints = [*tls, "--user=root", f"--password={PASSWORD}"], group.endpoints

@@ -15,6 +15,7 @@ from raftkv.testing import until
 from tests.support.etcd_programs import etcd_cluster
 from tests.support.installation import ROOT, install
 from tests.support.processes import CALL_SECONDS, cluster
+from tests.support.servers import SLOW_KINDS
 
 EXAMPLES = sorted((ROOT / "examples").glob("*.py"))
 NUMBERS = range(40)
@@ -65,6 +66,7 @@ def test_the_examples_pass_mypy_in_a_plain_installation(pure_wheel, tmp_path):
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize("kind", SLOW_KINDS)
 def test_the_examples_survive_a_failed_leader(kind, fault, tmp_path):
     with (cluster if kind == "raftkv" else etcd_cluster)(tmp_path, 3) as running, contextlib.ExitStack() as stack:
         leader = running.leader()
