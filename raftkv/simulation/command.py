@@ -16,7 +16,7 @@ import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
 
@@ -193,7 +193,8 @@ def _ignore_killed_tasks() -> None:
 
     def report(failure: "sys.UnraisableHookArgs") -> None:
         # Since Python 3.14, only the message names the object.
-        if not re.search("<(coroutine|async_generator) object ", f"{failure.err_msg} {failure.object}"):
+        named = re.search("<(coroutine|async_generator) object ", failure.err_msg or "")
+        if not (named or isinstance(failure.object, Coroutine | AsyncGenerator)):
             sys.__unraisablehook__(failure)
 
     logging.getLogger("raftkv").addHandler(logging.NullHandler())
