@@ -36,7 +36,7 @@ help:
 	@echo "make test-all           run both"
 	@echo "make test-portable      run the tests that are meant to work on macOS too"
 	@echo "make coverage           run make test, and report its branch coverage here and in build/coverage/html"
-	@echo "make soak               run the tests that take minutes or hours (ARGS='tests/cluster/test_rolling.py')"
+	@echo "make soak               run the long tests, and slow variants of others (ARGS='tests/cluster/test_rolling.py')"
 	@echo "make sim                search for bugs in clusters under virtual time (ARGS='--seeds 1000'; docs/explanations/guarantees.md)"
 	@echo "make mutant             put a known bug back, and let the simulation find it (ARGS='proposes-twice --seeds 40')"
 	@echo "make fuzz               search for inputs that break a parser (ARGS='wal --inputs 100000'; docs/guides/fuzzing.md)"

@@ -24,7 +24,6 @@ from tests.benchmarks.tiny import bench, needs_h2load
 
 @needs_h2load
 @pytest.mark.etcd
-@pytest.mark.soak
 def test_the_other_benchmarks_measure_both_engines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(phases, "KEYS", (20, 50))
     monkeypatch.setattr(phases, "VALUE_BYTES", (10, 1_000_000))
