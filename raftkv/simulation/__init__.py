@@ -4,6 +4,7 @@
     disk        a disk that loses unsynced data in a power failure
     network     links between members and clients
     calls       gRPC calls over these links
+    transport   the Raft messages, calls and snapshots of one member
     machine     one member: assembled from the production code, killed and restarted
     cluster     all members, and the invariants that are checked after every event
     archivers   the continuous backup, with its `bucket`; `archive_checks` restores it

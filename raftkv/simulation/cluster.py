@@ -20,6 +20,7 @@ from raftkv.simulation.network import Network
 from raftkv.simulation.options import BACKUP, REJOINS, Options
 from raftkv.simulation.repair_checks import BeyondRepair, RepairChecks
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
+from raftkv.simulation.transport import Transport
 from raftkv.simulation.trigger import Trigger
 
 CLIENTS = 1000
@@ -131,7 +132,13 @@ class SimulatedCluster:
         return [self.machines[number].url for number in self.in_service]
 
     def process(self, number: int) -> Process | None:
+        """Return the process that runs a replica on a machine."""
         return self.machines[number].process
+
+    def transport(self, number: int) -> Transport | None:
+        """Return the transport of the process that runs a replica on a machine."""
+        process = self.machines[number].process
+        return None if process is None else process.transport
 
     def processes(self) -> list[Process]:
         return [machine.process for machine in self.machines if machine.process is not None]

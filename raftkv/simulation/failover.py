@@ -51,7 +51,7 @@ class FailoverTrial(StallTrial):
         cluster.network.cuts.update(links)
         for process in cluster.serving():
             if process.number in minority:
-                process.report_down(leader.replica.node.id)
+                process.transport.report_down(leader.replica.node.id)
         cluster.run_for(2 * self._election)
         cluster.network.cuts.subtract(links)
         cluster.run_for(self._election)

@@ -249,7 +249,8 @@ class Nemesis(RepairFaults):
             if victim is not None and process is not victim and rng.random() < 0.7:
                 if rng.random() < 0.7:
                     self._cut([(number, process.number), (process.number, number)], seconds)
-                self._later(rng.random() * 2 * self._max_latency, process.report_down, victim.replica.node.id)
+                delay = rng.random() * 2 * self._max_latency
+                self._later(delay, process.transport.report_down, victim.replica.node.id)
         return number
 
     @fault

@@ -8,21 +8,18 @@ The log and the store are on the simulated disk, which loses unsynced data.
 
 import asyncio
 import errno
-import hashlib
 import os
 import random
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
-from raftkv import errors
 from raftkv.api.peer_calls import peer_methods, repair_methods
 from raftkv.api.services import client_methods
 from raftkv.checkers.violation import Violation
 from raftkv.config import Config, StartError
-from raftkv.disk import File
 from raftkv.member.assembly import (
     REJOIN,
     answer_rejoin,
@@ -50,51 +47,38 @@ from raftkv.member.repair import StoreRepair, keep_differing_store, other_urls
 from raftkv.mvcc import Store
 from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
-from raftkv.peer import MESSAGES, SNAPSHOT, codec
-from raftkv.peer import snapshot as peer_snapshot
-from raftkv.peer.addresses import RESPONSES, AddressBook, Announcement
-from raftkv.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata, call_metadata
+from raftkv.peer import SNAPSHOT
 from raftkv.peer.connection import Metadata
 from raftkv.raft import Config as RaftConfig
-from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
+from raftkv.raft import Message, NodeId
 from raftkv.replica.background import Done, Work, in_thread
 from raftkv.replica.failures import StateDiffers
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
-from raftkv.replica.snapshot_files import StoreCopy
-from raftkv.rpc import App, Context, Method, Requests
+from raftkv.rpc import App, Context, Method
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.simulation.network import Network
+from raftkv.simulation.observed_wal import ObservedWal
 from raftkv.simulation.options import MEMBER_CHANGES, Options
 from raftkv.simulation.rejoin_checks import ReplacementCheck
 from raftkv.simulation.repair_checks import RepairChecks, is_intact
 from raftkv.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, ScheduledEvent, Scheduler
+from raftkv.simulation.transport import Peers, Transport
 from raftkv.simulation.trigger import Trigger
-from raftkv.status import Code, StatusError
 from raftkv.steps import SLICE_ITEMS
 from raftkv.storage import StoreDamaged
 from raftkv.wal import RefusedLog, Wal, WalContents, WalError
-from raftkv.wal.log import EntryLike, RecordGroup
 
 SYNC_SECONDS = 0.0008
-SNAPSHOT_CHUNK_BYTES = 16 << 10
-SNAPSHOT_SECONDS = 20.0
-CONNECT_SECONDS = 1.0
-LOST_SECONDS = 0.05
-"""Time until a sender notices that a connection is broken."""
 HELD_SECONDS = 0.02
 """Interval at which a held thread checks whether it may continue."""
 THREADS = {"wal": 5, "flush": 12, "background": 12, "reclaim": 5, "read": 1, "auth": 1, "repair": 25}
 """The threads of a process, each with the number of disk operations within which a crash may interrupt its job."""
 
 
-class Supervisor(Protocol):
+class Supervisor(Peers, Protocol):
     """What a machine needs of its cluster: it finds other members there, and reports what its process does."""
-
-    @property
-    def members(self) -> Mapping[NodeId, int]:
-        """Machine number of each member."""
 
     @property
     def replaced(self) -> Collection[NodeId]:
@@ -104,20 +88,11 @@ class Supervisor(Protocol):
     def repair_checks(self) -> RepairChecks:
         """The checks of all repairs."""
 
-    def repairing(self, number: int) -> bool:
-        """Return whether the process on a machine is repairing its store."""
-
     def at(self, url: str) -> int | None:
         """Return the number of the machine at a peer URL."""
 
     def urls(self) -> list[str]:
         """Return the peer URLs of the machines in service."""
-
-    def listening(self, member: NodeId, urls: Sequence[str]) -> int | None:
-        """Return the machine number of a member, if it is at one of these URLs."""
-
-    def process(self, number: int) -> "Process | None":
-        """Return the process that runs on a machine."""
 
     def caller(self, endpoint: int, loop: ProcessLoop) -> Caller:
         """Return access to the network for calls from `loop`."""
@@ -133,9 +108,6 @@ class Supervisor(Protocol):
 
     def after_iteration(self, process: "Process") -> None:
         """Check a process after an iteration of its event loop."""
-
-    def message_sent(self, message: Message) -> None:
-        """Check a Raft message."""
 
     def fail(self, problem: str) -> None:
         """End the run with a violation."""
@@ -182,41 +154,6 @@ class SimulatedThread:
         if self.jobs:
             self._begin()
         done(error)
-
-
-class ObservedWal:
-    """A write-ahead log that records which entries are durable, to check what the Raft core assumes about its disk."""
-
-    def __init__(self, wal: Wal, contents: WalContents | None, on_write: Callable[[], None] = lambda: None) -> None:
-        """`on_write` is called before each write."""
-        self._wal = wal
-        self._on_write = on_write
-        self._encoded: deque[list[tuple[int, int]]] = deque()
-        self._terms = {index: term for term, index, _, _ in contents.entries} if contents is not None else {}
-        self._last = max(self._terms, default=0)
-
-    def encode(
-        self, hard_state: tuple[int, int, int] | None, entries: Iterable[EntryLike], **options: Any
-    ) -> RecordGroup:
-        """Encode records as `Wal.encode` does, and remember their entries."""
-        self._encoded.append([(entry.index, entry.term) for entry in entries])
-        return self._wal.encode(hard_state, entries, **options)
-
-    def write(self, groups: Sequence[RecordGroup]) -> None:
-        """Write groups durably. Their entries replace all entries with the same or a higher index."""
-        self._on_write()
-        self._wal.write(groups)
-        for _ in groups:
-            for index, term in self._encoded.popleft():
-                self._terms[index] = term
-                self._last = index
-
-    def release(self, index: int) -> list[File]:
-        return self._wal.release(index)
-
-    def holds(self, index: int, term: int) -> bool:
-        """Whether an entry is durable."""
-        return index <= self._last and self._terms.get(index) == term
 
 
 class Machine:
@@ -307,7 +244,7 @@ class Machine:
             process.kill(self._interrupt)
             process.server.break_calls(5.0 if power else 0.0)
             if not power and had_replica:
-                process.close_streams()
+                process.transport.close_streams()
         if power:
             self.disk.crash()
         else:
@@ -458,7 +395,6 @@ class Process:
         self.machine = machine
         self.number = machine.number
         self._supervisor = supervisor
-        self._network = machine.network
         self._rng = random.Random(f"{machine.rng.getrandbits(64)}")
         self.loop = ProcessLoop(
             machine.scheduler,
@@ -472,9 +408,16 @@ class Process:
         self.server = Server(self.loop)
         self._caller = supervisor.caller(self.number, self.loop)
         self._threads = [SimulatedThread(machine, self.loop, name, self._job_began) for name in THREADS]
-        self._disconnected: set[int] = set()
-        self._addresses = AddressBook({})
-        self._announced: dict[NodeId, Announcement] = {}
+        self.transport = Transport(
+            self.number,
+            self.loop,
+            machine.network,
+            self._caller,
+            supervisor,
+            on_wire=options.on_wire,
+            receive=self._receive,
+            run=self._run,
+        )
         self.replacements: ReplacementCheck | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._leaving: asyncio.Task[None] | None = None
@@ -502,8 +445,6 @@ class Process:
     def known_members(self) -> peer_pb2.KnownMembers:
         """Return the members as this one describes them to a member that joins."""
         return known_members(self.identity, self.replica)
-
-    # Life
 
     def start(self) -> bool:
         """Open the data directory, start the replica, and return whether that succeeded. Runs in the event loop."""
@@ -663,6 +604,14 @@ class Process:
             if peer not in known and contents is not None and contents.hard_state[0]:
                 self._supervisor.fail(f"I37: {member:x} has forgotten that it has heard {peer:x}")
 
+    def _receive(self, message: Message) -> None:
+        if self._known_peers is not None and message.sender not in self._heard:
+            self._run(self._hear(self._known_peers, message))
+            return
+        if self.replacements is not None:
+            self.replacements.received(message)
+        self.replica.inbox.receive(message)
+
     async def _hear(self, known: KnownPeers, message: Message) -> None:
         try:
             await known.remember(message.sender)
@@ -697,19 +646,20 @@ class Process:
         replica = self.replica = assemble(
             identity, self.wal, contents, store, Membership(store), self._ports(), options, raft_config
         )
+        self.transport.attach(identity, replica)
         self.server.apps["client"] = App(client_methods(config, replica.api))
         calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica.api)
         calls |= repair_methods(identity.cluster_id, identity.member_id, lambda: replica.parts.repairs)
         calls[MEMBERS] = Method.unary(self._answer_members)
         if config.auto_rejoin:
             calls |= self._take_part_in_rejoins()
-        self.server.apps["peer"] = App({SNAPSHOT: Method.client_stream(self._receive_snapshot), **calls})
+        self.server.apps["peer"] = App({SNAPSHOT: Method.client_stream(self.transport.receive_snapshot), **calls})
         replica.lifecycle.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result()), failed.result()))
         replica.lifecycle.removed.add_done_callback(lambda _: self.stopped("it was removed"))
         self._supervisor.member_started(self)
         replica.start()
         if MEMBER_CHANGES in drawn.faults or config.auto_rejoin:
-            self._connect()
+            self.transport.connect()
         self._publishing = self.loop.create_task(publish(config, replica))
         if drawn.repairs:
             self._leaving = [self._run(work) for work in watch_for_damage(config, replica)][-1]
@@ -739,9 +689,9 @@ class Process:
             thread.run for thread in self._threads[:-1]
         )
         return Ports(
-            send=self._send,
-            call_peer=self._call_peer,
-            send_snapshot=self._send_snapshot,
+            send=self.transport.send,
+            call_peer=self.transport.call_peer,
+            send_snapshot=self.transport.send_snapshot,
             wal_thread=wal_thread,
             flush_thread=flush_thread,
             background_thread=background_thread,
@@ -750,166 +700,7 @@ class Process:
             auth_threads=auth_thread,
             rng=self._rng,
             clock=self.loop.time,
-            is_connected=self._is_connected,
-            set_addresses=self._set_addresses,
+            is_connected=self.transport.is_connected,
+            set_addresses=self.transport.set_addresses,
             on_snapshot_received=partial(self.machine.snapshot_received, self),
         )
-
-    # Addresses
-
-    def _set_addresses(self, addresses: AddressBook) -> None:
-        self._addresses = addresses
-
-    def find(self, peer: NodeId) -> int | None:
-        """Return the machine number of a member, if this process has its current address."""
-        return self._supervisor.listening(peer, self._addresses.urls.get(peer, ()))
-
-    def _route(self, message: Message) -> int | None:
-        announced = self._announced.get(message.to)
-        urls = () if announced is None else self._addresses.response_urls(message.to, announced)
-        if urls and isinstance(message, RESPONSES):
-            return self._supervisor.listening(message.to, urls)
-        return self.find(message.to)
-
-    def _is_connected(self, peer: NodeId) -> bool:
-        target = self._supervisor.members.get(peer)
-        return target is None or (target not in self._disconnected and self.find(peer) is not None)
-
-    # Raft messages
-
-    def _send(self, messages: Sequence[Message]) -> None:
-        supervisor = self._supervisor
-        for message in messages:
-            supervisor.message_sent(message)
-            if type(message) is InstallSnapshot:
-                self.replica.parts.outgoing.send(message)
-                continue
-            target = supervisor.members.get(message.to)
-            if target is None:
-                continue
-            if self._route(message) is None:
-                self._lost(target, message)
-                continue
-            if self.machine.options.on_wire:
-                message = codec.decode_batch(codec.encode_framed(message))[0]
-            # The transport never duplicates a message. Only proposals rely on that.
-            once = type(message) is Propose
-            deliver = partial(self._deliver, target, message, self._addresses.own)
-            self._network.post((self.number, target), deliver, partial(self._lost, target, message), once=once)
-
-    def _deliver(self, target: int, message: Message, announced: Announcement) -> None:
-        process = self._supervisor.process(target)
-        if process is None or process.identity.member_id != message.to:
-            self._lost(target, message)
-        elif process.replica.state.membership.is_removed(message.sender):
-            self._lost(target, message)
-            self._refuse(target)
-        else:
-            self._disconnected.discard(target)
-            process._announced[message.sender] = announced
-            process.loop.run_in(process._receive, message)
-
-    def _receive(self, message: Message) -> None:
-        if self._known_peers is not None and message.sender not in self._heard:
-            self._run(self._hear(self._known_peers, message))
-            return
-        if self.replacements is not None:
-            self.replacements.received(message)
-        self.replica.inbox.receive(message)
-
-    def _lost(self, target: int, message: Message) -> None:
-        if target not in self._disconnected:
-            self._disconnected.add(target)
-            self.machine.scheduler.after(LOST_SECONDS, self.loop.run_in, self.replica.inbox.unreachable, message.to)
-
-    def close_streams(self) -> None:
-        """Let the peers see what they see when a process dies: its stream ends, and a new connection is refused."""
-        for peer in self._addresses.urls:
-            target = self.find(peer)
-            if target is not None and target != self.number:
-                reconnect = partial(self._network.post, (target, self.number), partial(self._refuse_connection, target))
-                self._network.post((self.number, target), reconnect)
-
-    def _refuse_connection(self, caller: int) -> None:
-        process = self._supervisor.process(caller)
-        if process is not None and self.machine.process is None:
-            self._network.post((self.number, caller), partial(process.report_down, self.identity.member_id))
-
-    def report_down(self, peer: NodeId) -> None:
-        """Report to this member, as its transport would, that a peer is down."""
-        self.loop.run_in(self.replica.inbox.down, peer)
-
-    def _connect(self) -> None:
-        """Open a stream to every peer periodically, as the transport does even if there is nothing to send."""
-        self.loop.call_later(CONNECT_SECONDS, self._connect)
-        for peer in self._addresses.urls:
-            target = self.find(peer)
-            if target is not None and target != self.number:
-                self._network.post((self.number, target), partial(self._connected, target, peer))
-
-    def _connected(self, target: int, peer: NodeId) -> None:
-        process = self._supervisor.process(target)
-        if self._supervisor.repairing(target):
-            self.loop.run_in(lambda: self._run(self._announce(target, peer)))
-        if process is None or process.identity.member_id != peer:
-            return
-        if process.replica.state.membership.is_removed(self.identity.member_id):
-            self._refuse(target)
-
-    async def _announce(self, target: int, peer: NodeId) -> None:
-        """Open a stream to a member that refuses it, but learns this member's URLs."""
-        identity = self.identity
-        metadata = (
-            *call_metadata(identity.cluster_id, identity.member_id, peer),
-            *announcement_metadata(self._addresses.own),
-        )
-        try:
-            await self._caller.call(target, MESSAGES, [b""], CONNECT_SECONDS, port="peer", metadata=metadata)
-        except (StatusError, ConnectionError):
-            return
-
-    def _refuse(self, target: int) -> None:
-        """Tell this member, as the member at `target` does when it refuses a stream, that it was removed."""
-        told = partial(self.loop.run_in, self.replica.lifecycle.set_removed)
-        self._network.post((target, self.number), told)
-
-    # Calls between members
-
-    async def _call_peer(self, peer: NodeId, path: str, request: bytes, timeout: float) -> bytes:
-        try:
-            return await self._call(peer, path, [request], timeout)
-        except StatusError as error:
-            if (error.code, error.message) == (Code.FAILED_PRECONDITION, errors.NotLeader.TEXT):
-                raise errors.NotLeader from error
-            raise ConnectionError(error.message) from error
-
-    async def _call(self, peer: NodeId, path: str, requests: Sequence[bytes], timeout: float) -> bytes:
-        target = self.find(peer)
-        if target is None:
-            raise ConnectionError(f"member {peer:x} is not at a known address")
-        metadata = call_metadata(self.identity.cluster_id, self.identity.member_id, peer)
-        return await self._caller.call(target, path, requests, timeout, port="peer", metadata=metadata)
-
-    async def _send_snapshot(
-        self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
-    ) -> None:
-        parts = [peer_pb2.SnapshotPart(message=codec.encode(message), size=copy.size_bytes)]
-        digest = hashlib.sha256()
-        offset = 0
-        while offset < copy.size_bytes:
-            data = await read(offset, SNAPSHOT_CHUNK_BYTES)
-            offset += len(data)
-            digest.update(data)
-            parts.append(peer_pb2.SnapshotPart(data=data))
-        parts.append(peer_pb2.SnapshotPart(hash=digest.digest()))
-        try:
-            await self._call(message.to, SNAPSHOT, [part.SerializeToString() for part in parts], SNAPSHOT_SECONDS)
-        except StatusError as error:
-            raise ConnectionError(error.message) from error
-
-    async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
-        replica, member_id = self.replica, self.identity.member_id
-        sender = PeerAuthenticator(self.identity.cluster_id, member_id).sender(context)
-        if replica.state.membership.is_removed(sender):
-            raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
-        return await peer_snapshot.receive_snapshot(parts, sender, member_id, replica.parts.incoming.begin)

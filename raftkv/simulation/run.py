@@ -243,7 +243,7 @@ class Simulation:
             return False
         removed = [process for process in self.cluster.processes() if process.replica not in replicas]
         # A removed member that finds none of the current ones cannot disturb them either.
-        return all(process.find(member) is None for process in removed for member in running)
+        return all(process.transport.find(member) is None for process in removed for member in running)
 
     # Checks
 
