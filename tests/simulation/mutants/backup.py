@@ -1,0 +1,82 @@
+"""Mutants of the continuous backup."""
+
+import asyncio
+from typing import Any
+
+from raftkv.archive import ArchiveOptions, Archiver, Target, retention, upkeep
+from raftkv.archive.bucket import Bucket
+from raftkv.archive.catalog import Timeline
+from raftkv.archive.names import Stretch
+from raftkv.archive.replay import Replay
+from raftkv.archive.upkeep import Upkeep
+from raftkv.pb import archive_pb2, log_pb2
+from raftkv.storage import AUTH, META
+from tests.simulation.mutants.registry import replaces
+
+
+@replaces(Archiver, "_follow")
+def followers_trim_too_much(original: Any) -> Any:
+    """At a mark, a follower forgets its whole backlog, including what is not archived yet."""
+
+    def follow(self: Any, mark: log_pb2.ArchiveMark) -> None:
+        original(self, mark)
+        if not self._feed.leads(self._term):
+            self._backlog.trim(self._feed.index)
+
+    return follow
+
+
+@replaces(Archiver, "_help")
+def followers_do_not_help(original: Any) -> Any:
+    """Nobody uploads the changes that a new leader lacks."""
+    return lambda self, mark: None
+
+
+@replaces(Upkeep, "_copy")
+def copies_only_once(original: Any) -> Any:
+    """No full copy follows a gap."""
+    return lambda self: asyncio.sleep(0) if any("-base-" in name for name in self._bucket.list()) else original(self)
+
+
+@replaces(Replay, "_repeat")
+def cuts_take_all_table_changes(original: Any) -> Any:
+    """A restore that ends inside an entry takes all of its changes of leases and users."""
+
+    def repeat(self: Any, entry: archive_pb2.ArchivedEntry, target: Target) -> bool:
+        whole: bool = original(self, entry, target)
+        if not whole and self.moment.index == entry.index:
+            for item in entry.items:
+                if item.table != META:
+                    self._change(item)
+        return whole
+
+    return repeat
+
+
+@replaces(Replay, "_change")
+def restores_forget_users(original: Any) -> Any:
+    """A restore does not repeat the changes of users and roles, which a watch would not report either."""
+    return lambda self, entry, item: None if item.table == AUTH else original(self, entry, item)
+
+
+@replaces(retention, "expired")
+def expires_copies_by_age(original: Any) -> Any:
+    """The last full copy before the retention period is deleted, although the changes after it need it."""
+
+    def expired(timeline: Timeline, now_us: int, options: ArchiveOptions) -> list[str]:
+        old = [one for one in timeline.copies[:-1] if now_us - one.moment.time_us > options.retention_seconds * 1e6]
+        return [*original(timeline, now_us, options), *(name for copy in old for name in copy.names)]
+
+    return expired
+
+
+@replaces(upkeep, "merge")
+def merges_delete_first(original: Any) -> Any:
+    """Objects are deleted before the one that replaces them is stored."""
+
+    def merge(bucket: Bucket, run: list[Stretch]) -> None:
+        merged = b"".join(bucket.get(one.name) for one in run)
+        bucket.delete([one.name for one in run])
+        bucket.put(run[-1]._replace(first=run[0].first).name, merged)
+
+    return merge

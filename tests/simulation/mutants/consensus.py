@@ -1,0 +1,338 @@
+"""Mutants of Raft: elections, replication, changes of the membership, and reads."""
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from typing import Any
+from unittest.mock import patch
+
+from raftkv.pb import log_pb2
+from raftkv.peer.addresses import AddressBook
+from raftkv.raft import ConfState, Entry, RaftNode
+from raftkv.raft.leader import Leader
+from raftkv.raft.log import RaftLog
+from raftkv.raft.progress import Progress
+from raftkv.raft.read_only import Read, ReadRounds
+from raftkv.raft.succession import Succession
+from raftkv.replica.member_changes import MemberChanges
+from raftkv.replica.membership import Membership
+from raftkv.replica.reads import LinearizableReads
+from raftkv.replica.stalled_leader import StallHandover
+from tests.simulation.mutants.registry import replaces
+
+# Consensus
+
+
+@replaces(Leader, "_maybe_commit")
+def commits_old_terms_by_counting(original: Any) -> Any:
+    """A leader commits an entry of an earlier term because a majority stores it (dissertation figure 3.7)."""
+
+    def maybe_commit(self: Any) -> bool:
+        log = self._log
+        index = self._members.current.committed_index(lambda voter: self._progress[voter].match)
+        if index <= log.commit:
+            return False
+        for entry in log.slice(log.commit + 1, index + 1):
+            self._uncommitted_bytes -= len(entry.data)
+        log.commit_to(index)
+        return True
+
+    return maybe_commit
+
+
+@replaces(Leader, "_maybe_commit")
+def leaks_uncommitted_bytes(original: Any) -> Any:
+    """Committed entries still count as uncommitted, until the leader accepts no proposals (raft a370b6f)."""
+
+    def maybe_commit(self: Any) -> bool:
+        before = self._uncommitted_bytes
+        committed: bool = original(self)
+        self._uncommitted_bytes = before
+        return committed
+
+    return maybe_commit
+
+
+@replaces(Progress, "accepted")
+def leaks_inflight_bytes(original: Any) -> Any:
+    """Acknowledged appends still count as in flight, until the leader sends no more (raft e419ba5)."""
+
+    def accepted(self: Any, index: int) -> None:
+        before = self._inflight_bytes
+        original(self, index)
+        self._inflight_bytes = before
+
+    return accepted
+
+
+@replaces(RaftLog, "is_up_to_date")
+def votes_for_outdated_logs(original: Any) -> Any:
+    """A voter does not compare the candidate's log with its own (dissertation section 3.6.1)."""
+    return lambda self, last_index, last_term: True
+
+
+@replaces(RaftLog, "merge")
+def truncates_matching_suffix(original: Any) -> Any:
+    """A reordered append truncates the log after its own last entry, although the rest matches."""
+
+    def merge(self: Any, entries: Sequence[Entry]) -> None:
+        original(self, entries)
+        if entries and self.commit <= entries[-1].index < self.last_index:
+            self._truncate(entries[-1].index + 1)
+
+    return merge
+
+
+@replaces(RaftNode, "_handle_append")
+def accepts_mismatched_appends(original: Any) -> Any:
+    """A follower does not compare the entry that precedes an append (raft 76f1249)."""
+
+    def handle(self: Any, message: Any) -> None:
+        if message.entries and message.prev_log_index <= self.log.last_index:
+            known = self.log.term(message.prev_log_index)
+            if known is not None:
+                message.prev_log_term = known
+        original(self, message)
+
+    return handle
+
+
+@replaces(RaftNode, "_handle_heartbeat")
+def heartbeats_commit_too_much(original: Any) -> Any:
+    """A heartbeat makes a follower commit entries that may not match the leader's."""
+
+    def handle(self: Any, message: Any) -> None:
+        message.commit = min(max(message.commit, self.log.commit + 1), self.log.last_index)
+        original(self, message)
+
+    return handle
+
+
+@replaces(RaftNode, "_answer_stale")
+def ignores_stale_messages(original: Any) -> Any:
+    """Deposed leaders and lagging candidates are not told the newer term (raft d4471b2)."""
+    return lambda self, message: None
+
+
+@replaces(RaftLog, "take_to_apply")
+def skips_between_pages(original: Any) -> Any:
+    """Committed entries that do not fit into a page are never applied (raft 8ecce32)."""
+
+    def take(self: Any, max_bytes: int) -> list[Entry]:
+        entries: list[Entry] = original(self, max_bytes)
+        self.applying = max(self.applying, min(self.commit, self.durable))
+        return entries
+
+    return take
+
+
+# Failover
+
+
+@replaces(RaftNode, "report_down")
+def trusts_dead_leaders(original: Any) -> Any:
+    """Only the follower with the lowest ID forgets a dead leader, so the others ignore its campaign."""
+
+    def report_down(self: Any, peer: int) -> None:
+        if self.id == min(set(self.conf_state.voters) - {peer}, default=None):
+            original(self, peer)
+
+    return report_down
+
+
+@replaces(RaftNode, "report_down")
+def skips_pre_vote_after_death(original: Any) -> Any:
+    """A follower that takes the leader for dead raises the term without asking the others."""
+
+    def report_down(self: Any, peer: int) -> None:
+        original(self, peer)
+        if self._succession is not None:
+            self._become_candidate(transfer=False)
+
+    return report_down
+
+
+@replaces(RaftNode, "_gives_way")
+def successors_split_the_vote(original: Any) -> Any:
+    """The followers of a dead leader grant each other's pre-votes."""
+    return lambda self, rival: True
+
+
+@replaces(Succession, "precedes")
+def succession_ignores_logs(original: Any) -> Any:
+    """The lowest ID comes first, even if its log is too short to win."""
+    return lambda self, rival: self._own < rival.sender
+
+
+# Stalled disks
+
+
+@replaces(StallHandover, "tick")
+def stalled_leaders_keep_leading(original: Any) -> Any:
+    """A leader whose disk is stalled keeps sending heartbeats, and confirms no renewal (etcd #13527)."""
+    return lambda self, blocked_ticks: None
+
+
+@replaces(StallHandover, "tick")
+def hands_over_to_slow_disks(original: Any) -> Any:
+    """A stalled leader transfers leadership without comparing the disks."""
+
+    def tick(self: Any, blocked_ticks: int) -> None:
+        followers = self._node.followers()
+        if followers and blocked_ticks and blocked_ticks % self._election_ticks == 0:
+            self._node.transfer_leader(max(followers, key=lambda peer: followers[peer].match))
+
+    return tick
+
+
+@replaces(StallHandover, "tick")
+def hands_over_without_quorum(original: Any) -> Any:
+    """A stalled leader transfers leadership although its successor needs its vote."""
+
+    def tick(self: Any, blocked_ticks: int) -> None:
+        with patch.object(ConfState, "has_quorum", lambda _, voters: bool(voters)):
+            original(self, blocked_ticks)
+
+    return tick
+
+
+# Membership
+
+
+@replaces(MemberChanges, "__init__")
+def concurrent_member_changes(original: Any) -> Any:
+    """A leader proposes a change before an earlier one is committed (dissertation section 4.1 and its erratum)."""
+
+    def init(self: Any, *args: Any, **options: Any) -> None:
+        original(self, *args, **options)
+        self._lock = nullcontext()
+
+    Leader.may_change_conf = property(lambda self: True)  # type: ignore[assignment]
+    return init
+
+
+@replaces(MemberChanges, "_decide_promote")
+def promotes_unstarted_learners(original: Any) -> Any:
+    """A learner is promoted although it has never started (etcd #15096)."""
+    return lambda self, member: log_pb2.ConfChange(promote=member)
+
+
+@replaces(Membership, "load")
+def snapshots_keep_old_members(original: Any) -> Any:
+    """A member that installs a snapshot keeps the members it had before."""
+
+    def load(self: Any) -> None:
+        if not self._members:
+            original(self)
+
+    return load
+
+
+@replaces(RaftNode, "_promotable")
+def campaigns_with_unapplied_members(original: Any) -> Any:
+    """A member campaigns although it has not applied a committed member change (raft e6ce296)."""
+    return lambda self: self.id in self.conf_state.voters
+
+
+@replaces(RaftNode, "_promotable")
+def campaigns_before_installing_snapshot(original: Any) -> Any:
+    """A member campaigns although the snapshot it received is not durable (raft f1f74e0)."""
+
+    def promotable(self: Any) -> bool:
+        return (self.installing and self.id in self.conf_state.voters) or bool(original(self))
+
+    return promotable
+
+
+@replaces(RaftNode, "_handle_request_vote")
+def promoted_learners_do_not_vote(original: Any) -> Any:
+    """A member that has not applied its own promotion does not vote (raft abb533c)."""
+
+    def handle(self: Any, message: Any) -> None:
+        if self.id in self.conf_state.voters:
+            original(self, message)
+
+    return handle
+
+
+@replaces(Membership, "is_removed")
+def accepts_removed_members(original: Any) -> Any:
+    """Messages of removed members are accepted, and they are not told of their removal."""
+    return lambda self, member: False
+
+
+# Addresses
+
+
+@replaces(AddressBook, "response_urls")
+def ignores_announced_addresses(original: Any) -> Any:
+    """A member responds only to the addresses in its own member list."""
+    return lambda self, caller, announced: ()
+
+
+# Linearizable reads
+
+
+@replaces(Leader, "read")
+def reads_without_quorum(original: Any) -> Any:
+    """A leader serves reads without confirming that it still leads (dissertation section 6.4)."""
+    return lambda self, context, requester: self._answer_read(Read(context, requester, self._log.commit))
+
+
+@replaces(ReadRounds, "add")
+def late_responses_confirm_reads(original: Any) -> Any:
+    """A response to an earlier heartbeat round confirms a later read (etcd #20418)."""
+
+    def add(self: Any, read: Read, leader: int) -> Any:
+        self._number = 0
+        return original(self, read, leader)
+
+    return add
+
+
+@replaces(Leader, "read")
+def reads_before_first_commit(original: Any) -> Any:
+    """A new leader serves reads before it has committed an entry of its term (raft 3189a66)."""
+
+    def read(self: Any, context: bytes, requester: int) -> None:
+        name = self._reads.add(Read(context, requester, self._log.commit), self._id)
+        if name is not None:
+            self._send_heartbeats(self._peers(), name)
+
+    return read
+
+
+@replaces(LinearizableReads, "start_round")
+def reads_join_sent_rounds(original: Any) -> Any:
+    """A read joins a round that was sent before it arrived."""
+
+    def start_round(self: Any) -> None:
+        if self._rounds:
+            self._rounds[-1].waiters += self._waiting
+            self._waiting = []
+        original(self)
+
+    return start_round
+
+
+@replaces(LinearizableReads, "confirmed")
+def responses_confirm_later_rounds(original: Any) -> Any:
+    """The response for one round confirms all rounds in flight."""
+
+    def confirmed(self: Any, states: Any, applied: int) -> None:
+        for one in self._rounds:
+            one.number = self._rounds[0].number
+        original(self, states, applied)
+
+    return confirmed
+
+
+@replaces(LinearizableReads, "leader_changed")
+def reads_wait_for_dead_leaders(original: Any) -> Any:
+    """A round that was sent to the previous leader is repeated only when its time is up."""
+    return lambda self: None
+
+
+@replaces(LinearizableReads, "confirmed")
+def reads_before_applying(original: Any) -> Any:
+    """A confirmed read does not wait until its read index is applied."""
+    return lambda self, states, applied: original(self, states, 1 << 62)

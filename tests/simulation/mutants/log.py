@@ -1,0 +1,212 @@
+"""Mutants of the write-ahead log: what is durable when, and what a start recovers."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+from raftkv.raft import RaftNode, RequestVoteResponse
+from raftkv.raft.leader import Leader
+from raftkv.raft.log import RaftLog
+from raftkv.raft.progress import Progress
+from raftkv.replica.log_writer import LogWriter
+from raftkv.simulation import machine
+from raftkv.wal import Wal
+from raftkv.wal import format as wal_format
+from raftkv.wal import log as wal_log
+from raftkv.wal.votes import VoteFiles
+from tests.simulation.mutants.registry import replaces
+
+# Durability
+
+
+@replaces(LogWriter, "sync")
+def acknowledges_before_fsync(original: Any) -> Any:
+    """Entries count as durable as soon as they are handed to the disk (etcd #14370)."""
+
+    def sync(self: Any) -> bool:
+        batch, self._unsynced = self._unsynced, []
+        groups = [group for _, group in batch if group is not None]
+        if groups:
+            move = None if self._installation is None else self._installation[0]
+            self._jobs.run(self._wal_thread, partial(self._write, groups, move), lambda: None)
+        self._persisted(batch)
+        return bool(batch)
+
+    return sync
+
+
+@replaces(RaftNode, "_handle_request_vote")
+def sends_votes_before_fsync(original: Any) -> Any:
+    """A vote is sent before it is durable (raft e9e525d)."""
+
+    def handle(self: Any, message: Any) -> None:
+        original(self, message)
+        out = self._out
+        votes = [m for m in out.messages_after_persist if isinstance(m, RequestVoteResponse)]
+        out.messages += votes
+        out.messages_after_persist = [m for m in out.messages_after_persist if not isinstance(m, RequestVoteResponse)]
+
+    return handle
+
+
+@replaces(LogWriter, "_encode")
+def does_not_persist_votes(original: Any) -> Any:
+    """The vote is missing from the hard state that is written."""
+
+    def without_vote(self: Any, ready: Any) -> Any:
+        state = ready.hard_state
+        return original(self, ready if state is None else replace(ready, hard_state=replace(state, voted_for=0)))
+
+    return without_vote
+
+
+@replaces(VoteFiles, "save")
+def keeps_one_copy_of_votes(original: Any) -> Any:
+    """A new term or vote is written to only one of its two files."""
+
+    def save(self: Any, term: int, voted_for: int) -> None:
+        self._found = self._found[:1]
+        original(self, term, voted_for)
+
+    return save
+
+
+@replaces(Wal, "_write")
+def retries_failed_fsync(original: Any) -> Any:
+    """A failed fsync is retried and succeeds, although the data may be lost (PostgreSQL's fsyncgate)."""
+
+    def write(self: Any, groups: Sequence[Any]) -> None:
+        try:
+            original(self, groups)
+        except OSError:
+            self._file.sync()
+            records = sum(len(group.records) for group in groups)
+            self._position += records + wal_format.MARKER_BYTES
+            self._written = groups[-1]
+
+    return write
+
+
+@replaces(Wal, "_load")
+def truncates_damaged_records(original: Any) -> Any:
+    """An acknowledged record that is damaged is taken for the end of the log (NATS 2.12.1)."""
+
+    def load(self: Any) -> Any:
+        with patch.object(wal_log, "end_of_log", lambda *_: None), patch.object(Wal, "_compare", lambda *_: None):
+            return original(self)
+
+    return load
+
+
+@replaces(wal_log, "end_of_log")
+def refuses_torn_writes(original: Any) -> Any:
+    """A write that was cut short by a power failure is taken for damage (etcd #15069)."""
+
+    def end_of_log(path: str, tail: bytes, group_start: int, damage: int, salt: int) -> str | None:
+        if original(path, tail, group_start, damage, salt) is not None:
+            raise wal_format.CorruptLog(path, damage, "a record is damaged")
+        return None
+
+    return end_of_log
+
+
+@replaces(RaftLog, "_cut_writes")
+def counts_replaced_writes(original: Any) -> Any:
+    """A completed write makes the entries durable that have since replaced those it contains (raft 897e1cf)."""
+    return lambda self, standing: None
+
+
+# Recovery of the log
+
+
+@replaces(RaftNode, "_count_vote")
+def counts_recovering_votes(original: Any) -> Any:
+    """The vote of another member counts although that member may have lost entries (FAST 2018, figure 2)."""
+    return lambda self, voter, granted, recovering: original(
+        self, voter, granted=granted, recovering=recovering and voter == self.id
+    )
+
+
+@replaces(RaftNode, "_count_vote")
+def counts_own_recovering_vote(original: Any) -> Any:
+    """A candidate that may have lost entries counts its own vote."""
+    return lambda self, voter, granted, recovering: original(
+        self, voter, granted=granted, recovering=recovering and voter != self.id
+    )
+
+
+@replaces(RaftNode, "_count_vote")
+def recovering_members_never_vote(original: Any) -> Any:
+    """The vote of a recovering member does not count even if every voter grants its own."""
+    return lambda self, voter, granted, recovering: original(
+        self, voter, granted=granted and not recovering, recovering=recovering
+    )
+
+
+@replaces(Progress, "lost_entries")
+def keeps_match_index(original: Any) -> Any:
+    """The leader still relies on the acknowledgements of a follower that has reported a loss."""
+
+    def lost_entries(self: Any, losses: int, last_index: int) -> None:
+        self.losses, self.recovery_index = losses, last_index
+
+    return lost_entries
+
+
+@replaces(Leader, "_responder")
+def accepts_acknowledgements_of_lost_entries(original: Any) -> Any:
+    """An acknowledgement from before a loss counts although it arrives after the report of that loss."""
+    return lambda self, peer, losses: original(self, peer, losses) or self._progress.get(peer)
+
+
+@replaces(RaftNode, "_handle_heartbeat")
+def heartbeats_commit_lost_entries(original: Any) -> Any:
+    """A follower accepts the commit index of a leader that does not know of its loss yet."""
+    return lambda self, message: original(
+        self, replace(message, losses=self.losses, recovered=message.recovered and message.losses == self.losses)
+    )
+
+
+@replaces(Progress, "recovered")
+def recovers_when_the_leader_knows(original: Any) -> Any:
+    """A recovery ends as soon as the leader knows of the loss."""
+    return lambda self: self.losses > 0
+
+
+@replaces(Progress, "recovered")
+def never_recovers(original: Any) -> Any:
+    """A follower is never told that its recovery has ended."""
+    return lambda self: False
+
+
+@replaces(Wal, "repair")
+def erases_tail_before_marking(original: Any) -> Any:
+    """The tail is erased before the member is durably marked as recovering."""
+
+    def repair(self: Any) -> None:
+        lost, self._lost_end = self._lost_end, False
+        original(self)
+        if lost:
+            self._votes.begin_recovery()
+
+    return repair
+
+
+@replaces(Wal, "_load")
+def restarts_end_recovery(original: Any) -> Any:
+    """A member that restarts during its recovery votes normally."""
+    return lambda self: replace(original(self), recovering=self._lost_end)
+
+
+@replaces(Wal, "_compare")
+def ignores_the_extent(original: Any) -> Any:
+    """A log that ends after a complete group is taken to be complete."""
+    return lambda self, known, contents: None
+
+
+@replaces(machine, "continue_from_store")
+def log_stays_behind_store(original: Any) -> Any:
+    """A shortened log is used although the store has applied entries that it lacks."""
+    return lambda wal, contents, store: None

@@ -1,0 +1,173 @@
+"""Mutants of the ways in which a member recovers from lost or damaged data."""
+
+import asyncio
+from dataclasses import replace
+from typing import Any
+from unittest.mock import patch
+
+from raftkv.member.kept import Kept
+from raftkv.member.known_peers import KnownPeers
+from raftkv.member.repair import StoreRepair
+from raftkv.pb import peer_pb2
+from raftkv.raft import InstallSnapshot
+from raftkv.raft.progress import Progress
+from raftkv.replica import changes, replacement, state_hashes
+from raftkv.replica.member_changes import MemberChanges
+from raftkv.replica.membership import Membership
+from raftkv.replica.repairs import Repairs
+from raftkv.replica.scan import Scanner
+from raftkv.replica.snapshot_files import StoreCopy
+from raftkv.replica.snapshot_transfer import REPAIR_TERM
+from raftkv.replica.state_hashes import StateHashes
+from raftkv.status import StatusError
+from tests.simulation.mutants.registry import replaces
+
+# Rejoining
+
+
+@replaces(replacement, "_check_silent")
+def replaces_live_members(original: Any) -> Any:
+    """The leader replaces a follower as soon as a process with its name asks."""
+    return lambda node, old, attempts: original(node, old, attempts) if old == node.id else None
+
+
+@replaces(Progress, "observed_silence")
+def new_leaders_assume_silence(original: Any) -> Any:
+    """A member that has not responded to a new leader yet counts as silent for ever."""
+    return property(lambda self: self.silent_ticks)
+
+
+@replaces(replacement, "_check_majority")
+def replaces_without_majority(original: Any) -> Any:
+    """The leader proposes a replacement although the other voters do not respond."""
+    return lambda node, old: None
+
+
+@replaces(replacement, "_check_no_other")
+def concurrent_rejoins(original: Any) -> Any:
+    """The leader replaces a member while another one still rejoins."""
+    return lambda node, membership, old: None
+
+
+@replaces(Membership, "_replace")
+def forgets_to_promote(original: Any) -> Any:
+    """A member that loses its data again before its promotion stays a learner."""
+
+    def replace_member(self: Any, change: Any) -> Any:
+        self.lineage(change.old).promote = False
+        return original(self, change)
+
+    return replace_member
+
+
+@replaces(MemberChanges, "replace")
+def rejoins_with_the_old_id(original: Any) -> Any:
+    """A member that has lost its data gets its ID back."""
+
+    async def keep(self: Any, request: Any) -> int:
+        await self._wait_for_earlier_changes()
+        return replacement.choose(self._node, self._membership, request)
+
+    return keep
+
+
+# Repair
+
+
+@replaces(Repairs, "send_store")
+def repairs_without_majority(original: Any) -> Any:
+    """A member offers its store for a repair although no majority confirms its hash."""
+
+    async def send_store(self: Any, to: int, *, only_as_leader: bool) -> Any:
+        try:
+            return await original(self, to, only_as_leader=only_as_leader)
+        except StatusError as error:
+            if "no majority" not in error.message:
+                raise
+            index = self._flushed_at.index
+            return peer_pb2.ConfirmedStore(index=index, hash=await self._comparisons.answer(index))
+
+    return send_store
+
+
+@replaces(Repairs, "send_store")
+def repairs_with_older_store(original: Any) -> Any:
+    """A repair installs the last flush of another member, which may be older than the damaged store."""
+
+    async def send_store(self: Any, to: int, *, only_as_leader: bool) -> Any:
+        metadata = StoreCopy(self._state.store.backend).metadata()
+        self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
+        return peer_pb2.ConfirmedStore(index=metadata.index)
+
+    patch.object(StoreRepair, "_is_usable", lambda *_: True).start()
+    return send_store
+
+
+@replaces(StoreRepair, "_replace")
+def repairs_forget_votes(original: Any) -> Any:
+    """A repair takes the term of the new store, without a vote."""
+
+    def without_vote(self: Any, metadata: Any, loaded: Any) -> None:
+        self._contents = replace(self._contents, hard_state=(0, 0, 0))
+        original(self, metadata, loaded)
+
+    return without_vote
+
+
+@replaces(Repairs, "hash_at")
+def damaged_members_leave_together(original: Any) -> Any:
+    """A member tells the others neither that it is damaged nor that it is about to leave."""
+    return lambda self, index: _state_hash(self._hashes.at(index))
+
+
+async def _state_hash(hashing: Any) -> Any:
+    found = await hashing
+    return peer_pb2.StateHash(version=found.version, digest=found.digest)
+
+
+@replaces(Repairs, "_may_leave")
+def leaves_without_majority(original: Any) -> Any:
+    """A damaged member leaves without asking whether the others can do without it."""
+    return lambda self: asyncio.sleep(0, True)
+
+
+@replaces(changes, "_replicated_items")
+def compares_only_keys(original: Any) -> Any:
+    """Members compare the history of their keys, but not leases, users and members."""
+    return lambda tables: ()
+
+
+@replaces(StateHashes, "_hash")
+def hashes_current_state(original: Any) -> Any:
+    """A member hashes the state that it has when it is asked, instead of that at the check."""
+    return lambda self, tables, index: original(self, self._state.store.tables(), index)
+
+
+@replaces(state_hashes, "stored_compaction")
+def hashes_compacted_history(original: Any) -> Any:
+    """A member hashes the state at a check although it has compacted its history since."""
+    return lambda tables: 0
+
+
+@replaces(Scanner, "_read")
+def does_not_scan(original: Any) -> Any:
+    """The background scan reads nothing."""
+    return lambda self, pieces, bytes_per_second: asyncio.sleep(0)
+
+
+@replaces(Kept, "keep")
+def deletes_differing_stores(original: Any) -> Any:
+    """Of a store that has differed, only the manifest is kept."""
+    return lambda self, kind, paths, reason: original(self, kind, list(paths)[:1], reason)
+
+
+@replaces(StoreRepair, "_check_history")
+def repairs_repeated_differences(original: Any) -> Any:
+    """A member that differs for the second time is repaired again."""
+    return lambda self: None
+
+
+@replaces(KnownPeers, "mend")
+def forgets_heard_members(original: Any) -> Any:
+    """A damaged list of the members that were heard is replaced by an empty one."""
+    return lambda self, membership, contents: original(self, membership, None)

@@ -1,0 +1,122 @@
+"""Mutants of watches, leases and locks."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from raftkv.api.lock_queue import QueuePlace
+from raftkv.lease import Lessor
+from raftkv.replica.leases import LeaseManager
+from raftkv.replica.state import ReplicatedState
+from raftkv.watch import Hub
+from raftkv.watch.history import HistorySlice
+from tests.simulation.mutants.registry import replaces
+
+# Watches
+
+
+@replaces(Hub, "is_synced")
+def progress_overtakes_events(original: Any) -> Any:
+    """Progress is sent while events are queued (etcd #15220)."""
+    return lambda self, watcher: True
+
+
+@replaces(Hub, "join")
+def future_watches_start_early(original: Any) -> Any:
+    """A watch that starts at a future revision receives earlier events (etcd #20221)."""
+    return lambda self, watcher, start: original(self, watcher, start if start <= self.revision else 0)
+
+
+@replaces(Hub, "store_replaced")
+def watches_skip_snapshot(original: Any) -> Any:
+    """Watchers do not receive the changes that a snapshot contains (etcd #15271)."""
+
+    def store_replaced(self: Any) -> None:
+        self.revision, self._position = self._store.revision, self._store.position
+
+    return store_replaced
+
+
+@replaces(Hub, "_cancel_compacted")
+def silent_gaps_after_compaction(original: Any) -> Any:
+    """A slow watcher continues after the compacted revision instead of being cancelled (etcd #17529)."""
+
+    def cancel_compacted(self: Any, stream: Any) -> None:
+        for watcher in stream.unsynced:
+            watcher.next_revision = max(watcher.next_revision, self._store.compacted_revision)
+
+    return cancel_compacted
+
+
+@replaces(HistorySlice, "__init__")
+def compaction_drops_deletions(original: Any) -> Any:
+    """A deletion at the compacted revision is missing for watchers that start there (etcd #18089, #19179)."""
+
+    def init(self: Any, store: Any, first: int, *arguments: Any) -> None:
+        if first == store.compacted_revision < store.revision:
+            first += any(deleted for _, _, deleted in store.backend.view().changes(first, first + 1))
+        original(self, store, first, *arguments)
+
+    return init
+
+
+# Leases and locks
+
+
+@replaces(LeaseManager, "renew_here")
+def renews_without_quorum(original: Any) -> Any:
+    """A leader renews leases without confirming that it still leads."""
+
+    async def renew_here(self: Any, lease_ids: Sequence[int]) -> list[int]:
+        await self._primary_term()
+        for lease_id in lease_ids:
+            self._lessor.renew(lease_id)
+        leases = [self._store.get(lease_id) for lease_id in lease_ids]
+        return [0 if lease is None else lease.ttl for lease in leases]
+
+    return renew_here
+
+
+@replaces(LeaseManager, "renew_here")
+def renews_expired_leases(original: Any) -> Any:
+    """The renewal of an expired lease succeeds (etcd PR 20615)."""
+
+    async def renew_here(self: Any, lease_ids: Sequence[int]) -> list[int]:
+        return [ttl or 2 for ttl in await original(self, lease_ids)]
+
+    return renew_here
+
+
+@replaces(Lessor, "_start_timer")
+def new_leaders_do_not_extend_leases(original: Any) -> Any:
+    """A new leader ignores renewals that the previous one granted."""
+
+    def take_up(self: Any, lease: Any) -> None:
+        if lease.id not in self._expiry:
+            self._set_expiry(lease.id, self._now() + lease.last_known_ttl / 3)
+
+    return take_up
+
+
+@replaces(Lessor, "_now")
+def leases_expire_early(original: Any) -> Any:
+    """The clock that expires leases runs a tenth too fast."""
+    return lambda self: original(self) * 1.1
+
+
+@replaces(ReplicatedState, "_expire_leases")
+def accepts_old_lease_expiries(original: Any) -> Any:
+    """An expiry that was proposed by a deposed leader is applied (etcd #15247)."""
+
+    return lambda self, request: self.leases.expire(request.ids, request.grants)
+
+
+@replaces(QueuePlace, "wait")
+def locks_for_expired_leases(original: Any) -> Any:
+    """A waiting client acquires a lock although its lease has expired (etcd #11456)."""
+
+    async def wait(self: Any) -> bool:
+        await original(self)
+        self.revision = self._replica.state.store.revision
+        return True
+
+    return wait

@@ -1,0 +1,294 @@
+"""Mutants of the store: how entries are applied, flushed and sent as snapshots."""
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+from raftkv.mvcc.keyspace import Keyspace
+from raftkv.mvcc.store import Store
+from raftkv.mvcc.txn import Txn
+from raftkv.mvcc.view import ReadView
+from raftkv.pb import log_pb2
+from raftkv.raft import Entry, EntryKind
+from raftkv.replica.applier import Applier
+from raftkv.replica.flush import Flusher
+from raftkv.replica.pump import Pump
+from raftkv.replica.reclaimer import Reclaimer
+from raftkv.replica.snapshot_transfer import IncomingSnapshots
+from raftkv.replica.state import _APPLIED, ReplicatedState, applied_position, set_applied_position
+from raftkv.simulation.disk import FaultyFile
+from raftkv.storage import META, Backend, Flush, Rewrite, StoreDamaged
+from raftkv.storage.files import Files
+from raftkv.storage.segment import Segment
+from tests.simulation.mutants.registry import replaces
+
+# Applying
+
+
+@replaces(Applier, "_run_steps")
+def applied_index_ahead(original: Any) -> Any:
+    """The stored applied index is one entry ahead of the stored data (etcd 3.5.0, #13766)."""
+
+    def run_steps(self: Any) -> Any:
+        state = self._state
+        if not state.applying and len(self._committed) > 1:
+            entry = self._committed[0]
+            set_applied_position(state.store, entry.index, entry.term)
+            if not flushers[state].busy:
+                flushers[state].begin()
+        return original(self)
+
+    def remember(self: Any, state: Any, **options: Any) -> None:
+        create(self, state, **options)
+        flushers[state] = self
+
+    flushers: dict[ReplicatedState, Flusher] = {}
+    create = Flusher.__init__
+    Flusher.__init__ = remember
+    return run_steps
+
+
+@replaces(Keyspace, "begin_flush")
+def revision_not_persisted(original: Any) -> Any:
+    """A restarted member takes its revision from the newest record, which may be compacted (etcd #17780)."""
+    return lambda self: self.backend.begin_flush()
+
+
+@replaces(Pump, "_handle")
+def proposes_twice(original: Any) -> Any:
+    """Proposals that an earlier leader has received are also sent to the next one (etcd #14890, in the server)."""
+
+    def handle(self: Any, ready: Any) -> None:
+        original(self, ready)
+        if ready.leader:
+            self._proposals._queued += [call for call in self._proposals._waiting.values() if call.term]
+
+    return handle
+
+
+@replaces(Txn, "_decide")
+def unchecked_txn_ranges(original: Any) -> Any:
+    """A transaction writes before it finds that a revision it reads is compacted (etcd #18667)."""
+
+    def decide(self: Any, view: Any, request: Any) -> Any:
+        limits = view._compacted, view.revision
+        view._compacted, view.revision = 0, 1 << 62
+        branch = yield from original(self, view, request)
+        view._compacted, view.revision = limits
+        return branch
+
+    return decide
+
+
+@replaces(Store, "read_range")
+def inconsistent_range_slices(original: Any) -> Any:
+    """A range that is read in slices includes writes made after its first slice."""
+
+    def newest(self: Any, span: Any, position: int, *arguments: Any) -> Any:
+        return Keyspace.slice_at(self, span, self.position, *arguments)
+
+    def read_range(self: Any, request: Any, response: Any) -> Any:
+        steps = original(self, request, response)
+        while True:
+            with nullcontext() if request.revision else patch.object(Store, "slice_at", newest):
+                step = next(steps, None)
+            if step is None:
+                return
+            yield step
+
+    return read_range
+
+
+@replaces(ReadView, "__init__")
+def reads_see_part_of_a_revision(original: Any) -> Any:
+    """A read includes the records of a write that is still in progress."""
+
+    def init(self: Any, keyspace: Any, *arguments: Any) -> None:
+        original(self, keyspace, *arguments)
+        self.now = keyspace.history.end
+
+    return init
+
+
+@replaces(Flusher, "begin")
+def flushes_part_of_a_revision(original: Any) -> Any:
+    """A flush does not wait for the end of the entry in progress."""
+
+    def begin(self: Any) -> None:
+        state = self._state
+        with patch.object(state, "_applying", None), patch.object(state.store, "position", state.store.history.end):
+            original(self)
+
+    return begin
+
+
+# The store's files
+
+
+@replaces(Rewrite, "write")
+def does_not_sync_segments(original: Any) -> Any:
+    """A manifest names a segment that is not synced."""
+
+    def write(self: Any) -> None:
+        with patch.object(FaultyFile, "sync", lambda _: None):
+            original(self)
+
+    return write
+
+
+def _skips_directory_sync(original: Any, skipped: int) -> Any:
+    def commit(self: Any, *arguments: Any) -> None:
+        syncs = [self.disk.sync_directory] * 2
+        syncs[skipped] = lambda _: None
+        with patch.object(self.disk, "sync_directory", lambda path: syncs.pop(0)(path)):
+            original(self, *arguments)
+
+    return commit
+
+
+@replaces(Files, "commit")
+def no_directory_sync_before_rename(original: Any) -> Any:
+    """A manifest may become durable before the names of its new segments."""
+    return _skips_directory_sync(original, 0)
+
+
+@replaces(Files, "commit")
+def no_directory_sync_after_rename(original: Any) -> Any:
+    """A flush ends before the rename of its manifest is durable."""
+    return _skips_directory_sync(original, 1)
+
+
+@replaces(Flush, "write")
+def removes_segments_early(original: Any) -> Any:
+    """Segments are removed before the manifest without them is durable."""
+
+    def write(self: Any) -> None:
+        for path in self.obsolete:
+            self._files.remove(path)
+        original(self)
+
+    return write
+
+
+@replaces(Files, "remove_others")
+def leaves_files_behind(original: Any) -> Any:
+    """A start does not remove the files of an interrupted flush or snapshot."""
+    return lambda self, serials: None
+
+
+@replaces(Segment, "verified")
+def does_not_verify_values(original: Any) -> Any:
+    """A value is used without comparing its checksum."""
+    return lambda self, row, value: value
+
+
+@replaces(ReplicatedState, "_apply_batch")
+def damage_becomes_a_result(original: Any) -> Any:
+    """A write that needs a damaged value fails on that member, which continues with the next entry."""
+
+    def apply_batch(self: Any, proposals: Sequence[Any], term: int) -> Any:
+        for proposal in proposals:
+            try:
+                yield from original(self, [proposal], term)
+            except StoreDamaged as error:
+                self._proposals.reject(proposal.id, error)
+
+    return apply_batch
+
+
+# Snapshots and defragmentation
+
+
+@replaces(Files, "give_way")
+def flushes_over_snapshot(original: Any) -> Any:
+    """A flush of the previous store replaces the manifest of one that was received in the meantime."""
+
+    def give_way(self: Any) -> None:
+        original(self)
+        self._replaced = False
+
+    return give_way
+
+
+@replaces(Reclaimer, "_defragment")
+def defragments_over_snapshot(original: Any) -> Any:
+    """A defragmented store replaces the one that a snapshot installed in the meantime (etcd #20271)."""
+
+    async def defragment(self: Any) -> Any:
+        backend = self._store.backend
+        manifest, _ = backend.durable
+        sizes = await original(self)
+        if backend is not self._store.backend:
+            await self._jobs.in_thread(self._flush_thread, partial(self._store.backend.files.commit, manifest))
+        return sizes
+
+    return defragment
+
+
+@replaces(Backend, "begin_flush")
+def defragments_without_applied_index(original: Any) -> Any:
+    """The flush that commits rewritten segments lacks the applied index (etcd PR 14685)."""
+
+    def begin_flush(self: Any) -> Any:
+        flush = original(self)
+        if flush.obsolete:
+            flush.tables[META] = {key: value for key, value in self.scan(META) if key != _APPLIED}
+        return flush
+
+    return begin_flush
+
+
+@replaces(ReplicatedState, "apply")
+def role_changes_keep_applied_index(original: Any) -> Any:
+    """An entry that changes only roles does not advance the stored applied index (etcd #11651)."""
+
+    def changes_only_roles(entry: Entry) -> bool:
+        if entry.kind is EntryKind.CONF_CHANGE or not entry.data:
+            return False
+        proposals = log_pb2.Batch.FromString(entry.data).proposals
+        return all(proposal.WhichOneof("operation") in ("role_add", "role_delete") for proposal in proposals)
+
+    def apply(self: Any, entry: Entry) -> Any:
+        stored = applied_position(self.store.backend)
+        yield from original(self, entry)
+        if changes_only_roles(entry):
+            set_applied_position(self.store, *stored)
+
+    return apply
+
+
+@replaces(ReplicatedState, "_load")
+def snapshots_keep_old_users(original: Any) -> Any:
+    """A member that installs a snapshot keeps the users and roles it had before (etcd #14571)."""
+
+    def load(self: Any) -> None:
+        if not hasattr(self, "index"):
+            original(self)
+        self.index, self.term = applied_position(self.store.backend)
+        self.alarms.load()
+
+    return load
+
+
+@replaces(IncomingSnapshots, "begin")
+def accepts_concurrent_snapshots(original: Any) -> Any:
+    """A member accepts a snapshot while it receives another one (etcd #18055)."""
+
+    def begin(self: Any, message: Any) -> Any:
+        self._receiving = False
+        return original(self, message)
+
+    return begin
+
+
+@replaces(ReplicatedState, "_load")
+def stale_applied_index_after_snapshot(original: Any) -> Any:
+    """The applied index in memory survives the installation of a snapshot (etcd PR 13933)."""
+
+    def load(self: Any) -> None:
+        if not hasattr(self, "index"):
+            original(self)
+
+    return load
