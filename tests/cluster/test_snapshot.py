@@ -102,23 +102,33 @@ def leave_behind(running: Cluster, follower: Process, writers: Writers) -> None:
 
 
 @pytest.mark.parametrize(
-    "step", [*DECISIVE_STEPS, *(pytest.param(step, marks=pytest.mark.soak) for step in OTHER_STEPS)]
+    "steps",
+    [
+        *((step,) for step in DECISIVE_STEPS),
+        *(pytest.param((step,), marks=pytest.mark.soak) for step in OTHER_STEPS),
+        pytest.param(DECISIVE_STEPS, marks=pytest.mark.soak),
+    ],
+    ids="+".join,
 )
-def test_a_follower_killed_at_each_step_of_receiving_a_snapshot_recovers(three: Cluster, step: str) -> None:
+def test_a_follower_killed_at_each_step_of_receiving_a_snapshot_recovers(
+    three: Cluster, steps: tuple[str, ...]
+) -> None:
+    """With several steps, the same follower receives a snapshot after it has recovered from an interrupted one."""
     writers = Writers([member.endpoint for member in three.members], 100_000)
     writers.wait(100)
     follower = a_follower(three)
-    leave_behind(three, follower, writers)
-    arm(follower, step)
-    follower.start()
-    assert follower.wait() == -signal.SIGKILL
-    arm(follower)
-    follower.start()
-    three.wait_ready(follower)
-    wait_tidy(follower)
+    for step in steps:
+        leave_behind(three, follower, writers)
+        arm(follower, step)
+        follower.start()
+        assert follower.wait() == -signal.SIGKILL, step
+        arm(follower)
+        follower.start()
+        three.wait_ready(follower)
+        wait_tidy(follower)
     writers.end()
     check_writes(check_agreement(three), writers)
-    print(f"killed at {step}: {writers.acknowledged} acknowledged writes, none lost")
+    print(f"killed at {', '.join(steps)}: {writers.acknowledged} acknowledged writes, none lost")
 
 
 @pytest.mark.parametrize("step", [pytest.param("snapshot-sending", marks=pytest.mark.soak), SENT_IN_PART])
