@@ -27,16 +27,18 @@ class ReplacementCheck:
         """Tick of each member's last response, before the current iteration."""
         self._arrived: set[NodeId] = set()
         """Members that have responded in the current iteration: before or after a decision."""
-        self._losses: dict[tuple[int, NodeId], int] = {}
-        """Highest number of lost log tails that a member has reported, by term and member."""
+        self._losses: dict[NodeId, int] = {}
+        """Highest number of lost log tails that each member has reported in `_losses_term`."""
+        self._losses_term = 0
 
     def received(self, message: Message) -> None:
         """Record a message that the process is about to handle."""
         if isinstance(message, (HeartbeatResponse, AppendEntriesResponse)) and message.term == self._replica.node.term:
-            source = message.term, message.sender
+            if message.term != self._losses_term:
+                self._losses_term, self._losses = message.term, {}
             # A late response from before a restart with a shortened log is no sign of life (docs/decisions/0027).
-            if message.losses >= self._losses.get(source, 0):
-                self._losses[source] = message.losses
+            if message.losses >= self._losses.get(message.sender, 0):
+                self._losses[message.sender] = message.losses
                 if type(message) is HeartbeatResponse:
                     self._arrived.add(message.sender)
 
