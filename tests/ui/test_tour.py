@@ -176,7 +176,19 @@ def check(page: Page, url: str, scene: Scene) -> Claims:
     if scene.script.__name__ == "stale_leader":
         page.locator(".steps button").nth(1).click()
         expect(named(page, "group", "Network").get_by_role("button", name=": leader")).to_have_count(2)
+    if purpose := SNAPSHOT_PURPOSES.get(scene.script.__name__):
+        assert purpose in inspected(page, claims.find(kind="InstallSnapshot")[-1])
     return claims
+
+
+SNAPSHOT_PURPOSES = {"snapshot": "it has discarded entries", "damaged_disk": "to replace a damaged one"}
+"""What the inspector says about the InstallSnapshot of a scene."""
+
+
+def inspected(page: Page, message: Event) -> str:
+    """Return the inspector's text for a message. Its list has only the latest ones, so a click would need luck."""
+    script = "async (message) => new (await import('./lab/inspector.js')).Inspector().details(message).textContent"
+    return str(page.evaluate(script, message))
 
 
 every_scene = pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.script.__name__)
