@@ -30,7 +30,7 @@ help:
 	@echo "make release-wheels     build wheels for every supported Python with cibuildwheel, in ./dist/release"
 	@echo "make image              build the Docker image raftkv"
 	@echo
-	@echo "make check              run the checks for each commit, in under a minute"
+	@echo "make check              run the checks for each commit, in a minute or two"
 	@echo "make test               run the tests that need only Python, in a few minutes (only a part: ARGS='-n 0 tests/unit')"
 	@echo "make test-slow          run the other tests, which take longer or need Go, Docker, Chromium or etcd"
 	@echo "make test-all           run both"

@@ -52,7 +52,7 @@ def check_cluster(package: Path, form: str) -> None:
 @needs_compiler
 @pytest.mark.parametrize("form", ["compiled", pytest.param("plain Python", marks=pytest.mark.soak)])
 def test_a_wheel_runs_a_cluster(wheels: dict[str, Path], form: str) -> None:
-    """The plain wheel is a soak test, because tests/installation also runs it."""
+    """The plain wheel runs only in `make soak`, because tests/installation also uses it."""
     check_cluster(wheels[form], form)
 
 
