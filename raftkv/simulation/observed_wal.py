@@ -1,4 +1,4 @@
-"""A view of the write-ahead log for the checks: which entries are durable."""
+"""A wrapper of the write-ahead log that tells the checks which entries are durable."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,7 @@
 """The peer transport of one simulated process: its Raft messages, and its calls and snapshots to other members.
 
-It takes the place of `raftkv.peer.transport`, and reports what that would report: unreachable peers, peers that are
-down, and the member's own removal.
+It replaces `raftkv.peer.transport`, and reports the same events: unreachable peers, peers that are down,
+and the member's own removal.
 """
 
 import hashlib
@@ -126,7 +126,7 @@ class Transport:
                 continue
             if self._on_wire:
                 message = codec.decode_batch(codec.encode_framed(message))[0]
-            # The real transport never duplicates a message. Only proposals rely on that.
+            # The real transport never duplicates a message. Only proposals rely on that, so others may arrive twice.
             once = type(message) is Propose
             deliver = partial(self._deliver, target, message, self._addresses.own)
             self._network.post((self._number, target), deliver, partial(self._lost, target, message), once=once)
@@ -149,7 +149,7 @@ class Transport:
             self._loop.scheduler.after(LOST_SECONDS, self._loop.run_in, self._replica.inbox.unreachable, message.to)
 
     def close_streams(self) -> None:
-        """Let the peers see what they see when a process dies: its stream ends, and a new connection is refused."""
+        """Imitate the death of the process: its streams end, and new connections are refused."""
         for peer in self._addresses.urls:
             target = self.find(peer)
             if target is not None and target != self._number:
@@ -184,7 +184,7 @@ class Transport:
             self._refuse(target)
 
     async def _announce(self, target: int, peer: NodeId) -> None:
-        """Open a stream to a member that refuses it, but learns this member's URLs."""
+        """Open a stream to a repairing member, which refuses it but learns this member's URLs."""
         identity = self._identity
         metadata = (
             *call_metadata(identity.cluster_id, identity.member_id, peer),

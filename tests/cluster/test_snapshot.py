@@ -113,7 +113,7 @@ def leave_behind(running: Cluster, follower: Process, writers: Writers) -> None:
 def test_a_follower_killed_at_each_step_of_receiving_a_snapshot_recovers(
     three: Cluster, steps: tuple[str, ...]
 ) -> None:
-    """With several steps, the same follower receives a snapshot after it has recovered from an interrupted one."""
+    """With several steps, the same follower is killed again after each recovery."""
     writers = Writers([member.endpoint for member in three.members], 100_000)
     writers.wait(100)
     follower = a_follower(three)

@@ -161,6 +161,10 @@ def url(request: pytest.FixtureRequest, browser: object) -> Iterator[str]:
         yield address
 
 
+SNAPSHOT_PURPOSES = {"snapshot": "it has discarded entries", "damaged_disk": "to replace a damaged one"}
+"""What the inspector says about the InstallSnapshot of a scene."""
+
+
 def check(page: Page, url: str, scene: Scene) -> Claims:
     page.set_viewport_size(SMALL_LAPTOP)
     play(page, scene)
@@ -181,12 +185,8 @@ def check(page: Page, url: str, scene: Scene) -> Claims:
     return claims
 
 
-SNAPSHOT_PURPOSES = {"snapshot": "it has discarded entries", "damaged_disk": "to replace a damaged one"}
-"""What the inspector says about the InstallSnapshot of a scene."""
-
-
 def inspected(page: Page, message: Event) -> str:
-    """Return the inspector's text for a message. Its list has only the latest ones, so a click would need luck."""
+    """Return the inspector's text for a message. It may be too old to be listed, so this does not click it."""
     script = "async (message) => new (await import('./lab/inspector.js')).Inspector().details(message).textContent"
     return str(page.evaluate(script, message))
 

@@ -1,4 +1,4 @@
-"""Mutants of Raft: elections, replication, changes of the membership, and reads."""
+"""Mutants of Raft: elections, replication, membership changes, and reads."""
 
 from collections.abc import Sequence
 from contextlib import nullcontext

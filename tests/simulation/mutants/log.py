@@ -1,4 +1,4 @@
-"""Mutants of the write-ahead log: what is durable when, and what a start recovers."""
+"""Mutants of the write-ahead log: durability, and recovery at startup."""
 
 from collections.abc import Sequence
 from dataclasses import replace
