@@ -31,7 +31,7 @@ from raftkv.testing import until
 from tests.support.etcd_programs import etcd_cluster
 from tests.support.interceptor import Interceptor
 from tests.support.processes import CALL_SECONDS, cluster, free_ports
-from tests.support.servers import serve
+from tests.support.servers import SLOW_KINDS, serve
 
 
 def test_is_complete_at_once_and_follows_only_its_prefix(keys):
@@ -130,6 +130,7 @@ def test_reports_an_outage_and_lists_again_after_a_compaction(connect, live, cli
         until(lambda: "later" in mirror and mirror.problem is None)
 
 
+@pytest.mark.parametrize("kind", SLOW_KINDS)
 def test_reports_that_its_only_member_is_frozen(connect, kind, tmp_path):
     with (cluster if kind == "raftkv" else etcd_cluster)(tmp_path, 1) as running:
         client = connect(running.endpoints)

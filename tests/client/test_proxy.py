@@ -14,8 +14,9 @@ from raftkv.testing import until
 from tests.client.streams import both_clients, gauge, values
 from tests.support.nginx import Nginx, nginx, required
 from tests.support.processes import CALL_SECONDS
+from tests.support.servers import SLOW_KINDS
 
-pytestmark = required
+pytestmark = [required, pytest.mark.parametrize("kind", SLOW_KINDS, indirect=True)]
 COUNT = 1000
 
 

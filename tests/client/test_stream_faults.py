@@ -15,6 +15,7 @@ from tests.client.streams import background, both_clients, compact, queued, valu
 from tests.support import users
 from tests.support.etcd_programs import ETCD
 from tests.support.processes import CALL_SECONDS
+from tests.support.servers import SLOW_KINDS
 
 PROGRAMS = {"etcd": ETCD, "raftkv": RAFTKV}
 PROMPT_SECONDS = 30.0
@@ -158,6 +159,7 @@ def test_every_wait_times_out_while_the_cluster_is_frozen(cluster: MemberGroup, 
         assert max(one.result(2 * CALL_SECONDS) for one in running) < PROMPT_SECONDS
 
 
+@pytest.mark.parametrize("kind", SLOW_KINDS)
 def test_watches_survive_the_loss_of_the_quorum_and_of_their_token(kind: str, tmp_path: Path) -> None:
     with MemberGroup(2, flags=users.CHEAP, program=PROGRAMS[kind], directory=tmp_path) as cluster:
         survivor, (lost,) = cluster.leader(), cluster.followers()

@@ -67,6 +67,7 @@ def test_the_lowest_versions_run_a_cluster(lowest: Installation, tmp_path: Path)
     check(lowest, tmp_path)
 
 
+@pytest.mark.soak
 def test_the_lowest_versions_pass_the_tests_of_their_callers(lowest: Installation, tmp_path: Path) -> None:
     tools = [pin for pin in pins("dev") if pin.startswith(("pytest==", "pytest-timeout==", "hypothesis=="))]
     # Later versions of h2 may require a later hpack.

@@ -1,17 +1,25 @@
-"""docker-compose.yml with a Docker engine: three members keep serving without their leader, and five members start."""
+"""docker-compose.yml and the image, with a Docker engine. Only the soak tests wait for an image to be compiled."""
 
 import re
 import shlex
+from collections.abc import Iterator
 
 import pytest
 import yaml
 
-from tests.support.compose import LONG_TIMEOUTS, ROOT, Project, engine, project, run, settings
+from tests.support.compose import LONG_TIMEOUTS, ROOT, Project, built_image, engine, project, run, settings
 
 __all__ = ["engine", "settings"]
 """Fixtures, which pytest finds by their names."""
 
 pytestmark = pytest.mark.timeout(1800)
+
+
+@pytest.fixture(scope="module")
+def plain(engine: dict[str, str]) -> Iterator[dict[str, str]]:
+    """The environment for compose, with an image in plain Python."""
+    with built_image(engine, "RAFTKV_PURE=1") as env:
+        yield env
 
 
 def test_every_member_compacts_its_history() -> None:
@@ -42,9 +50,9 @@ def test_the_commands_of_the_readme(settings: dict[str, str], count: int, wanted
         compose(*profile, "down", "-v", "-t", "10")
 
 
-def test_three_members_keep_serving_without_their_leader(settings: dict[str, str]) -> None:
+def test_three_members_keep_serving_without_their_leader(plain: dict[str, str]) -> None:
     services = ("a", "b", "c")
-    with project(settings) as compose:
+    with project(plain) as compose:
         compose.wait_healthy(*services)
         assert len(compose("ps", "-q").split()) == 3
         assert compose.raftctl("a", "put", "/registry/hello", "world") == "OK\n"
@@ -65,6 +73,7 @@ def test_three_members_keep_serving_without_their_leader(settings: dict[str, str
         assert compose.raftctl("a", "get", "/registry/hello") == "/registry/hello\nagain\n"
 
 
+@pytest.mark.soak
 def test_the_five_profile_starts_five_members(settings: dict[str, str]) -> None:
     services = tuple(f"five-{letter}" for letter in "abcde")
     with project(settings, "--profile", "five") as compose:
@@ -76,6 +85,7 @@ def test_the_five_profile_starts_five_members(settings: dict[str, str]) -> None:
         assert compose.raftctl("five-e", "get", "k") == "k\nv\n"
 
 
+@pytest.mark.soak
 def test_the_tls_profile_starts_three_members_with_tls(settings: dict[str, str]) -> None:
     """This does not wait for the health check, which fails on a busy machine. A client with a long timeout shows as
     much."""
@@ -91,11 +101,12 @@ def test_the_tls_profile_starts_three_members_with_tls(settings: dict[str, str])
             compose("exec", "-T", "tls-a", "touch", "/opt/raftkv/x")
 
 
-def test_members_do_not_run_as_root(settings: dict[str, str]) -> None:
-    with project(settings) as compose:
+def test_members_do_not_run_as_root(plain: dict[str, str]) -> None:
+    with project(plain) as compose:
         assert compose("exec", "-T", "a", "id", "-u") == "2379\n"
 
 
+@pytest.mark.soak
 def test_the_image_replaces_that_of_etcd(settings: dict[str, str]) -> None:
     with project(settings, "--file", "tests/interop/data/etcd-compose.yml") as compose:
         compose.wait_healthy("etcd-0", "etcd-1", "etcd-2")
@@ -109,18 +120,19 @@ def test_the_image_replaces_that_of_etcd(settings: dict[str, str]) -> None:
             compose("exec", "-T", "etcd-0", "etcdutl", *command)
 
 
+@pytest.mark.soak
 def test_the_image_is_compiled_and_can_run_plain_python(settings: dict[str, str]) -> None:
     for pure, form in (("", "(compiled)"), ("1", "(plain Python)")):
         container = ("docker", "run", "--rm", "--network", "none", "--env", f"RAFTKV_PURE={pure}")
         assert form in run(*container, settings["RAFTKV_IMAGE"], "raftkv", "--version", env=settings)
 
 
-def test_the_image_runs_without_settings(settings: dict[str, str]) -> None:
-    image = settings["RAFTKV_IMAGE"]
-    container = run("docker", "run", "--detach", "--network", "none", image, env=settings).strip()
+def test_the_image_runs_without_settings(plain: dict[str, str]) -> None:
+    image = plain["RAFTKV_IMAGE"]
+    container = run("docker", "run", "--detach", "--network", "none", image, env=plain).strip()
     try:
         raftctl = ("docker", "exec", container, "raftctl", *LONG_TIMEOUTS)
-        assert run(*raftctl, "put", "a", "1", env=settings) == "OK\n"
-        assert "/data/member" in run("docker", "exec", container, "sh", "-c", "ls -d /data/member/wal", env=settings)
+        assert run(*raftctl, "put", "a", "1", env=plain) == "OK\n"
+        assert "/data/member" in run("docker", "exec", container, "sh", "-c", "ls -d /data/member/wal", env=plain)
     finally:
-        run("docker", "rm", "--force", "--volumes", container, env=settings)
+        run("docker", "rm", "--force", "--volumes", container, env=plain)

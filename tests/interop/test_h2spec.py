@@ -61,7 +61,7 @@ def target(tmp_path: Path, tls: bool) -> Iterator[list[str]]:
         yield ["--host", host, "--port", port, *(["--tls", "--insecure"] if tls else [])]
 
 
-@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
+@pytest.mark.parametrize("tls", [False, pytest.param(True, marks=pytest.mark.soak)], ids=["plain", "tls"])
 def test_only_obsolete_cases_fail(tmp_path: Path, target: list[str], tls: bool) -> None:
     expected = OBSOLETE | RACY | (set() if tls else {INVALID_PREFACE})
     failed, output = failures(tmp_path / "report.xml", *target)

@@ -123,13 +123,14 @@ def base_image(env: Mapping[str, str]) -> str:
     return "raftkv-test-base"
 
 
-@pytest.fixture(scope="module")
-def settings(engine: dict[str, str]) -> Iterator[dict[str, str]]:
-    """The environment for compose, with an image of this repository and ports chosen by the kernel."""
+@contextlib.contextmanager
+def built_image(engine: dict[str, str], *arguments: str) -> Iterator[dict[str, str]]:
+    """Build this repository's image with these build arguments. Yield the environment for compose, which names the
+    image and lets the kernel choose the ports."""
     image = f"raftkv-test:{uuid.uuid4().hex[:12]}"
     base = base_image(engine)
-    argument = f"BASE_IMAGE={base}"
-    run("docker", "build", "--network", "host", "-t", image, "--build-arg", argument, ".", env=engine, seconds=900.0)
+    flags = [f"--build-arg={argument}" for argument in (f"BASE_IMAGE={base}", *arguments)]
+    run("docker", "build", "--network", "host", "-t", image, *flags, ".", env=engine, seconds=900.0)
     ports = {f"RAFTKV_PORT_{letter}": "0" for letter in "ABCDE"}
     try:
         with tempfile.TemporaryDirectory() as certificates:
@@ -137,6 +138,13 @@ def settings(engine: dict[str, str]) -> Iterator[dict[str, str]]:
             yield {**engine, **ports, "RAFTKV_IMAGE": image, "BASE_IMAGE": base, "RAFTKV_CERTS": certificates}
     finally:
         run("docker", "rmi", "--force", image, env=engine)
+
+
+@pytest.fixture(scope="module")
+def settings(engine: dict[str, str]) -> Iterator[dict[str, str]]:
+    """The environment for compose, with the default image. Compiling it takes minutes, so only soak tests use it."""
+    with built_image(engine) as env:
+        yield env
 
 
 class Project:
