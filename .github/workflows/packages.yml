@@ -39,5 +39,5 @@ jobs:
         with: {python-version: "3.13"}
       - run: make image
       - run: make test-slow PYTHON=python3.13 ARGS=tests/interop/test_compose.py
-      - run: make soak ARGS=tests/interop/test_compose.py
+      - run: make soak PYTHON=python3.13 ARGS=tests/interop/test_compose.py
       - run: make partition-compose

@@ -126,7 +126,8 @@ class Transport:
                 continue
             if self._on_wire:
                 message = codec.decode_batch(codec.encode_framed(message))[0]
-            # The real transport never duplicates a message. Only proposals rely on that, so others may arrive twice.
+            # The real transport never duplicates a message. Only proposals rely on that, so the simulation may
+            # duplicate other messages.
             once = type(message) is Propose
             deliver = partial(self._deliver, target, message, self._addresses.own)
             self._network.post((self._number, target), deliver, partial(self._lost, target, message), once=once)

@@ -1,4 +1,4 @@
-"""docker-compose.yml and the image, with a Docker engine. Only the soak tests wait for an image to be compiled."""
+"""docker-compose.yml and the image, with a Docker engine. Only the soak tests use the compiled image."""
 
 import re
 import shlex
@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
-from tests.support.compose import LONG_TIMEOUTS, ROOT, Project, built_image, engine, project, run, settings
+from tests.support.compose import LONG_TIMEOUTS, ROOT, Project, built_image, compiled, engine, project, run
 
-__all__ = ["engine", "settings"]
+__all__ = ["compiled", "engine"]
 """Fixtures, which pytest finds by their names."""
 
 pytestmark = pytest.mark.timeout(1800)
@@ -29,12 +29,12 @@ def test_every_member_compacts_its_history() -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize(("count", "wanted"), [(3, r"^/registry/hello\nworld$"), (5, r"(^.*five-[a-e]:2380.*\n){5}")])
-def test_the_commands_of_the_readme(settings: dict[str, str], count: int, wanted: str) -> None:
+def test_the_commands_of_the_readme(compiled: dict[str, str], count: int, wanted: str) -> None:
     """The commands run without pauses. `--build` finds the layers that the fixture has built, and needs no network."""
     lines = re.findall(r"^docker compose (.*)$", (ROOT / "README.md").read_text(), re.MULTILINE)
     profile = ["--profile", "five"] if count == 5 else []
     up, *uses, down = (shlex.split(line, comments=True) for line in lines if ("five" in line) == bool(profile))
-    compose = Project(settings)
+    compose = Project(compiled)
     try:
         compose(*up)
         printed = ""
@@ -74,9 +74,9 @@ def test_three_members_keep_serving_without_their_leader(plain: dict[str, str]) 
 
 
 @pytest.mark.soak
-def test_the_five_profile_starts_five_members(settings: dict[str, str]) -> None:
+def test_the_five_profile_starts_five_members(compiled: dict[str, str]) -> None:
     services = tuple(f"five-{letter}" for letter in "abcde")
-    with project(settings, "--profile", "five") as compose:
+    with project(compiled, "--profile", "five") as compose:
         compose.wait_healthy(*services)
         assert len(compose("ps", "-q").split()) == 5
         assert len(compose.raftctl("five-a", "member", "list").splitlines()) == 5
@@ -86,10 +86,10 @@ def test_the_five_profile_starts_five_members(settings: dict[str, str]) -> None:
 
 
 @pytest.mark.soak
-def test_the_tls_profile_starts_three_members_with_tls(settings: dict[str, str]) -> None:
+def test_the_tls_profile_starts_three_members_with_tls(compiled: dict[str, str]) -> None:
     """This does not wait for the health check, which fails on a busy machine. A client with a long timeout shows as
     much."""
-    with project(settings, "--profile", "tls") as compose:
+    with project(compiled, "--profile", "tls") as compose:
         assert compose.raftctl("tls-a", "put", "k", "v") == "OK\n"
         for service in ("tls-a", "tls-b", "tls-c"):
             endpoint = ("--endpoints", f"https://{service}:2379")
@@ -107,8 +107,8 @@ def test_members_do_not_run_as_root(plain: dict[str, str]) -> None:
 
 
 @pytest.mark.soak
-def test_the_image_replaces_that_of_etcd(settings: dict[str, str]) -> None:
-    with project(settings, "--file", "tests/interop/data/etcd-compose.yml") as compose:
+def test_the_image_replaces_that_of_etcd(compiled: dict[str, str]) -> None:
+    with project(compiled, "--file", "tests/interop/data/etcd-compose.yml") as compose:
         compose.wait_healthy("etcd-0", "etcd-1", "etcd-2")
         for command in ("etcdctl", "raftctl"):
             assert compose("exec", "-T", "etcd-0", command, "put", "/registry/hello", command) == "OK\n"
@@ -121,10 +121,10 @@ def test_the_image_replaces_that_of_etcd(settings: dict[str, str]) -> None:
 
 
 @pytest.mark.soak
-def test_the_image_is_compiled_and_can_run_plain_python(settings: dict[str, str]) -> None:
+def test_the_image_is_compiled_and_can_run_plain_python(compiled: dict[str, str]) -> None:
     for pure, form in (("", "(compiled)"), ("1", "(plain Python)")):
         container = ("docker", "run", "--rm", "--network", "none", "--env", f"RAFTKV_PURE={pure}")
-        assert form in run(*container, settings["RAFTKV_IMAGE"], "raftkv", "--version", env=settings)
+        assert form in run(*container, compiled["RAFTKV_IMAGE"], "raftkv", "--version", env=compiled)
 
 
 def test_the_image_runs_without_settings(plain: dict[str, str]) -> None:

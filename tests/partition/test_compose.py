@@ -19,10 +19,10 @@ from raftkv.testing.workload.recorder import Recorder
 from raftkv.testing.workload.verdict import Settled, WorkloadSummary
 from tests.partition.cluster import KEPT
 from tests.partition.scenarios import wait_writes
-from tests.support.compose import Project, engine, project, run, settings
+from tests.support.compose import Project, compiled, engine, project, run
 from tests.support.processes import free_ports
 
-__all__ = ["engine", "settings"]
+__all__ = ["compiled", "engine"]
 """Fixtures, which pytest finds by their names."""
 
 SERVICES = ("a", "b", "c")
@@ -126,9 +126,9 @@ def run_all(composed: Composed, recorder: Recorder) -> Settled:
 
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
-def test_compose(settings: dict[str, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_compose(compiled: dict[str, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     ports = free_ports(len(SERVICES))
-    env = {**settings, **{f"RAFTKV_PORT_{name.upper()}": str(port) for name, port in zip(SERVICES, ports, strict=True)}}
+    env = {**compiled, **{f"RAFTKV_PORT_{name.upper()}": str(port) for name, port in zip(SERVICES, ports, strict=True)}}
     with project(env) as compose:
         compose.wait_healthy(*SERVICES)
         members = [

@@ -125,8 +125,8 @@ def base_image(env: Mapping[str, str]) -> str:
 
 @contextlib.contextmanager
 def built_image(engine: dict[str, str], *arguments: str) -> Iterator[dict[str, str]]:
-    """Build this repository's image with these build arguments. Yield the environment for compose, which names the
-    image and lets the kernel choose the ports."""
+    """Build the image with the given build arguments (`NAME=value`). Yield the environment for compose, which names
+    the image and lets the kernel choose the ports."""
     image = f"raftkv-test:{uuid.uuid4().hex[:12]}"
     base = base_image(engine)
     flags = [f"--build-arg={argument}" for argument in (f"BASE_IMAGE={base}", *arguments)]
@@ -141,8 +141,8 @@ def built_image(engine: dict[str, str], *arguments: str) -> Iterator[dict[str, s
 
 
 @pytest.fixture(scope="module")
-def settings(engine: dict[str, str]) -> Iterator[dict[str, str]]:
-    """The environment for compose, with the default image. Compiling it takes minutes, so only soak tests use it."""
+def compiled(engine: dict[str, str]) -> Iterator[dict[str, str]]:
+    """The environment for compose, with the compiled image. Building it takes minutes, so only soak tests use it."""
     with built_image(engine) as env:
         yield env
 

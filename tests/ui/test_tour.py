@@ -186,7 +186,7 @@ def check(page: Page, url: str, scene: Scene) -> Claims:
 
 
 def inspected(page: Page, message: Event) -> str:
-    """Return the inspector's text for a message. It may be too old to be listed, so this does not click it."""
+    """Return the inspector's text for a message, even one that is too old to be listed."""
     script = "async (message) => new (await import('./lab/inspector.js')).Inspector().details(message).textContent"
     return str(page.evaluate(script, message))
 
