@@ -257,6 +257,9 @@ class ProcessLoop:
     def create_task(
         self, coro: Coroutine[Any, Any, Any], *, name: object = None, context: Context | None = None, **_: Any
     ) -> "asyncio.Task[Any]":
+        if self.dead:
+            # The `finally` blocks of a killed task may create tasks, which will never run.
+            _close_if_unstarted(coro)
         return asyncio.Task(coro, loop=self.as_asyncio)
 
     def run_in_executor(self, executor: None, work: Callable[[], Any]) -> "asyncio.Future[Any]":

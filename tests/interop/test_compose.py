@@ -87,8 +87,8 @@ def test_the_five_profile_starts_five_members(compiled: dict[str, str]) -> None:
 
 @pytest.mark.soak
 def test_the_tls_profile_starts_three_members_with_tls(compiled: dict[str, str]) -> None:
-    """This does not wait for the health check, which fails on a busy machine. A client with a long timeout shows as
-    much."""
+    """This does not wait for the health check, which fails on a busy machine. A request with a long timeout proves
+    the same."""
     with project(compiled, "--profile", "tls") as compose:
         assert compose.raftctl("tls-a", "put", "k", "v") == "OK\n"
         for service in ("tls-a", "tls-b", "tls-c"):

@@ -1,5 +1,6 @@
 """Situations that seeds have found in the simulation itself, set up without a seed."""
 
+import inspect
 import random
 from collections.abc import Iterator
 
@@ -10,7 +11,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.simulation.members import Operator
 from raftkv.simulation.options import Options
 from raftkv.simulation.run import Simulation
-from raftkv.simulation.scheduler import SECOND
+from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
 from tests.simulation.calls import PUT, begin, call, put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
@@ -67,3 +68,14 @@ def test_members_reject_requests_beyond_their_limits(simulation: Simulation) -> 
     puts = [operation for operation in simulation.history.operations if operation.kind == "put"]
     assert any(put.ok for put in puts)
     assert any(put.error is not None and put.error.message == errors.RequestTooManyRequests.TEXT for put in puts)
+
+
+def test_a_dead_loop_closes_the_coroutine_of_a_new_task() -> None:
+    async def clean_up() -> None:
+        pass
+
+    loop = ProcessLoop(Scheduler(), 0, on_error=pytest.fail)
+    loop.kill()
+    coroutine = clean_up()
+    loop.create_task(coroutine)
+    assert inspect.getcoroutinestate(coroutine) == inspect.CORO_CLOSED
