@@ -1,8 +1,11 @@
-"""Runs `raftkv sim`. The test suite searches new seeds with every commit."""
+"""Runs `raftkv sim`.
+
+The test suite always runs the same seeds, so that a rare bug does not fail an unrelated commit. The nightly workflow
+searches new ones.
+"""
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +13,8 @@ from pathlib import Path
 from tests.support.paths import PYTHONPATH
 
 GUARANTEES = Path(__file__).parents[2] / "docs/explanations/guarantees.md"
+FIRST_SEED = 10**9
+"""Start of the fixed seeds, far above those of `make check` and of the nightly workflow."""
 SHORT_SEEDS, SHORT_SECONDS = 460, 8
 """Most runs are short, because more seeds combine more fault types."""
 LONG_SEEDS, LONG_SECONDS = 40, 20
@@ -36,18 +41,10 @@ def python(*arguments: str, hash_seed: str = "0") -> "subprocess.CompletedProces
     )
 
 
-def commit() -> str:
-    """Return the hash of the tested commit, or zeros without git."""
-    if shutil.which("git") is None:
-        return "0" * 40
-    done = subprocess.run(["git", "rev-parse", "HEAD"], capture_output=True, text=True, check=False)
-    return done.stdout.strip() or "0" * 40
-
-
 def search(part: int, seeds: int, seconds: int) -> None:
-    """Run one part of the commit's seeds. Every check must pass."""
+    """Run one part of the fixed seeds. Every check must pass."""
     count = seeds // PARTS
-    first = (int(commit()[:10], 16) + seconds) * 1000 + part * count
+    first = FIRST_SEED + seconds * 1000 + part * count
     done = sim("--seeds", str(count), "--first", str(first), "--seconds", str(seconds), "--jobs", "1")
     again = f"run one with: raftkv sim --seed N --seconds {seconds} --trace"
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}\n{again}"

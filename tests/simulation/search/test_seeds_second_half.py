@@ -1,4 +1,4 @@
-"""The second half of the seeds of this commit."""
+"""The second half of the fixed seeds."""
 
 import pytest
 
