@@ -17,7 +17,7 @@ from raftkv import errors
 from raftkv.api.audit_log import AuditLog
 from raftkv.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
 from raftkv.config import Config
-from raftkv.disk import OsDisk, free_bytes
+from raftkv.disk import OsDisk
 from raftkv.member import join, rejoin_check
 from raftkv.member.assembly import (
     assemble,
@@ -25,7 +25,7 @@ from raftkv.member.assembly import (
 )
 from raftkv.member.backup import Backup
 from raftkv.member.client_port import ClientPort
-from raftkv.member.data_dir import DataDir, member_directory
+from raftkv.member.data_dir import DataDir
 from raftkv.member.first_election import hold_first_election
 from raftkv.member.first_start import (
     bootstrap,
@@ -41,6 +41,7 @@ from raftkv.member.identity import Identity, check_settings, first_members
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.peer_port import PeerPort
 from raftkv.member.run import Run
+from raftkv.member.volume import DataVolume
 from raftkv.mvcc import Store
 from raftkv.observe.failpoints import failpoint
 from raftkv.observe.histogram import Histogram
@@ -249,7 +250,7 @@ class Launcher:
             auth_threads=self._run.threads("auth", min(PASSWORD_THREADS, os.cpu_count() or 1)),
             rng=self._rng,
             clock=self._clock,
-            free_bytes=partial(free_bytes, member_directory(self._config.data_dir)),
+            volume=DataVolume(self._disk, self._data_dir.path),
             is_connected=transport.is_connected,
             set_addresses=transport.update,
         )

@@ -41,6 +41,7 @@ from raftkv.member.peer_port import PeerPort
 from raftkv.member.repair import StoreRepair, calls_for_repair, keep_differing_store, other_urls
 from raftkv.member.repair_status import RepairStatus
 from raftkv.member.run import Run, completed
+from raftkv.member.volume import DataVolume
 from raftkv.peer.connection import Dialer
 from raftkv.raft import LostEntries
 from raftkv.replica.background import WorkerThread
@@ -269,8 +270,8 @@ class Member:
         self._repairs.left(damage.problem)
         self._count_kept()
         wal.repair()
-        thread = self._run.thread("repair")
-        repair = StoreRepair(damage, disk, data_dir, wal, contents, urls=urls, call=self._run.caller(), thread=thread)
+        thread, call, volume = self._run.thread("repair"), self._run.caller(), DataVolume(disk, data_dir.path)
+        repair = StoreRepair(damage, disk, data_dir, wal, contents, urls=urls, call=call, thread=thread, volume=volume)
         self._run.closing.push_async_callback(repair.close)
         await self._peer_port.serve(self.identity, None, repair.methods)
         await self._client_port.serve_without_replica()

@@ -37,6 +37,7 @@ from raftkv.replica.changes import hash_state
 from raftkv.replica.corruption import CALL_SECONDS
 from raftkv.replica.failures import StateDiffers, explain, replacement
 from raftkv.replica.membership import Membership, decode_conf_state, encode_conf_state, stored_members
+from raftkv.replica.protocols import Volume
 from raftkv.replica.repairs import PEER_SEND_STORE
 from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.snapshot_transfer import IncomingSnapshot
@@ -96,8 +97,10 @@ class StoreRepair:
         urls: list[str],
         call: CallUrl,
         thread: Blocking,
+        volume: Volume | None,
     ) -> None:
-        """`wal` is open for writing, and held `contents` then. `urls` are from `other_urls`."""
+        """`wal` is open for writing, and held `contents` then. `urls` are from `other_urls`. `volume` is as in
+        `Ports`."""
         self._damage = damage
         self._disk = disk
         self._data_dir = data_dir
@@ -105,6 +108,7 @@ class StoreRepair:
         self._contents = contents
         self._call = call
         self._thread = thread
+        self._volume = volume
         self._identity = identity = Identity.decode(contents.identity)
         self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
         self._kept = Kept(disk, data_dir.path)

@@ -13,7 +13,7 @@ from raftkv.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.peer.addresses import AddressBook
 from raftkv.raft import Message, NodeId
 from raftkv.replica.background import Blocking
-from raftkv.replica.protocols import CallPeer
+from raftkv.replica.protocols import CallPeer, Volume
 from raftkv.replica.read_scheduler import READ_BUDGET
 from raftkv.replica.snapshot_transfer import SendSnapshot
 from raftkv.replica.watches import WATCH_BUDGET
@@ -54,8 +54,8 @@ class Ports:
     clock: Callable[[], float]
     """Seconds, on the event loop's time scale. Unlike `loop.time()`, which uvloop caches, it advances within one
     iteration of the loop."""
-    free_bytes: Callable[[], int] | None = None
-    """Free space of the disk that holds the data, in bytes; None: not watched."""
+    volume: Volume | None = None
+    """The file system that holds the data; None: its free space is not watched."""
     is_connected: Callable[[NodeId], bool] = lambda peer: True
     """Whether messages reach a member."""
     set_addresses: Callable[[AddressBook], None] = lambda addresses: None

@@ -47,6 +47,17 @@ class RaftView(Protocol):
         """The current voters and learners."""
 
 
+class Volume(Protocol):
+    """The file system that holds a member's data. Its methods block, and raise OSError."""
+
+    @property
+    def reserve_bytes(self) -> int:
+        """Free space that neither writes nor snapshots may use."""
+
+    def free_bytes(self) -> int:
+        """Return the free space."""
+
+
 class Ticked(Protocol):
     """A part with periodic work."""
 

@@ -12,7 +12,7 @@ from raftkv.mvcc import Store
 from raftkv.replica.alarms import NOSPACE, Alarms, clear_alarm, raise_alarm
 from raftkv.replica.background import BackgroundJobs, Blocking
 from raftkv.replica.lifecycle import Lifecycle
-from raftkv.replica.protocols import Proposer, RaftView
+from raftkv.replica.protocols import Proposer, RaftView, Volume
 
 DEFAULT_BYTES = 2 << 30
 RESERVE_BYTES = 64 << 20
@@ -20,9 +20,9 @@ RESERVE_BYTES = 64 << 20
 other programs."""
 CLEAR_PERCENT = 90
 """Percentage of the quota below which a member clears its alarm."""
-CLEAR_MARGIN_BYTES = 96 << 20
-"""Free disk space beyond the reserve that a member needs to clear its alarm. It exceeds a segment of the log (64 MiB),
-because free space changes by that much whenever a segment is created or deleted."""
+CLEAR_MARGIN = 1.5
+"""Free disk space beyond the reserve that a member needs to clear its alarm, in reserves. It exceeds a segment of the
+log (64 MiB), because free space changes by that much whenever a segment is created or deleted."""
 MEASURE_SECONDS = 0.5
 """Interval at which the free disk space is measured."""
 
@@ -42,18 +42,19 @@ class Quota:
         *,
         propose: Proposer,
         max_bytes: int,
-        free_bytes: Callable[[], int] | None,
+        volume: Volume | None,
         jobs: BackgroundJobs,
         thread: Blocking,
         lifecycle: Lifecycle,
     ) -> None:
-        """`store` and `alarms` are only read. A `max_bytes` of 0 stands for etcd's default. `free_bytes` measures the
-        disk, in the log's `thread`."""
+        """`store` and `alarms` are only read. A `max_bytes` of 0 stands for etcd's default. `volume` is measured
+        in the log's `thread`."""
         self._node = node
         self._store = store
         self._alarms = alarms
         self._propose = propose
-        self._free_bytes = free_bytes
+        self._volume = volume
+        self._reserve_bytes = RESERVE_BYTES if volume is None else volume.reserve_bytes
         self._jobs = jobs
         self._lifecycle = lifecycle
         self._wal_thread = thread
@@ -76,11 +77,11 @@ class Quota:
         write of the log instead of the event loop.
         """
         now = self._loop.time()
-        if self._free_bytes is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
+        if self._volume is not None and not self._measuring and now - self._measured_at >= MEASURE_SECONDS:
             self._measuring, self._measured_at = True, now
             self._jobs.run(self._wal_thread, self._measure, self._measured)
         # After a restart, the disk may still be full although it has not been measured yet.
-        disk_known = self._free_bytes is None or self._measured_bytes is not None
+        disk_known = self._volume is None or self._measured_bytes is not None
         if self._alarms.is_automatic(self._node.id) and disk_known and self._has_room():
             self._propose_once(lambda: clear_alarm(self._propose, self._node.id))
 
@@ -90,9 +91,9 @@ class Quota:
             self.raise_alarm()
 
     def _measure(self) -> None:
-        if self._free_bytes is not None:
+        if self._volume is not None:
             self._admitted_bytes = 0
-            self._measured_bytes = self._free_bytes()
+            self._measured_bytes = self._volume.free_bytes()
 
     @property
     def disk_full(self) -> bool:
@@ -135,12 +136,12 @@ class Quota:
     def _has_room(self) -> bool:
         """Whether both the store and the disk are within the thresholds for clearing the alarm."""
         below = self.bytes < 0 or self._store.backend.size_in_use_bytes * 100 < self.bytes * CLEAR_PERCENT
-        return below and self.fits(CLEAR_MARGIN_BYTES)
+        return below and self.fits(int(CLEAR_MARGIN * self._reserve_bytes))
 
     def fits(self, cost_bytes: int) -> bool:
         """Whether the disk can take this much more, by its last measurement, and still keep its reserve."""
         free = self._measured_bytes
-        return free is None or free - self._store.backend.pending_bytes - cost_bytes > RESERVE_BYTES
+        return free is None or free - self._store.backend.pending_bytes - cost_bytes > self._reserve_bytes
 
     def raise_alarm(self) -> None:
         """Raise NOSPACE for this member unless it is active: the other members accept puts that must also be stored

@@ -205,7 +205,7 @@ def connect(
         state.alarms,
         propose=propose,
         max_bytes=options.quota_bytes,
-        free_bytes=ports.free_bytes,
+        volume=ports.volume,
         jobs=jobs,
         thread=ports.wal_thread,
         lifecycle=lifecycle,

@@ -44,6 +44,7 @@ from raftkv.member.join import MEMBERS, check_not_removed, joined_identity
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.rejoin import Rejoiner, StaysOut, check_not_interrupted, start_anew
 from raftkv.member.repair import StoreRepair, keep_differing_store, other_urls
+from raftkv.member.volume import DataVolume
 from raftkv.mvcc import Store
 from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
@@ -271,6 +272,11 @@ class Machine:
             return await caller.call(target, path, [request], timeout, port="peer", metadata=metadata)
 
         return call
+
+    def volume(self) -> DataVolume | None:
+        """Return the disk as `Ports.volume` and as the volume of a repair."""
+        reserve = self.options.reserve_bytes
+        return None if reserve is None else DataVolume(self.disk, self.data_dir.path, reserve)
 
     def mount(self, disk: FaultyDisk) -> None:
         """Give a stopped machine another volume, and put its own away."""
@@ -503,7 +509,8 @@ class Process:
             raise DamagedStore(damage)
         wal.repair()
         log, call = ObservedWal(wal, contents, machine.expect_repair), machine.call_url(self._caller)
-        repair = StoreRepair(damage, disk, data_dir, log, contents, urls=urls, call=call, thread=self._threads[-1].run)
+        thread, volume = self._threads[-1].run, machine.volume()
+        repair = StoreRepair(damage, disk, data_dir, log, contents, urls=urls, call=call, thread=thread, volume=volume)
         self.server.apps["peer"] = App(repair.methods)
         if await repair.run():
             self._supervisor.repair_checks.repaired(
@@ -700,6 +707,7 @@ class Process:
             auth_threads=auth_thread,
             rng=self._rng,
             clock=self.loop.time,
+            volume=self.machine.volume(),
             is_connected=self.transport.is_connected,
             set_addresses=self.transport.set_addresses,
             on_snapshot_received=partial(self.machine.snapshot_received, self),

@@ -72,6 +72,8 @@ class Options:
     snapshot_count: int = 10_000
     catch_up_entries: int = 5_000
     segment_bytes: int = 32 << 10
+    reserve_bytes: int | None = None
+    """Free disk space that members keep; None: they do not watch it."""
     apply_budget: int = APPLY_BUDGET
     """Operations that a member applies in one event loop iteration."""
     large_keys: int = READ_BUDGET

@@ -16,6 +16,7 @@ from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, Mess
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
+from raftkv.replica.quota import RESERVE_BYTES
 from raftkv.replica.replica import Replica
 from raftkv.wal import Wal
 from tests.support.disk import WrappedDisk
@@ -84,6 +85,18 @@ async def until(condition: Callable[[], object]) -> None:
     raise AssertionError("the condition does not become true")
 
 
+class FixedVolume:
+    """A volume whose free space the test sets."""
+
+    reserve_bytes = RESERVE_BYTES
+
+    def __init__(self, free_bytes: int) -> None:
+        self.free = free_bytes
+
+    def free_bytes(self) -> int:
+        return self.free
+
+
 class Follower:
     """Member 2 of a cluster of two. It never ticks."""
 
@@ -110,7 +123,7 @@ class Follower:
                 read_threads=self.reads.run,
                 flush_thread=self.flushes.run,
                 reclaim_thread=self.rewrites.run,
-                free_bytes=None if free_bytes is None else lambda: free_bytes,
+                volume=None if free_bytes is None else FixedVolume(free_bytes),
             ),
             options=ReplicaOptions(tick_seconds=1.0, election_ticks=10, **options),
         )

@@ -23,6 +23,7 @@ from raftkv.steps import finish
 from raftkv.storage import Backend
 from tests.support.store_steps import open_backend
 from tests.unit.replica.alone import in_virtual_time, new_state, settle
+from tests.unit.replica.controlled import FixedVolume
 from tests.unit.replica.threads import Thread
 
 OPERATOR = None
@@ -124,7 +125,7 @@ class Member:
         self.state = new_state(Store(Backend()))
         self.store = Store(Backend())
         self.store.history.live_bytes = used_bytes
-        self.free_bytes = free_bytes
+        self.volume = FixedVolume(free_bytes)
         self.thread = Thread()
         self.proposed: list[int] = []
         self.delayed = False
@@ -136,7 +137,7 @@ class Member:
             self.state.alarms,
             propose=self._propose,
             max_bytes=max_bytes,
-            free_bytes=lambda: self.free_bytes,
+            volume=self.volume,
             jobs=BackgroundJobs(lifecycle),
             thread=self.thread.run,
             lifecycle=lifecycle,
@@ -197,7 +198,7 @@ async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
 async def test_the_disk_raises_the_alarm_at_64_mib_and_clears_it_above_160_mib(max_bytes: int) -> None:
     member = Member(max_bytes)
     for free_mib, alarmed in ((65, False), (64, True), (160, True), (161, False), (65, False)):
-        member.free_bytes = free_mib * MIB
+        member.volume.free = free_mib * MIB
         assert await member.alarmed() == alarmed
     assert member.proposed == [ACTIVATE, DEACTIVATE]
 
@@ -206,9 +207,9 @@ async def test_the_disk_raises_the_alarm_at_64_mib_and_clears_it_above_160_mib(m
 async def test_fast_writes_do_not_use_up_the_reserve_between_two_measurements() -> None:
     member = Member(max_bytes=-1, free_bytes=200 * MIB)
     member.quota.tick()
-    while member.free_bytes > 0 and member.quota.admits(MIB):
-        member.free_bytes -= 2 * MIB
-    assert member.free_bytes == 64 * MIB
+    while member.volume.free > 0 and member.quota.admits(MIB):
+        member.volume.free -= 2 * MIB
+    assert member.volume.free == 64 * MIB
 
 
 @in_virtual_time

@@ -79,7 +79,7 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         one.state.alarms,
         propose=pytest.fail,
         max_bytes=-1,
-        free_bytes=None,
+        volume=None,
         jobs=one.jobs,
         thread=pytest.fail,
         lifecycle=one.lifecycle,

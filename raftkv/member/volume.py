@@ -1,0 +1,16 @@
+"""The file system that holds a member's data, for the program as well as for the simulation."""
+
+from raftkv.disk import Disk
+from raftkv.replica.quota import RESERVE_BYTES
+
+
+class DataVolume:
+    """The `Volume` of a member's directory."""
+
+    def __init__(self, disk: Disk, member_directory: str, reserve_bytes: int = RESERVE_BYTES) -> None:
+        self._disk = disk
+        self._directory = member_directory
+        self.reserve_bytes = reserve_bytes
+
+    def free_bytes(self) -> int:
+        return self._disk.free_bytes(self._directory)
