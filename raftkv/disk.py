@@ -12,6 +12,9 @@ from raftkv import system
 from raftkv.observe import failpoints
 from raftkv.observe.histogram import Histogram
 
+MORE_FILES = "raise the limit on open files (`ulimit -n`, or LimitNOFILE in a systemd unit)"
+"""The remedy for EMFILE and ENFILE, which are not the fault of the disk."""
+
 
 class File(Protocol):
     """An open file. Offsets and sizes are in bytes. All methods raise OSError."""
@@ -37,7 +40,7 @@ class Disk(Protocol):
     """Files by path. Creations, renames and removals are durable after `sync_directory`."""
 
     def create(self, path: str, size: int) -> File:
-        """Create or overwrite a file of `size` zero bytes, with its space allocated."""
+        """Create or overwrite a file of `size` zero bytes, with its space allocated if the file system can."""
 
     def open(self, path: str, *, writable: bool = True) -> File: ...
 

@@ -6,6 +6,7 @@ functions raise OSError if the system refuses a call. The client imports this mo
 
 import contextlib
 import errno
+import functools
 import os
 import signal
 import socket
@@ -112,7 +113,7 @@ def sync_data(fd: int) -> None:
 
 
 def allocate(fd: int, size: int) -> None:
-    """Extend an empty file to `size` zero bytes, and allocate their space."""
+    """Extend an empty file to `size` zero bytes, and allocate their space if the file system can."""
     if sys.platform == "win32":
         raise UnsupportedSystem
     elif sys.platform == "darwin":
@@ -123,8 +124,26 @@ def allocate(fd: int, size: int) -> None:
                 raise
         os.ftruncate(fd, size)
     else:
-        # glibc writes zeros if the file system cannot allocate.
-        os.posix_fallocate(fd, 0, size)
+        # Not `os.posix_fallocate`: where the file system cannot allocate, glibc writes a byte to every block instead,
+        # which takes minutes on some file servers.
+        while (code := _fallocate()(fd, size)) == errno.EINTR:
+            pass
+        if code in (errno.EOPNOTSUPP, errno.ENOSYS):
+            os.ftruncate(fd, size)
+        elif code:
+            raise OSError(code, os.strerror(code))
+
+
+@functools.cache
+def _fallocate() -> Callable[[int, int], int]:
+    """Return a function that calls fallocate(2) with a descriptor and a size, and returns the errno or 0."""
+    import ctypes
+
+    libc = ctypes.CDLL(None, use_errno=True)
+    # musl has only the second name, and its offsets always have 64 bits.
+    call = getattr(libc, "fallocate64", None) or libc.fallocate
+    call.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
+    return lambda fd, size: ctypes.get_errno() if call(fd, 0, 0, size) else 0
 
 
 def read_at(fd: int, length: int, offset: int) -> bytes:
@@ -190,8 +209,8 @@ def open_directory(path: str) -> int:
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY)
 
 
-def lock(fd: int) -> None:
-    """Lock an open file or directory until it is closed or the process ends.
+def lock(fd: int, *, shared: bool = False) -> None:
+    """Lock an open file or directory until it is closed or the process ends. `shared` locks admit each other.
 
     Raises:
         BlockingIOError: it is already locked.
@@ -199,7 +218,7 @@ def lock(fd: int) -> None:
     if sys.platform == "win32":
         raise UnsupportedSystem
     else:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(fd, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
 
 
 def lock_holder(fd: int) -> int | None:

@@ -3,8 +3,8 @@
 As in etcd, all data of a member is in the subdirectory `member`, so that scripts which test for, move, replace or
 delete it have the effect that they intend (docs/decisions/0018). Other programs may keep files beside it.
 
-The lock is an flock on that subdirectory, so it ends with the process and leaves nothing behind. A refused start
-leaves the disk unchanged: everything this process created is removed again, unless a log exists by then.
+One process at a time may change that subdirectory (`raftkv.member.directory_lock`). A refused start leaves the disk
+unchanged: everything this process created is removed again, unless it has also created a log.
 """
 
 import contextlib
@@ -15,7 +15,8 @@ import tempfile
 
 from raftkv import system
 from raftkv.config import StartError
-from raftkv.disk import OsDisk
+from raftkv.disk import MORE_FILES, OsDisk
+from raftkv.member import directory_lock
 
 MEMBER = "member"
 _FIXTURES = "fixtures"
@@ -47,7 +48,9 @@ class DataDir:
         self._import_command = import_command
         self.wal = os.path.join(self.path, "wal")
         self.store = os.path.join(self.path, "store")
-        self._fd: int | None = None
+        self._lock = directory_lock.DirectoryLock(self.path)
+        self._writable = False
+        """Whether this process holds the exclusive lock."""
         self._created: list[str] = []
         self.was_empty = False
         """Whether `path` was empty when it was locked."""
@@ -63,8 +66,11 @@ class DataDir:
         """Return what is unusual about the locked directory, one line each."""
         return [f"ignoring other files in {self.root}: {', '.join(self.other_files)}"] if self.other_files else []
 
-    def lock(self) -> None:
+    def lock(self, *, read_only: bool = False) -> None:
         """Create the directory if it is missing, and lock it.
+
+        With `read_only`, the directory must exist, and need not be writable. Nothing is written, and only processes
+        that would change it are kept out.
 
         Raises:
             StartError: the path is locked, not writable, not a directory or holds other data, or the system is
@@ -73,11 +79,13 @@ class DataDir:
         try:
             system.require_unix("a command that uses a data directory")
             self.check_format()
-            self._make()
-            self._fd = system.open_directory(self.path)
-            self._flock(self._fd)
+            self._check_not_etcd()
+            if not read_only:
+                self._make()
+            self._acquire(shared=read_only)
             self._check_contents()
-            self._try_to_write()
+            if not read_only:
+                self._try_to_write()
         except system.UnsupportedSystem as error:
             raise StartError(str(error)) from error
         except OSError as error:
@@ -102,16 +110,18 @@ class DataDir:
 
     def close(self) -> None:
         """Release the directory, and remove what this process created if there is no log. Safe to call twice."""
-        if self._fd is not None and self.was_empty and not self.has_log():
+        is_new = self._writable and self.was_empty
+        has_new_log = is_new and self.has_log()
+        if is_new and not has_new_log:
             self._empty()
+        self._writable = False
+        # A file server keeps an open file under another name, so the directory is empty only after this.
+        self._lock.release(keep_file=has_new_log)
         # This keeps directories that are no longer empty, and their parents.
         with contextlib.suppress(OSError):
             while self._created:
                 os.rmdir(self._created.pop())
         self._created.clear()
-        if self._fd is not None:
-            os.close(self._fd)
-            self._fd = None
 
     def has_log(self) -> bool:
         """Whether the directory contains a log."""
@@ -133,21 +143,29 @@ class DataDir:
             with contextlib.suppress(PermissionError):
                 OsDisk().sync_directory(os.path.dirname(path))
 
-    def _flock(self, fd: int) -> None:
+    def _acquire(self, *, shared: bool) -> None:
         try:
-            system.lock(fd)
+            self._lock.acquire(shared=shared)
         except BlockingIOError:
-            holder = system.lock_holder(fd)
-            who = f"process {holder}" if holder else "another process"
+            holder = self._lock.holder
+            who = f"process {holder}" if holder else "another process, perhaps on another machine"
             raise StartError(f"{self.root} is in use by {who}: stop it, or choose another --data-dir") from None
+        except OSError as error:
+            if not os.path.lexists(os.path.join(self.path, directory_lock.FILE)):
+                # It is the directory that does not allow a new file.
+                error.filename = self.path
+            raise
+        self._writable = not shared
+
+    def _check_not_etcd(self) -> None:
+        # etcd has this directory whatever its --wal-dir is.
+        if os.path.lexists(os.path.join(self.path, "snap")):
+            raise StartError(self._etcd_problem(also_ours=os.path.lexists(self.store)))
 
     def _check_contents(self) -> None:
-        names = set(os.listdir(self.path)) - _IGNORED
+        names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE}
         self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
         self.was_empty = not names
-        # etcd has this directory whatever its --wal-dir is.
-        if os.path.lexists(os.path.join(self.root, MEMBER, "snap")):
-            raise StartError(self._etcd_problem(also_ours="store" in names))
         if MEMBER in names:
             raise StartError(
                 f"{self.path} contains another directory `{MEMBER}`, whose data would be ignored: move the data that "
@@ -201,6 +219,9 @@ def disk_error(error: OSError, path: str) -> StartError:
         errno.EACCES: "grant this user write permission, or choose another --data-dir",
         errno.EPERM: "grant this user write permission, or choose another --data-dir",
         errno.EROFS: "mount the file system writable, or choose another --data-dir",
+        errno.ENOLCK: "enable locks on the file server, or choose another --data-dir",
+        errno.EMFILE: MORE_FILES,
+        errno.ENFILE: MORE_FILES,
         errno.ENOTDIR: "move the file out of the way, or choose another --data-dir",
         errno.EEXIST: "move the file out of the way, or choose another --data-dir",
     }

@@ -5,6 +5,9 @@ snapshots of virtual machines and restores can break both assumptions. The membe
 the cause and the remedy instead of a traceback. Every other error is a bug, and keeps its traceback.
 """
 
+import errno
+
+from raftkv.disk import MORE_FILES
 from raftkv.mvcc import RevisionRegression
 from raftkv.raft import ConflictingHistories, LostEntries, NodeId
 from raftkv.storage import StoreDamaged, UnsupportedFormat
@@ -71,9 +74,17 @@ def explain(error: BaseException, member: NodeId) -> str | None:
             f"{error}. It was restored from another backup than the others, its memory is faulty, or raftkv has a bug. "
             "Its store may have writes that the others lack, so it is kept"
         )
+    if isinstance(error, WalError | OSError) and _lacks_descriptors(error):
+        return f"{error}. The disk and the data are intact: {MORE_FILES}, and start the member again"
     if isinstance(error, WalError | OSError):
         return (
             f"{error}. Check the disk, its free space and the permissions of the data directory, and start the member "
             f"again. If files were deleted or lost, {replacement(member)}"
         )
     return None
+
+
+def _lacks_descriptors(error: BaseException) -> bool:
+    return any(
+        isinstance(one, OSError) and one.errno in (errno.EMFILE, errno.ENFILE) for one in (error, error.__cause__)
+    )

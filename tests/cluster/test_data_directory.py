@@ -1,10 +1,13 @@
 """What runbooks and installers do to a data directory has the effect that it has with etcd, or is refused."""
 
+import contextlib
+import resource
 import shutil
 from pathlib import Path
 
 import pytest
 
+from raftkv.client import ClientError
 from tests.cluster.store_files import contents
 from tests.support.processes import Cluster, Process
 from tests.support.restoring import raftctl, restore_flags
@@ -96,3 +99,18 @@ def test_the_data_of_versions_with_lmdb_is_refused_with_the_commands_that_move_i
     assert line.startswith(f"raftkv: {member.data / place}/store/data.mdb has the format of an earlier version")
     assert "`raftctl snapshot save FILE`" in line
     assert "`raftctl snapshot restore FILE`" in line
+
+
+def test_a_member_without_file_descriptors_names_the_limit_and_restarts_intact(new_one: Cluster) -> None:
+    member = new_one.members[0]
+    new_one.start()
+    with new_one.client() as client:
+        client.put("key", "value")
+        resource.prlimit(member.pid, resource.RLIMIT_NOFILE, (3, 3))
+        with contextlib.suppress(ClientError):
+            client.admin.defragment(timeout=5)
+    assert member.wait() == 1
+    line = member.log().splitlines()[-1]
+    assert "raise the limit on open files" in line
+    assert "Check the disk" not in line
+    assert exchange(new_one, "") == b"value"
