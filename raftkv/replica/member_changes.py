@@ -37,6 +37,10 @@ PROMOTE_SECONDS = 1.0
 """Interval at which learners are considered for automatic promotion."""
 PROMOTE_LAG = 100
 """Maximum number of entries such a learner may lack."""
+_CANNOT_GROW = (
+    "raftkv: the only voter cannot send its damaged store to a second one, so the cluster would lose its quorum. First "
+    "remove the damage, as the member's log describes"
+)
 
 
 class MemberChanges:
@@ -57,13 +61,14 @@ class MemberChanges:
         wake: Callable[[], None],
         call_peer: CallPeer,
         is_connected: Callable[[NodeId], bool],
+        is_damaged: Callable[[], bool],
         rng: random.Random,
         timeout_seconds: float,
         strict: bool,
         max_learners: int,
     ) -> None:
-        """`membership` is only read. `hand_over` transfers leadership, and `wake` schedules the pump. With `strict`,
-        changes that could cost the quorum are refused."""
+        """`membership` is only read. `hand_over` transfers leadership, and `wake` schedules the pump. `is_damaged`
+        returns whether this member's store is. With `strict`, changes that could cost the quorum are refused."""
         self._node = node
         self._membership = membership
         self._conf_changes = conf_changes
@@ -72,6 +77,7 @@ class MemberChanges:
         self._wake = wake
         self._call_peer = call_peer
         self._is_connected = is_connected
+        self._is_damaged = is_damaged
         self._rng = rng
         self._timeout_seconds = timeout_seconds
         self._strict = strict
@@ -242,7 +248,9 @@ class MemberChanges:
         if self._strict:
             voters = conf_state.voters
             after = len(voters) + (0 if request.isLearner else 1)
-            # A second member may always be added to a single one, because otherwise no cluster could grow.
+            # No majority can be demanded for a second member, because otherwise no cluster could grow.
+            if not request.isLearner and after == 2 and self._is_damaged():
+                raise StatusError(Code.FAILED_PRECONDITION, _CANNOT_GROW)
             if not request.isLearner and after > 2:
                 self._check_started(voters, after)
             if after != 2:

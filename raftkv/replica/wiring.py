@@ -194,6 +194,7 @@ def connect(
         wake=wakeup.set,
         call_peer=ports.call_peer,
         is_connected=ports.is_connected,
+        is_damaged=lambda: store.backend.damage is not None,
         rng=rng,
         timeout_seconds=timeout,
         strict=options.strict_reconfig_check,

@@ -185,6 +185,7 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
         wake=drive,
         call_peer=pytest.fail,
         is_connected=lambda peer: True,
+        is_damaged=lambda: False,
         rng=random.Random(1),
         timeout_seconds=5.0,
         strict=True,
