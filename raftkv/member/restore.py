@@ -104,7 +104,10 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
         except OSError as error:
             raise OfflineError(f"cannot write {data_dir.path}: {(error.strerror or str(error)).lower()}") from error
         except StoreDamaged as error:
-            raise OfflineError(f"{error.problem}: use the store of another member, or a backup") from error
+            raise OfflineError(
+                f"{error.detail}: use the store of another member or a backup, or save what is intact with "
+                "`raftctl snapshot salvage`"
+            ) from error
         except (WalError, UnsupportedFormat) as error:
             raise OfflineError(str(error)) from error
 

@@ -30,9 +30,13 @@ class Replaced(Exception):
 
 def replacement(member: NodeId) -> str:
     """Return the remedy for a member whose data cannot be used."""
+    return f"{_removal(member)}; if no majority is left, restore a backup (`raftctl snapshot restore`)"
+
+
+def _removal(member: NodeId) -> str:
     return (
         f"remove the member (`raftctl member remove {member:x}`), delete its data directory, and add it again "
-        "(`raftctl member add`); if no majority is left, restore a backup (`raftctl snapshot restore`)"
+        "(`raftctl member add`)"
     )
 
 
@@ -68,7 +72,10 @@ def explain(error: BaseException, member: NodeId) -> str | None:
     if isinstance(error, UnsupportedFormat):
         return str(error)
     if isinstance(error, StoreDamaged):
-        return f"{error.problem}. Check the disk. Unless other members can repair this one, {replacement(member)}"
+        return (
+            f"{error.detail}. Check the disk. Unless other members can repair this one, {_removal(member)}. In a "
+            f"cluster of one, {error.sole_remedy}"
+        )
     if isinstance(error, StateDiffers):
         return (
             f"{error}. It was restored from another backup than the others, its memory is faulty, or raftkv has a bug. "

@@ -20,6 +20,7 @@ from raftkv.replica.state import ReplicatedState
 from raftkv.replica.state_hashes import StateHashes
 from raftkv.status import Code, StatusError
 from raftkv.storage import StoreDamaged
+from raftkv.storage.files import OVERWRITE_REMEDY, SALVAGE_REMEDY
 
 logger = logging.getLogger(__name__)
 
@@ -91,12 +92,22 @@ class Repairs:
                 # A damaged store cannot be sent, and the repair may need the voter that waits for it.
                 await self._transfer_leadership()
             if pause == RETRY_SECONDS[0]:
-                logger.warning(
-                    "this member keeps serving its undamaged data, because a repair needs a healthy majority of "
-                    "other voters. Start or add those that are missing, or restore a backup"
-                )
+                logger.warning("this member keeps serving its undamaged data, because %s", self._why_it_stays())
             await asyncio.sleep(pause)
             pause = min(2 * pause, longest)
+
+    def _why_it_stays(self) -> str:
+        voters = self._node.conf_state.voters
+        if voters == (self._node.id,):
+            return (
+                "it is the only voter. Do not add a voter, because a damaged store cannot be sent to it. If the error "
+                f"names a key, {OVERWRITE_REMEDY}. Otherwise {SALVAGE_REMEDY}"
+            )
+        if len(voters) == 2 and self._node.id in voters:
+            return (
+                "a repair needs two other voters. Keep the second one running, and add a third (`raftctl member add`)"
+            )
+        return "a repair needs a healthy majority of the other voters. Start those that are down"
 
     async def _may_leave(self) -> bool:
         voters = self._node.conf_state

@@ -20,6 +20,19 @@ MANIFEST = "manifest"
 RECEIVED = "manifest.received"
 """The manifest of a store that another member has sent, until it replaces `MANIFEST`."""
 _OF_GENERATION = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{12}\.seg|\.tmp)")
+_SHOWN_KEY_BYTES = 512
+"""Maximum length of a key in a message. Clients limit the size of an error."""
+
+# A compaction keeps the version that a write at its own revision has replaced (docs/decisions/0013).
+OVERWRITE_REMEDY = (
+    "overwrite or delete the key if a get of it fails, then write any key and compact to the revision of that write "
+    "(`raftctl compaction`)"
+)
+SALVAGE_REMEDY = (
+    "stop the member, save what is intact (`raftctl snapshot salvage DATA_DIR FILE`), and restore that file "
+    "(`raftctl snapshot restore`)"
+)
+RESTORE_REMEDY = "restore a backup (`raftctl snapshot restore`)"
 
 
 def generations(names: Iterable[str]) -> set[int]:
@@ -28,17 +41,36 @@ def generations(names: Iterable[str]) -> set[int]:
 
 
 class StoreDamaged(StatusError):
-    """A file of the store is missing, cannot be read, or fails its checksum. Clients get DATA_LOSS."""
+    """A file of the store is missing, cannot be read, or fails its checksum. Clients get DATA_LOSS.
 
-    def __init__(self, path: str, problem: str) -> None:
+    The message names the key of a damaged value. A call reads only values that its caller may read, so this reveals
+    nothing to that caller. Anyone else must be shown only `problem`.
+    """
+
+    def __init__(self, path: str, problem: str, key: bytes | None = None) -> None:
         self.path = path
         self.problem = f"the store is damaged: {path} {problem}"
+        """What is wrong, without the key."""
+        self.detail = self.problem if key is None else f"{self.problem}, in a value of key {quoted(key)}"
+        """The same with the key."""
+        # A salvage needs the users and roles in the manifest.
+        self.sole_remedy = RESTORE_REMEDY if os.path.basename(path) in (MANIFEST, RECEIVED) else SALVAGE_REMEDY
+        """What to do in a cluster of one whose member has stopped."""
+        sole = self.sole_remedy if key is None else f"{OVERWRITE_REMEDY}; or {self.sole_remedy}"
         super().__init__(
             Code.DATA_LOSS,
-            f"raftkv: {self.problem}. Check the disk. Unless other members can repair this one, remove it (`raftctl "
-            "member remove`), delete its data directory, and add it again. Restore a cluster of one from a backup "
-            "(`raftctl snapshot restore`)",
+            f"raftkv: {self.detail}. Check the disk. Unless other members can repair this one, remove it (`raftctl "
+            f"member remove`), delete its data directory, and add it again. In a cluster of one, {sole}",
         )
+
+
+def quoted(key: bytes) -> str:
+    r"""Return a key for a message: in quotes, in ASCII, and shortened if it is long.
+
+    >>> print(quoted(b"a/b"), quoted(b"\xff\n"))
+    'a/b' '\xff\n'
+    """
+    return repr(key[:_SHOWN_KEY_BYTES])[1:] + ("..." if len(key) > _SHOWN_KEY_BYTES else "")
 
 
 class SegmentFile:
@@ -58,8 +90,8 @@ class SegmentFile:
     def __del__(self) -> None:
         self._on_unused(self.file)
 
-    def read(self, offset: int, length: int) -> bytes:
-        """Read bytes, which the caller verifies. Blocks.
+    def read(self, offset: int, length: int, key: bytes | None = None) -> bytes:
+        """Read bytes, which the caller verifies. `key` is that of a single value, for the error. Blocks.
 
         Raises:
             StoreDamaged: the disk fails, or the file is too short.
@@ -67,14 +99,14 @@ class SegmentFile:
         try:
             data = self.file.read(offset, length)
         except OSError as error:
-            raise self.damaged(f"cannot be read at byte {offset}: {error.strerror or error}") from error
+            raise self.damaged(f"cannot be read at byte {offset}: {error.strerror or error}", key) from error
         if len(data) < length:
-            raise self.damaged(f"is truncated: it ends before byte {offset + length}")
+            raise self.damaged(f"is truncated: it ends before byte {offset + length}", key)
         return data
 
-    def damaged(self, problem: str) -> StoreDamaged:
+    def damaged(self, problem: str, key: bytes | None = None) -> StoreDamaged:
         """Return the error for damage in this file, and log the first one."""
-        error = StoreDamaged(self.path, problem)
+        error = StoreDamaged(self.path, problem, key)
         if not self.problem and not self.is_loading:
             self.problem = problem
             logger.error("%s", error.message)

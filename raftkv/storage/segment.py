@@ -151,7 +151,9 @@ class Segment:
             StoreDamaged: it cannot be read, or fails its checksum.
         """
         file = self.file
-        return self.values[row] if file is None else self.verified(row, file.read(self.offset[row], self.size[row]))
+        if file is None:
+            return self.values[row]
+        return self.verified(row, file.read(self.offset[row], self.size[row], self.keys[row]))
 
     def verified(self, row: int, value: bytes) -> bytes:
         """Return a value that was read from the file.
@@ -162,6 +164,6 @@ class Segment:
         if crc32c(value) != self.checksum[row]:
             assert self.file is not None
             raise self.file.damaged(
-                f"fails a checksum at byte {self.offset[row]}, in revision {self.mod_revision[row]}"
+                f"fails a checksum at byte {self.offset[row]}, in revision {self.mod_revision[row]}", self.keys[row]
             )
         return value

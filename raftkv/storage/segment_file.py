@@ -132,8 +132,15 @@ def read_values(segment: Segment, rows: Iterable[int]) -> Iterator[bytes]:
             continue
         if end > piece_end:
             piece_start, piece_end = start, max(end, min(start + PIECE_BYTES, file.values_bytes))
-            piece = file.read(start, piece_end - start)
-        yield verified(row, piece[start - piece_start : end - piece_start])
+            try:
+                piece = file.file.read(start, piece_end - start)
+            except OSError:
+                piece = b""
+        if end - piece_start > len(piece):
+            # The unreadable part may hold only dead values. Otherwise this finds out which key is affected.
+            yield segment.read(row)
+        else:
+            yield verified(row, piece[start - piece_start : end - piece_start])
 
 
 def rows_of(flags: bytes) -> Iterator[int]:

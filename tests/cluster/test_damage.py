@@ -6,9 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client import ClientError, Key, Put
+from raftkv.client import ClientError, Key, Put, rpcs
+from raftkv.pb import rpc_pb2
 from raftkv.status import Code
 from raftkv.storage import MANIFEST
+from raftkv.storage.files import OVERWRITE_REMEDY
 from raftkv.testing import until
 from tests.cluster.store_files import contents, flip_bit, flush, segments, store_of, wait_tidy
 from tests.support.membership import add
@@ -30,6 +32,11 @@ def damage_value(member: Process) -> Path:
 def check_message(message: str, path: Path) -> None:
     assert f"the store is damaged: {path} " in message
     assert REMEDY in message
+
+
+def check_key(message: str, path: Path) -> None:
+    check_message(message, path)
+    assert "in a value of key 'k/bad'" in message
 
 
 @pytest.fixture(scope="module")
@@ -59,8 +66,8 @@ def test_a_call_that_needs_a_damaged_value_fails_with_data_loss(damaged: tuple[P
         with pytest.raises(ClientError) as error:
             calls[call]()
     assert error.value.code == Code.DATA_LOSS
-    check_message(error.value.message, path)
-    check_message(member.log(), path)
+    check_key(error.value.message, path)
+    check_key(member.log(), path)
 
 
 def test_a_watcher_that_needs_a_damaged_value_is_canceled(damaged: tuple[Process, Path]) -> None:
@@ -71,7 +78,7 @@ def test_a_watcher_that_needs_a_damaged_value_is_canceled(damaged: tuple[Process
         answer = stream.next()
         assert (answer.canceled, len(answer.events)) == (True, 0)
         assert "code = DataLoss" in answer.cancel_reason
-        check_message(answer.cancel_reason, path)
+        check_key(answer.cancel_reason, path)
         stream.create(key=b"k/c", start_revision=3)
         assert stream.next().created
         assert [event.kv.value for event in stream.next().events] == [b"c"]
@@ -84,7 +91,7 @@ def test_a_damaged_value_is_not_backed_up(damaged: tuple[Process, Path], tmp_pat
     assert error.value.code == Code.DATA_LOSS
     done = raftctl("--endpoints", member.endpoint, "snapshot", "save", str(tmp_path / "backup.db"))
     assert done.returncode != 0
-    check_message(done.stderr.decode(), path)
+    check_key(done.stderr.decode(), path)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -110,10 +117,10 @@ def test_a_damaged_value_is_neither_rewritten_nor_sent_until_it_has_been_replace
             with pytest.raises(ClientError) as error:
                 client.admin.defragment()
             assert error.value.code == Code.DATA_LOSS
-            check_message(error.value.message, path)
+            check_key(error.value.message, path)
             learner, _ = add(one, client, "m1", learner=True)
             wait_log(leader, "could not send a snapshot")
-            check_message(next(line for line in leader.log().splitlines() if "could not send" in line), path)
+            check_key(next(line for line in leader.log().splitlines() if "could not send" in line), path)
             assert "continues from a snapshot" not in learner.log()
             client.put("k/bad", "replaced")
             client.admin.compact(client.put("key", "last"), physical=True)
@@ -122,6 +129,33 @@ def test_a_damaged_value_is_neither_rewritten_nor_sent_until_it_has_been_replace
         with learner.client() as client:
             assert [item.value for item in client.range(prefix="k/", serializable=True).items] == [b"replaced"]
         wait_tidy(learner)
+
+
+def test_a_sole_member_can_be_backed_up_and_grow_after_following_its_advice(tmp_path: Path) -> None:
+    backup = str(tmp_path / "backup.db")
+    with cluster(tmp_path, 1, "--snapshot-count", "5", "--snapshot-catchup-entries", "1") as one:
+        (member,) = one.members
+        with member.client() as client:
+            client.txn(then=[Put("k/bad", VALUE), Put("k/good", "good")])
+            for number in range(20):
+                client.put("key", str(number))
+            wait_log(member, "compacted the log")
+            damage_value(member)
+            failed = raftctl("--endpoints", member.endpoint, "snapshot", "save", backup)
+            assert OVERWRITE_REMEDY in failed.stderr.decode()
+            wait_log(member, f"cannot be sent to it. If the error names a key, {OVERWRITE_REMEDY}")
+            with pytest.raises(ClientError, match="the cluster would lose its quorum"):
+                client.call(rpcs.MEMBER_ADD, rpc_pb2.MemberAddRequest(peerURLs=["http://127.0.0.1:1"]))
+
+            with pytest.raises(ClientError):
+                client.get("k/bad")
+            client.put("k/bad", "replaced")
+            revision = client.put("key", "last")
+            assert raftctl("--endpoints", member.endpoint, "compaction", str(revision)).returncode == 0
+
+            assert raftctl("--endpoints", member.endpoint, "snapshot", "save", backup).returncode == 0
+        with one.add_member().client() as client:
+            assert [item.value for item in client.range(prefix="k/").items] == [b"replaced", b"good"]
 
 
 def test_a_compare_with_a_damaged_value_stops_the_only_member(new_one: Cluster) -> None:
@@ -136,7 +170,7 @@ def test_a_compare_with_a_damaged_value_stops_the_only_member(new_one: Cluster) 
     # The entry is still in its log, so a restart must not skip it.
     for _ in range(2):
         assert member.wait() == 1
-        check_message(member.log().splitlines()[-1], path)
+        check_key(member.log().splitlines()[-1], path)
         assert "Traceback" not in member.log()
         member.start()
 

@@ -207,6 +207,34 @@ def test_the_client_reads_and_watches_elsewhere_if_a_value_is_damaged(tmp_path: 
             assert [event.item and event.item.value for event in watch.next_batch().events] == [VALUE]
 
 
+def test_one_of_two_voters_is_repaired_after_following_its_advice(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, *SCAN, *FAST, "--snapshot-count=5", "--snapshot-catchup-entries=1") as members:
+        fill(members)
+        victim = members.leader()
+        with members.client() as client:
+            for number in range(20):
+                client.put("key", str(number))
+        wait_log(victim, "compacted the log")
+        damage_value(victim)
+        wait_log(victim, "Keep the second one running, and add a third")
+        with members.client() as client:
+            add(members, client, "third")
+        check_returned(members, victim)
+
+
+def test_probes_do_not_reveal_the_key_of_a_damaged_value(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, *FAST) as members:
+        fill(members)
+        victim = members.members[0]
+        damage_value(victim)
+        with victim.client(timeout=5.0) as client, pytest.raises(ClientError) as error:
+            client.txn(when=[Key("bad").value == VALUE], then=[Put("result", "equal")])
+        wait_log(victim, "in a value of key 'bad'")
+        until(lambda: "the store is damaged" in page(victim, "/readyz")[1], "the member has left")
+        for text in (error.value.message, *(page(victim, path)[1] for path in ("/readyz", "/health", "/metrics"))):
+            assert "'bad'" not in text
+
+
 def test_without_a_healthy_majority_nothing_is_deleted(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *SCAN, *STABLE_LEADER) as members:
         fill(members)

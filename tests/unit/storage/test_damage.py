@@ -300,3 +300,24 @@ def test_another_format_version_is_refused_untouched(version: int, monkeypatch: 
     with pytest.raises(UnsupportedFormat):
         Unpacker(disk, DIRECTORY, 2).write(stream)
     assert files(disk) == before
+
+
+def test_a_bad_sector_names_its_key_and_stops_no_backup_once_the_value_is_dead(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = sound_store(FaultyDisk())
+    segment, row = store.history.find(store.newest(b"c"))
+    assert segment.file is not None
+    read, bad = segment.file.file.read, segment.offset[row]
+
+    def read_around_bad_sector(offset: int, length: int) -> bytes:
+        if offset <= bad < offset + length:
+            raise OSError(errno.EIO, "Input/output error")
+        return read(offset, length)
+
+    monkeypatch.setattr(segment.file.file, "read", read_around_bad_sector)
+    with pytest.raises(StoreDamaged, match="in a value of key 'c'") as error:
+        backup(store)
+    assert "'c'" not in error.value.problem
+    put(store, b"c")
+    put(store, b"g")
+    compact(store, store.revision)
+    assert backup(store)
