@@ -36,10 +36,14 @@ jobs:
   seeds:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [0, 1, 2]
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
-      # Each night has its own seeds. `raftkv sim --seed N` reproduces a failure.
-      - run: make sim COMPILED=1 PYTHON=python3.13 ARGS="--first ${{ github.run_number }}0000 --seeds 10000"
+      # Each night has its own 30,000 consecutive seeds. `raftkv sim --seed N` reproduces a failure.
+      - run: make sim COMPILED=1 PYTHON=python3.13 ARGS="--first ${{ github.run_number }}${{ matrix.part }}0000 --seeds 10000 --max-beyond-repair 0.03"

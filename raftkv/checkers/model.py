@@ -71,6 +71,8 @@ class Model:
         """Members with an active NOSPACE alarm."""
         self._held: set[int] = set()
         """Those of `full` whose alarm an operator has raised."""
+        self.corrupt: set[int] = set()
+        """Members with an active CORRUPT alarm."""
         self._removed: set[int] = set()
         self._by_member = False
         """Whether a member made the current proposal itself."""
@@ -100,6 +102,8 @@ class Model:
             response: Message | None = None
             error: type[StatusError] | None = None
             try:
+                if self.corrupt and name not in ("lease_expiry", "alarm"):
+                    raise errors.Corrupt
                 if self.full and _takes_space(request):
                     raise errors.NoSpace
                 response = operation(request)
@@ -200,6 +204,10 @@ class Model:
 
     def _alarm(self, request: rpc_pb2.AlarmRequest) -> None:
         member = request.memberID
+        if request.alarm == rpc_pb2.CORRUPT and request.action == rpc_pb2.AlarmRequest.ACTIVATE:
+            self.corrupt.add(member)
+        elif request.alarm == rpc_pb2.CORRUPT and request.action == rpc_pb2.AlarmRequest.DEACTIVATE:
+            self.corrupt.discard(member)
         if request.alarm != rpc_pb2.NOSPACE or (self._by_member and member in self._held | self._removed):
             return
         if request.action == rpc_pb2.AlarmRequest.ACTIVATE:

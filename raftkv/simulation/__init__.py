@@ -11,6 +11,7 @@
     limits      small limits for the store
     faults      what goes wrong, and when; also `staged` and `store_faults`
     clients     random operations, and the history of their results
+    liveness    the rule that says when a cluster must recover by itself
     run         a phase with faults, the recovery, and the final checks, which use `raftkv.checkers`
 
 The seed determines everything: the order of events, lost messages, faults and delays. There are no sockets, threads or

@@ -60,11 +60,11 @@ class ArchiveChecks:
         }
 
     def keep(self) -> None:
-        """Keep the archive for `run`, as the loss of all members would leave it now."""
+        """Keep the archive for `check_restores`, as the loss of all members would leave it now."""
         self._kept.append(MemoryBucket(dict(self._archivers.bucket.contents.objects)))
 
     def run(self) -> None:
-        """Check the archive of a cluster that has recovered, and those that were kept. The backup then ends.
+        """Check that the backup of a cluster that has recovered catches up (I40, I41), and then `check_restores`.
 
         Raises:
             Violation: a check fails.
@@ -75,9 +75,17 @@ class ArchiveChecks:
             raise Violation(f"I40: the backup has not caught up with entry {index} after {CATCH_UP_SECONDS} s")
         if not cluster.run_until(lambda: not self._needless_gap(index), CATCH_UP_SECONDS, step=0.3):
             raise Violation(f"I41: entries {self._needless_gap(index)} were never archived, although a member had them")
+        self.check_restores()
+
+    def check_restores(self) -> None:
+        """End the backup, and check the restores from its archive and from those that were kept (I38).
+
+        Raises:
+            Violation: a check fails.
+        """
         self.keep()
         self._archivers.stop()
-        self._states = list(_states(self._model, cluster.invariants.committed))
+        self._states = list(_states(self._model, self._cluster.invariants.committed))
         for bucket in self._kept:
             try:
                 self._check_archive(bucket)

@@ -53,6 +53,8 @@ WEIGHTS = {
 """Relative frequency of each method of `RandomClient`. The seed chooses that of compactions."""
 CROWDS = (30, 100)
 CROWD_NUMBER = 300
+PROBE_SECONDS = 1.0
+"""Timeout of each put that finds out whether the cluster accepts writes again."""
 
 
 class Clients:
@@ -63,6 +65,8 @@ class Clients:
         self.history = history
         self.stopping = False
         """Whether clients must end after their current operation."""
+        self.probed = False
+        """Whether the put of the last `probe` has been acknowledged."""
         self.operator: Operator | None = None
         self.tasks: list[asyncio.Task[None]] = []
         """All clients except watchers."""
@@ -113,6 +117,11 @@ class Clients:
     def read_everything(self, member: int) -> None:
         """Start a serializable read of all keys at a member. Call it in the event loop."""
         self.run(RandomClient(self, CROWD_NUMBER + len(self.tasks)).read_everything(member))
+
+    def probe(self) -> None:
+        """Put a key at one member after another, until one acknowledges it. Call it in the event loop."""
+        self.probed = False
+        self.run(RandomClient(self, CROWD_NUMBER + len(self.tasks)).probe())
 
     def note_revision(self, revision: int) -> None:
         """Record the revision of a response."""
@@ -215,6 +224,15 @@ class RandomClient(_Client):
         """Read all keys at a member, which does not wait for the entry that it is applying."""
         self.member = member
         await self.call("range", rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", serializable=True))
+
+    async def probe(self) -> None:
+        """Put a key until that is acknowledged, or until `Clients.stop`."""
+        clients, attempts = self.clients, 0
+        while not clients.probed and not clients.stopping:
+            numbers = self.cluster.in_service
+            self.member, attempts = numbers[attempts % len(numbers)], attempts + 1
+            clients.probed = (await self.call("put", rpc_pb2.PutRequest(key=b"probe"), PROBE_SECONDS)).ok
+            await asyncio.sleep(0.05)
 
     async def purge(self) -> None:
         """Delete many keys and compact at that revision. A new watcher is then canceled, and continues there."""

@@ -9,7 +9,7 @@ from raftkv.config import Config
 from raftkv.member.identity import DataLost, member_id
 from raftkv.member.repair import calls_for_repair
 from raftkv.pb import peer_pb2
-from raftkv.raft import Message, NodeId, Role
+from raftkv.raft import ConfState, Message, NodeId, Role
 from raftkv.replica.changes import EntryChanges
 from raftkv.replica.failures import StateDiffers
 from raftkv.simulation.archivers import Archivers
@@ -18,7 +18,7 @@ from raftkv.simulation.invariants import VOTES, Invariants
 from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.network import Network
 from raftkv.simulation.options import BACKUP, REJOINS, Options
-from raftkv.simulation.repair_checks import BeyondRepair, RepairChecks
+from raftkv.simulation.repair_checks import RepairChecks
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
 from raftkv.simulation.transport import Transport
 from raftkv.simulation.trigger import Trigger
@@ -43,8 +43,6 @@ class SimulatedCluster:
         self.archivers: Archivers | None = None
         if BACKUP in options.faults:
             self.archivers = Archivers(options.seed, self.scheduler, self.invariants.committed_at, self.fail)
-        self.beyond_repair = False
-        """Whether the run has ended because faults have left no healthy majority."""
         self._trace = trace
         self.on_message: Trigger[Message] = Trigger()
         """Fires for every Raft message."""
@@ -167,22 +165,20 @@ class SimulatedCluster:
         marks = self.repair_checks.marks
         return [one for one in self.in_service if not self.machines[one].is_sound() or marks.get(current[one])]
 
-    def lacks_majority(self) -> bool:
-        """Return whether too few voters are left to repair those that are `unsound`."""
-        numbers = self.unsound()
-        unsound = {member for member, number in self.members.items() if number in numbers}
-        checks, nodes = self.repair_checks, [process.replica.node for process in self.serving()]
-        damaged = unsound & {node.id for node in nodes if not checks.marks.get(node.id)}
-        absent = unsound - damaged
-        if absent and self.leader() is None:
-            # Their votes count only if every voter grants its own, and a member in repair does not vote.
-            absent |= {node.id for node in nodes if node.recovering}
-        if damaged and any(node.recovering for node in nodes):
-            # Lost tails may have left committed entries only in damaged stores, from which no snapshot can be sent.
-            compacted = max(node.log.snapshot_index for node in nodes)
-            if all(node.id in unsound or node.log.last_index < compacted for node in nodes):
-                return True
-        return checks.lacks_majority(absent, damaged, [node.conf_state for node in nodes])
+    def configurations(self) -> list[ConfState]:
+        """Return the configurations that may be in force: the newest, and those that its voters still use."""
+        newest, nodes = self.repair_checks.conf_state, [process.replica.node for process in self.serving()]
+        return [newest, *(node.conf_state for node in nodes if node.id in newest.voters)]
+
+    def _too_few_agree(self) -> bool:
+        """Return whether lasting faults leave no majority that could answer with the right hash."""
+        unsound, marks = self.unsound(), self.repair_checks.marks
+        absent = {
+            member
+            for member, number in self.members.items()
+            if number in unsound and (marks.get(member) or self.process(number) is None)
+        }
+        return not all(one.has_quorum({*one.voters} - absent) for one in self.configurations())
 
     def leader(self) -> Process | None:
         """Return the member that considers itself leader in the highest term."""
@@ -272,13 +268,10 @@ class SimulatedCluster:
 
         Raises:
             Violation: the cluster has broken an invariant.
-            BeyondRepair: it has rightly raised CORRUPT.
         """
         self.scheduler.run(self.scheduler.now + int(seconds * SECOND))
         if self.violation:
             raise Violation(self.violation)
-        if self.beyond_repair:
-            raise BeyondRepair
 
     def run_until(self, done: Callable[[], bool], seconds: float, step: float = 0.1) -> bool:
         """Let time pass until `done()` is true, for at most `seconds`. Return whether it became true.
@@ -316,13 +309,9 @@ class SimulatedCluster:
                     self.members.setdefault(heir.member, self.members[heir.predecessors[0]])
                     self.replaced.update(heir.predecessors)
             self.invariants.check(process)
-            if self.options.repairs:
-                self.repair_checks.observe(process.replica, self.lacks_majority)
+            self.repair_checks.observe(process.replica, self._too_few_agree)
         except Violation as violation:
             self.fail(str(violation))
-        except BeyondRepair:
-            self.beyond_repair = True
-            self.scheduler.stop()
         self.paused_notifications += process.replica.parts.watches.busy
         if process.replica.state.applying:
             self.paused_entries += 1

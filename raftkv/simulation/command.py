@@ -1,11 +1,12 @@
 """`raftkv sim`: simulate clusters for one seed or many.
 
-Violations go to stderr, with a progress bar on a terminal, and the results to stdout as one JSON object. The exit
-status is 0 if every check passed, 1 after a violation, 2 for invalid arguments, and 130 after Ctrl-C. An exception is a
-violation of its seed only.
+Violations and progress go to stderr, and the results to stdout as one JSON object. A search that is interrupted reports
+the seeds that it has finished. The exit status is 0 if every check passed, 1 after a violation or too many runs beyond
+repair, 2 for invalid arguments, and 130 after Ctrl-C. An exception is a violation of its seed only.
 """
 
 import argparse
+import contextlib
 import gc
 import json
 import logging
@@ -16,7 +17,7 @@ import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Sequence
 from dataclasses import asdict
 from functools import partial
 
@@ -31,6 +32,9 @@ from raftkv.simulation.trace import Trace
 
 MAX_RUNS, MAX_RUN_SECONDS = 32, 640.0
 """Runs and simulated seconds after which a worker process is replaced. By then it has about 200 MB of garbage."""
+
+PROGRESS_SECONDS = 60.0
+"""Interval between two lines of progress, if stderr is not a terminal."""
 
 DrawOptions = Callable[[int], Options]
 """Returns the options of a seed."""
@@ -53,7 +57,7 @@ def _simulate(arguments: Sequence[str]) -> int:
     if given.seed is None:
         if given.trace or given.shrink or given.html:
             parser.error("--trace, --shrink and --html need --seed")
-        return _run_many(options, range(given.first, given.first + given.seeds), given.jobs, given.fail_fast)
+        return _run_many(options, given)
     if given.html:
         try:
             # Before the run, which may take minutes.
@@ -82,6 +86,13 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=_above_zero, help=f"simulated seconds with faults ({SECONDS:g})")
     add("--rate", type=_above_zero, help="operations per second (default: drawn from the seed)")
     add("--fail-fast", action="store_true", help="stop after the first violation")
+    add(
+        "--max-beyond-repair",
+        type=_share,
+        default=1.0,
+        metavar="SHARE",
+        help="fail if more than this share of the runs, from 0 to 1, leaves a cluster that need not recover (1)",
+    )
     add("--jobs", type=_positive, default=os.cpu_count() or 1, help="number of processes (one per core)")
     return parser
 
@@ -100,6 +111,13 @@ def _above_zero(text: str) -> float:
     return number
 
 
+def _share(text: str) -> float:
+    number = float(text)
+    if not 0 <= number <= 1:
+        raise argparse.ArgumentTypeError(f"{text} is not between 0 and 1")
+    return number
+
+
 def _faults(text: str) -> frozenset[str]:
     if text == "all":
         return frozenset(KINDS)
@@ -112,47 +130,105 @@ def _faults(text: str) -> frozenset[str]:
 # Many seeds
 
 
-def _run_many(options: DrawOptions, seeds: range, jobs: int, fail_fast: bool) -> int:
-    started = time.monotonic()
-    cpu_before = sum(os.times()[:4])
-    sums: Counter[str] = Counter()
-    digest = 0
-    failed: list[dict[str, object]] = []
-    _tell(f"seeds {seeds.start} to {seeds.stop - 1}, --jobs {jobs}")
-    with progress_bars(transient=True) as bars:
-        bars.show("seeds", 0, len(seeds))
-        for done, result in enumerate(_results(options, seeds, jobs), 1):
-            sums.update(result.statistics)
-            # Independent of the order in which workers finish.
-            digest ^= hash((result.seed, result.digest))
-            if result.violation:
-                failed.append({"seed": result.seed, "violation": result.violation})
-                bars.print(f"seed {result.seed}: {result.violation}")
-                if fail_fast:
-                    break
-            speed = sums["seconds"] / (time.monotonic() - started)
-            bars.show("seeds", done, len(seeds), f"{done} done, {len(failed)} failed, {speed:.0f}× real time")
-    summary = {
-        "seeds": done,
-        "first": seeds.start,
-        "violations": failed,
-        "elapsed_seconds": round(time.monotonic() - started, 1),
-        "cpu_seconds": round(sum(os.times()[:4]) - cpu_before, 1),
-        "cluster_hours": round(sums["seconds"] / 3600, 3),
-        **{name: round(value, 1) if isinstance(value, float) else value for name, value in sums.items()},
-        "digest": _hexadecimal(digest),
-    }
-    print(json.dumps(summary, indent=2))
-    if failed:
-        _tell(f"{len(failed)} of {len(seeds)} seeds fail; to see one: raftkv sim --seed {failed[0]['seed']} --trace")
-    return 1 if failed else 0
+class _Search:
+    """The results of consecutive seeds so far."""
+
+    def __init__(self, seeds: range) -> None:
+        self._seeds = seeds
+        self._started = time.monotonic()
+        self._cpu_before = sum(os.times()[:4])
+        self._sums: Counter[str] = Counter()
+        self._digest = self._in_a_row = 0
+        self._excused: list[int] = []
+        self.done = 0
+        self.failed: list[dict[str, object]] = []
+
+    def add(self, result: Result) -> None:
+        self.done += 1
+        self._sums.update(result.statistics)
+        self._digest ^= hash((result.seed, result.digest))
+        self._in_a_row = 0 if result.violation else self._in_a_row + 1
+        if result.violation:
+            self.failed.append({"seed": result.seed, "violation": result.violation})
+        if result.excuse:
+            self._excused.append(result.seed)
+
+    @property
+    def beyond_repair_share(self) -> float:
+        return len(self._excused) / self.done
+
+    def progress(self) -> str:
+        elapsed = time.monotonic() - self._started
+        minutes_left = elapsed / self.done * (len(self._seeds) - self.done) / 60
+        return (
+            f"{self.done} done, {len(self.failed)} failed, {len(self._excused)} beyond repair, "
+            f"{self._sums['seconds'] / elapsed:.0f}× real time, {minutes_left:.0f} min left"
+        )
+
+    def summary(self) -> dict[str, object]:
+        return {
+            "seeds": self.done,
+            "first": self._seeds.start,
+            "violations": self.failed,
+            # Since the last violation.
+            "passed_in_a_row": self._in_a_row,
+            "elapsed_seconds": round(time.monotonic() - self._started, 1),
+            "cpu_seconds": round(sum(os.times()[:4]) - self._cpu_before, 1),
+            "cluster_hours": round(self._sums["seconds"] / 3600, 3),
+            **{name: round(value, 1) if isinstance(value, float) else value for name, value in self._sums.items()},
+            "beyond_repair_share": round(self.beyond_repair_share, 4),
+            "beyond_repair_seeds": self._excused,
+            "digest": _hexadecimal(self._digest),
+        }
+
+
+def _run_many(options: DrawOptions, given: argparse.Namespace) -> int:
+    seeds = range(given.first, given.first + given.seeds)
+    search, told = _Search(seeds), time.monotonic()
+    _tell(f"seeds {seeds.start} to {seeds.stop - 1}, --jobs {given.jobs}")
+    try:
+        with progress_bars(transient=True) as bars, contextlib.closing(_results(options, seeds, given.jobs)) as results:
+            bars.show("seeds", 0, len(seeds))
+            for result in results:
+                search.add(result)
+                if result.violation:
+                    bars.print(f"seed {result.seed}: {result.violation}")
+                    if given.fail_fast:
+                        break
+                bars.show("seeds", search.done, len(seeds), search.progress())
+                if not bars.visible and time.monotonic() - told >= PROGRESS_SECONDS:
+                    told = time.monotonic()
+                    _tell(search.progress())
+    finally:
+        # Also after a signal, which must not lose the results of hours.
+        if search.done:
+            print(json.dumps(search.summary(), indent=2))
+        if rest := search.done and seeds[search.done :]:
+            _tell(f"to continue: raftkv sim --first {rest.start} --seeds {len(rest)}{_flags(given)}")
+    if failed := search.failed:
+        again = f"raftkv sim --seed {failed[0]['seed']}{_flags(given)} --trace"
+        _tell(f"{len(failed)} of {search.done} seeds fail; to see one: {again}")
+    if too_many := search.beyond_repair_share > given.max_beyond_repair:
+        _tell(
+            f"{search.beyond_repair_share:.1%} of the runs are beyond repair, more than --max-beyond-repair "
+            f"{given.max_beyond_repair:g}; run one of beyond_repair_seeds with --seed to see why"
+        )
+    return 1 if failed or too_many else 0
+
+
+def _flags(given: argparse.Namespace) -> str:
+    """Return the given flags that change what a seed does."""
+    faults = None if given.faults is None else ",".join(sorted(given.faults)) or "none"
+    values = {"nodes": given.nodes, "seconds": given.seconds, "rate": given.rate, "faults": faults}
+    return "".join(f" --{name} {value}" for name, value in values.items() if value is not None)
 
 
 def _hexadecimal(digest: int) -> str:
     return f"{digest & (1 << 64) - 1:016x}"
 
 
-def _results(options: DrawOptions, seeds: range, jobs: int) -> Iterator[Result]:
+def _results(options: DrawOptions, seeds: range, jobs: int) -> Generator[Result, None, None]:
+    """Yield the results in the order of the seeds, so that those so far are always consecutive."""
     # Workers inherit the imported modules, and end before their garbage is worth collecting.
     gc.collect()
     gc.freeze()
@@ -160,7 +236,7 @@ def _results(options: DrawOptions, seeds: range, jobs: int) -> Iterator[Result]:
     # The pool waits for workers that it terminates. With our handler, one that is still starting would ignore SIGTERM.
     system.register_at_fork(after_in_child=_die_on_sigterm)
     with multiprocessing.get_context("fork").Pool(jobs, _start_worker, maxtasksperchild=runs) as pool:
-        yield from pool.imap_unordered(run, map(options, seeds))
+        yield from pool.imap(run, map(options, seeds))
         # Workers exit by themselves, instead of being terminated by the pool.
         pool.close()
         pool.join()
@@ -223,6 +299,8 @@ def _run_one(options: Options, *, trace: bool, html: str | None, shrinking: bool
     if not trace:
         shown = {"seed": result.seed, "violation": result.violation, "digest": _hexadecimal(result.digest)}
         print(json.dumps({**shown, **result.statistics, "plan": list(map(asdict, result.plan))}, indent=2))
+    if result.excuse:
+        _tell(f"seed {options.seed} is beyond repair: {result.excuse}")
     if result.violation:
         _tell(f"{result.traceback}seed {options.seed}: {result.violation}")
     return 1 if result.violation else 0

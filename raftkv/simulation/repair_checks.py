@@ -6,7 +6,7 @@ mark travels with the store, also in the snapshots of a leader, and so shows whe
 
 import os
 from collections import defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 from raftkv.checkers.violation import Violation
 from raftkv.member.data_dir import DataDir
@@ -20,10 +20,6 @@ from raftkv.storage import MANIFEST, META, Backend, StoreDamaged, Tables, read_t
 from raftkv.wal import Wal, WalContents
 
 MARK = b"simulated_difference"
-
-
-class BeyondRepair(Exception):
-    """Faults have left no healthy majority, so the cluster rightly waits for an operator. This ends a run early."""
 
 
 def mark_of(tables: Tables) -> bytes:
@@ -52,6 +48,8 @@ class RepairChecks:
         """The mark that each member had when it was last seen."""
         self.conf_state = ConfState(voters=())
         """The newest configuration that any member has applied."""
+        self.corrupt = False
+        """Whether CORRUPT has been raised rightly. Only an operator can end that."""
         self._index = -1
         self._few_voters = False
         """Whether there have been fewer than three voters since the first mark."""
@@ -63,21 +61,17 @@ class RepairChecks:
         self._differed: list[tuple[FaultyDisk, str, dict[str, bytes]]] = []
 
     def observe(self, replica: Replica, lacks_majority: Callable[[], bool]) -> None:
-        """Check that CORRUPT is raised only where no majority agrees (I35).
-
-        Raises:
-            BeyondRepair: it has been raised rightly.
-        """
+        """Check that CORRUPT is raised only where no majority agrees (I35)."""
         member, state = replica.node.id, replica.state
         self._left.discard(member)
         self._applied[member] = max(self._applied.get(member, 0), state.index)
         if state.index > self._index:
             self._index, self.conf_state = state.index, state.membership.conf_state
         self._note(member, mark_of(state.store.backend))
-        if state.alarms.is_on(CORRUPT, member):
-            if self._holders and (any(map(self._is_contested, self._holders)) or lacks_majority()):
-                raise BeyondRepair
-            raise Violation(f"I35: CORRUPT is raised for {member:x}, although a majority agrees")
+        if not self.corrupt and state.alarms.is_on(CORRUPT, member):
+            if not (self._holders and (any(map(self._is_contested, self._holders)) or lacks_majority())):
+                raise Violation(f"I35: CORRUPT is raised for {member:x}, although a majority agrees")
+            self.corrupt = True
 
     def _note(self, member: NodeId, mark: bytes) -> None:
         self.marks[member] = mark
@@ -144,14 +138,3 @@ class RepairChecks:
             for name in disk.list(directory):
                 disk.lose(os.path.join(directory, name))
         return True
-
-    def lacks_majority(self, absent: set[NodeId], damaged: set[NodeId], conf_states: Collection[ConfState]) -> bool:
-        """Return whether no repair is possible, in the newest configuration or in one of these.
-
-        `absent` members have stopped for their damage, or differ. `damaged` ones still serve, and confirm hashes.
-        """
-        for conf_state in (self.conf_state, *conf_states) if absent or damaged else ():
-            present = {*conf_state.voters} - absent
-            if present <= damaged or not conf_state.has_quorum(present - {*sorted(present & damaged)[:1]}):
-                return True
-        return False

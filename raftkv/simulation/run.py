@@ -6,10 +6,12 @@ import logging
 import os
 import traceback
 import warnings
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from raftkv import errors
 from raftkv.checkers import guarantees, linearizability, responses
 from raftkv.checkers.history import ClientOperation, History
 from raftkv.checkers.model import Model
@@ -24,14 +26,15 @@ from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.failover import FailoverTrial
 from raftkv.simulation.faults import Fault, Nemesis, OnFault, plan_faults
 from raftkv.simulation.limits import limited
+from raftkv.simulation.liveness import BeyondRepair, excuse
 from raftkv.simulation.machine import Process
 from raftkv.simulation.members import MembershipModel
 from raftkv.simulation.options import LEADER_DEATH, LONG_STALL, Options, generator
-from raftkv.simulation.repair_checks import BeyondRepair, mark_of
+from raftkv.simulation.repair_checks import mark_of
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.stalls import StallTrial
 from raftkv.status import Code
-from raftkv.storage import MANIFEST
+from raftkv.storage import MANIFEST, StoreDamaged
 
 ELECTIONS_TO_COMMIT = 12
 """Election timeouts within which a healthy cluster must commit a write, in addition to `STRAGGLING_SECONDS`."""
@@ -42,7 +45,7 @@ DRAIN_SECONDS = 40.0
 REPAIR_SECONDS = 120.0
 """Time within which all lasting damage must be repaired. A damaged member pauses for up to 30 s between attempts."""
 HOPEFUL_SECONDS = 30.0
-"""Time after which a run ends if its healthy voters are still no majority."""
+"""Time after which a run ends if the cluster may wait for an operator."""
 
 
 @dataclass(slots=True)
@@ -56,6 +59,8 @@ class Result:
     plan: list[Fault]
     traceback: str = ""
     """Set if the run ended with an exception that no check expected."""
+    excuse: str = ""
+    """Why the cluster did not have to recover, if the run counts as `beyond_repair`."""
 
 
 class Simulation:
@@ -79,6 +84,7 @@ class Simulation:
         archivers = self.cluster.archivers
         self._archive = None if archivers is None else ArchiveChecks(self.cluster, archivers)
         self._undecided = 0
+        self._excuse = ""
 
     def run(self) -> Result:
         """Run to the end or to the first violation. Any exception counts as one."""
@@ -96,23 +102,35 @@ class Simulation:
             if self._archive is not None:
                 self._archive.keep()
             self.nemesis.heal()
-            self.recover()
-            self._check()
-            if self._archive is not None:
-                self._archive.run()
-            if LONG_STALL in self.options.faults:
-                StallTrial(cluster).run(generator(self.options.seed, LONG_STALL))
-            elif LEADER_DEATH in self.options.faults:
-                FailoverTrial(cluster).run(generator(self.options.seed, LEADER_DEATH))
-        except BeyondRepair:
-            cluster.beyond_repair = True
+            self.finish()
         except Violation as found:
             violation = str(found)
         except (Exception, asyncio.CancelledError) as error:
             violation, details = _describe(error)
         finally:
             cluster.close()
-        return Result(self.options.seed, violation, cluster.scheduler.digest, self._statistics(), self.plan, details)
+        digest, statistics = cluster.scheduler.digest, self._statistics()
+        return Result(self.options.seed, violation, digest, statistics, self.plan, details, self._excuse)
+
+    def finish(self) -> None:
+        """Let the cluster recover from faults that have ended, and check everything that was observed.
+
+        Raises:
+            Violation: a check fails. Those of safety also run if the cluster is beyond repair.
+        """
+        try:
+            self.recover()
+        except BeyondRepair as found:
+            self._excuse = str(found)
+            self._check_beyond_repair()
+            return
+        self._check()
+        if self._archive is not None:
+            self._archive.run()
+        if LONG_STALL in self.options.faults:
+            StallTrial(self.cluster).run(generator(self.options.seed, LONG_STALL))
+        elif LEADER_DEATH in self.options.faults:
+            FailoverTrial(self.cluster).run(generator(self.options.seed, LEADER_DEATH))
 
     def _statistics(self) -> dict[str, float]:
         cluster, operations = self.cluster, self.history.operations
@@ -142,8 +160,8 @@ class Simulation:
             "rejoins": len(cluster.replaced),
             "repairs": cluster.repair_checks.repairs,
             "differences": cluster.repair_checks.differences,
-            # Runs that ended early, because lasting damage left no healthy majority.
-            "beyond_repair": int(cluster.beyond_repair),
+            # Runs in which the cluster did not have to recover. They had all checks of safety.
+            "beyond_repair": int(bool(self._excuse)),
             **({} if self._archive is None else self._archive.statistics()),
             "entries": len(cluster.invariants.committed),
             # Keys for which the linearizability checker exceeded its step limit.
@@ -157,19 +175,28 @@ class Simulation:
 
         Raises:
             Violation: One of these takes too long (I17, I23).
-            BeyondRepair: Too many voters need a repair.
+            BeyondRepair: It does, and `raftkv.simulation.liveness` allows that.
         """
+        try:
+            self._recover()
+        except Violation as late:
+            # An invariant that breaks during a wait is never excused.
+            if self.cluster.violation or not (reason := excuse(self.cluster)):
+                raise
+            raise BeyondRepair(reason) from late
+        if self.cluster.repair_checks.corrupt:
+            raise BeyondRepair(excuse(self.cluster))
+
+    def _recover(self) -> None:
         cluster, clients = self.cluster, self.clients
         election = self.options.heartbeat_ms * self.options.election_ticks / 1000 / min(self.options.rates)
         if clients.operator is not None:
             clients.operator.start_added_members()
         if self.options.repairs:
             self._await_repairs()
-        before = len(cluster.invariants.committed)
-        if not cluster.run_until(
-            lambda: len(cluster.invariants.committed) > before, ELECTIONS_TO_COMMIT * election + STRAGGLING_SECONDS
-        ):
-            raise Violation(f"I23 liveness: no entry was committed within {ELECTIONS_TO_COMMIT} election timeouts")
+        cluster.client_loop.run_in(clients.probe)
+        if not cluster.run_until(lambda: clients.probed, ELECTIONS_TO_COMMIT * election + STRAGGLING_SECONDS):
+            raise Violation(f"I23 liveness: no put was acknowledged within {ELECTIONS_TO_COMMIT} election timeouts")
         clients.stop()
         if not cluster.run_until(lambda: all(task.done() for task in clients.tasks), DRAIN_SECONDS):
             raise Violation("I23 liveness: clients do not finish")
@@ -194,8 +221,8 @@ class Simulation:
         for seconds in (HOPEFUL_SECONDS, REPAIR_SECONDS - HOPEFUL_SECONDS):
             if cluster.run_until(self._repaired, seconds, step=0.5):
                 return
-            if cluster.lacks_majority():
-                raise BeyondRepair
+            if reason := excuse(cluster):
+                raise BeyondRepair(reason)
         repairing = [number for number in cluster.in_service if cluster.repairing(number)]
         raise Violation(f"I23 liveness: members {cluster.unsound()} are damaged or differ, {repairing} in repair")
 
@@ -248,68 +275,101 @@ class Simulation:
     # Checks
 
     def _check(self) -> None:
+        """Run all checks on a cluster that has recovered."""
+        self._check_safety()
+        model = self._replay_members()
+        for learner in sorted(model.learners & model.owed_a_vote):
+            raise Violation(f"I23 liveness: {learner:x} has replaced a voter, but is not promoted")
+        self._check_files()
+
+    def _check_beyond_repair(self) -> None:
+        """Run all checks of safety on a cluster whose members may be stopped, damaged or at different entries."""
+        cluster, clients = self.cluster, self.clients
+        clients.stop()
+
+        def settled() -> bool:
+            # A register's history lacks an access until its call has ended, and a state belongs to no index in the
+            # middle of an entry.
+            ended = all(operation.returned for operation in self.history.operations)
+            return ended and not any(replica.state.applying for replica in self._replicas())
+
+        if not cluster.run_until(settled, DRAIN_SECONDS):
+            raise Violation("I23 liveness: calls or entries do not end")
+        for task in (*clients.tasks, *clients.watchers.values()):
+            if task.done():
+                task.result()
+        self._check_safety()
+        if self._archive is not None:
+            self._archive.check_restores()
+
+    def _check_safety(self) -> None:
         model = self.replay()
         committed_at = self.cluster.invariants.committed_at
         for watcher in self.clients.watchers:
             if watcher.problem:
                 raise Violation(f"I14: watcher {watcher.number} {watcher.problem}")
         responses.check(self.history, model, committed_at)
-        guarantees.check_watches(self.history, model, drained=True)
+        guarantees.check_watches(self.history, model, drained=not self._excuse)
         guarantees.check_leases(self.history, model, committed_at, fastest=max(self.options.rates))
-        self._check_states(model)
-        self._check_members()
+        by_index: defaultdict[int, list[Process]] = defaultdict(list)
+        for process in self.cluster.serving():
+            # Members of a cluster that has recovered must have applied everything.
+            by_index[process.replica.state.index if self._excuse else model.index].append(process)
+        for index, processes in sorted(by_index.items()):
+            self._check_states(processes, model if index == model.index else self.replay(index))
+            self._check_members(processes, index)
         self._check_registers()
         self._check_data_loss()
-        self._check_files()
         self.cluster.repair_checks.check_kept()
 
-    def replay(self) -> Model:
-        """Return the state that follows from the committed entries."""
+    def replay(self, index: int | None = None) -> Model:
+        """Return the state that follows from the committed entries up to an index, by default from all."""
         model = Model()
-        for entry in self.cluster.invariants.committed:
+        for entry in self.cluster.invariants.committed[:index]:
             model.apply(entry.index, entry.term, entry.data if entry.kind is EntryKind.NORMAL else b"")
         return model
 
-    def _check_states(self, model: Model) -> None:
-        """Check the keys, leases and history of all members (I5, I19)."""
-        expected = [model.state[key] for key in sorted(model.state)]
+    def _replay_members(self, index: int | None = None) -> MembershipModel:
+        cluster = self.cluster
+        founders = list(cluster.members.items())[: self.options.nodes]
+        model = MembershipModel(
+            {member: cluster.machines[number].config.initial_advertise_peer_urls for member, number in founders}
+        )
+        for entry in cluster.invariants.committed[:index]:
+            model.apply(entry)
+        return model
+
+    def _check_states(self, processes: list[Process], model: Model) -> None:
+        """Check the keys, leases and history of members that have applied the same entries as the model (I5, I19)."""
         expected_leases = {lease_id: sorted(lease.keys) for lease_id, lease in model.leases.items()}
         hashes = set()
-        for process in self.cluster.serving():
+        for process in processes:
             store, number = process.replica.state.store, process.number
-            everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
-            found = list(rpc_pb2.RangeResponse.FromString(b"".join(store.range(everything))).kvs)
-            if (store.revision, store.compacted_revision) != (model.revision, model.compacted) or found != expected:
-                raise Violation(
-                    f"I5: member {number} holds revision {store.revision}, compacted {store.compacted_revision} and "
-                    f"{len(found)} keys; the log says {model.revision}, {model.compacted} and {len(expected)} keys"
-                )
+            try:
+                _check_keys(process, model, keys_only=False)
+                # Reading verifies the old versions too.
+                list(store.view().records())
+            except StoreDamaged as damage:
+                if not (self._excuse and process.machine.names_damage(damage.message)):
+                    raise
+                # The hashes below cover the checksums of the values.
+                _check_keys(process, model, keys_only=True)
             leases = {lease.id: sorted(lease.keys or ()) for lease in process.replica.state.leases.leases.values()}
             if leases != expected_leases:
                 raise Violation(f"I5: member {number} has the leases {leases} instead of {expected_leases}")
             while store.compaction_step():
                 pass
             hashes.add(hash_history(store.view()))
-            # Reading verifies the old versions too.
-            list(store.view().records())
         if len(hashes) > 1:
             raise Violation(f"I19: members have different histories: {sorted(hashes)}")
         # This hash includes the history, so it would report I19 as I5 if it came first.
-        for process in self.cluster.serving():
+        for process in processes:
             self.cluster.invariants.check_hash(process.replica)
 
-    def _check_members(self) -> None:
-        """Check the configuration (I10) and the peer URLs (I22) of all members."""
-        cluster = self.cluster
-        founders = list(cluster.members.items())[: self.options.nodes]
-        model = MembershipModel(
-            {member: cluster.machines[number].config.initial_advertise_peer_urls for member, number in founders}
-        )
-        for entry in cluster.invariants.committed:
-            model.apply(entry)
-        for learner in sorted(model.learners & model.owed_a_vote):
-            raise Violation(f"I23 liveness: {learner:x} has replaced a voter, but is not promoted")
-        for process in cluster.serving():
+    def _check_members(self, processes: list[Process], index: int) -> None:
+        """Check the configuration (I10) and the peer URLs (I22) of members that have applied an index."""
+        model = self._replay_members(index)
+        for process in processes:
             found = process.replica.state.membership.conf_state
             if (set(found.voters), set(found.learners)) != (model.voters, model.learners):
                 raise Violation(
@@ -321,7 +381,13 @@ class Simulation:
                 raise Violation(f"I22: member {process.number} has the peer URLs {urls}; the log says {model.urls}")
 
     def _data_loss(self) -> list[ClientOperation]:
-        return [op for op in self.history.operations if op.error is not None and op.error.code is Code.DATA_LOSS]
+        # The alarm has the same code.
+        alarm = errors.Corrupt.TEXT if self.cluster.repair_checks.corrupt else None
+        return [
+            op
+            for op in self.history.operations
+            if op.error is not None and op.error.code is Code.DATA_LOSS and op.error.message != alarm
+        ]
 
     def _check_data_loss(self) -> None:
         """Check that members report only damage that a fault has done to their own disk (I28)."""
@@ -343,6 +409,18 @@ class Simulation:
                 self._undecided += 1
             elif not verdict:
                 raise Violation(f"I11: the accesses to {key!r} are not linearizable; see --trace")
+
+
+def _check_keys(process: Process, model: Model, *, keys_only: bool) -> None:
+    store = process.replica.state.store
+    everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", keys_only=keys_only)
+    expected = list(model.range_at(everything, model.revision).kvs)
+    found = list(rpc_pb2.RangeResponse.FromString(b"".join(store.range(everything))).kvs)
+    if (store.revision, store.compacted_revision) != (model.revision, model.compacted) or found != expected:
+        raise Violation(
+            f"I5: member {process.number} holds revision {store.revision}, compacted {store.compacted_revision} and "
+            f"{len(found)} keys; the log says {model.revision}, {model.compacted} and {len(expected)} keys"
+        )
 
 
 def _stray_files(process: Process) -> list[str]:

@@ -18,6 +18,8 @@ FIRST_SEED = 10**9
 SHORT_SEEDS, SHORT_SECONDS = 460, 8
 """Most runs are short, because more seeds combine more fault types."""
 LONG_SEEDS, LONG_SECONDS = 40, 20
+MAX_BEYOND_REPAIR = 0.03
+"""Maximum share of the runs whose cluster need not recover. The nightly workflow has the same limit."""
 PARTS = 2
 """Number of test files that share the seeds, so that they run in parallel."""
 
@@ -57,3 +59,5 @@ def search(part: int, seeds: int, seconds: int) -> None:
     assert summary["faults"] > seconds * count / 4
     assert summary["acknowledged"] > 2 * seconds * count
     assert summary["undecided"] <= count / 10
+    # These runs check no liveness. One is allowed even among few seeds.
+    assert summary["beyond_repair"] <= max(1, MAX_BEYOND_REPAIR * count), summary["beyond_repair_seeds"]

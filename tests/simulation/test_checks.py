@@ -367,7 +367,7 @@ def lagging_watcher(simulation: Simulation) -> None:
     ("change", "violation"),
     [
         (lasting_lease, "I17"),
-        (no_quorum, "I23 liveness: no entry was committed"),
+        (no_quorum, "I23 liveness: no put was acknowledged"),
         (lagging_member, "I23 liveness: members do not agree"),
         (lagging_watcher, r"I23 liveness: watchers \[100\]"),
     ],

@@ -137,6 +137,42 @@ def test_ctrl_c_prints_no_traceback(flag: str) -> None:
     assert done.stderr.splitlines()[1:] == ["interrupted"]
 
 
+LONG_SEARCH = """
+import os, signal, sys
+from raftkv.simulation import command
+from raftkv.simulation.liveness import BeyondRepair
+from raftkv.simulation.run import Simulation
+recover, progress = Simulation.recover, command._Search.progress
+def excused(self):
+    if self.options.seed == 2:
+        raise BeyondRepair("by hand")
+    recover(self)
+def terminated(self):
+    if self.done == 3:
+        os.kill(os.getpid(), signal.SIGTERM)
+    return progress(self)
+Simulation.recover, command._Search.progress, command.PROGRESS_SECONDS = excused, terminated, 0
+sys.exit(command.main(["--seconds", "1", "--jobs", "1", "--faults", "none", *sys.argv[1:]]))
+"""
+
+
+@pytest.mark.plain_python("replaces a method")
+def test_a_search_that_is_terminated_reports_its_results_and_how_to_continue() -> None:
+    done = python("-c", LONG_SEARCH, "--seeds", "30000")
+    assert done.returncode == 1
+    summary = json.loads(done.stdout)
+    assert (summary["seeds"], summary["passed_in_a_row"], summary["beyond_repair_seeds"]) == (3, 3, [2])
+    assert "2 done, 0 failed, 1 beyond repair" in done.stderr
+    assert "to continue: raftkv sim --first 4 --seeds 29997 --seconds 1.0 --faults none" in done.stderr
+
+
+@pytest.mark.plain_python("replaces a method")
+@pytest.mark.parametrize(("share", "status"), [("0.5", 0), ("0.4", 1)])
+def test_the_share_of_runs_beyond_repair_can_be_limited(share: str, status: int) -> None:
+    done = python("-c", LONG_SEARCH, "--seeds", "2", "--max-beyond-repair", share)
+    assert (done.returncode, json.loads(done.stdout)["beyond_repair_share"]) == (status, 0.5), done.stderr
+
+
 def test_a_trace_shows_roles_messages_faults_and_requests() -> None:
     done = sim("--seed", "5", "--seconds", "5", "--trace", "--faults", "isolation")
     assert done.returncode == 0
@@ -170,6 +206,7 @@ def test_faults_and_size_can_be_chosen() -> None:
         (["--jobs", "-1"], "argument --jobs: -1 is not at least 1"),
         (["--seconds", "0"], "argument --seconds: 0 is not above 0"),
         (["--rate", "nan"], "argument --rate: nan is not above 0"),
+        (["--max-beyond-repair", "3"], "argument --max-beyond-repair: 3 is not between 0 and 1"),
         (["--nodes", "4"], "argument --nodes: invalid choice: 4"),
         (["--faults", "gremlins"], "argument --faults: unknown fault types gremlins; choose from "),
         (["--trace"], "--trace, --shrink and --html need --seed"),

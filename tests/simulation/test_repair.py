@@ -17,9 +17,10 @@ from raftkv.replica.corruption import Comparisons
 from raftkv.replica.repairs import Repairs
 from raftkv.replica.scan import Scanner
 from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.liveness import BeyondRepair, excuse
 from raftkv.simulation.machine import THREADS, Machine, Process
 from raftkv.simulation.options import REPAIRS, Options
-from raftkv.simulation.repair_checks import MARK, BeyondRepair
+from raftkv.simulation.repair_checks import MARK
 from raftkv.simulation.run import Simulation
 from raftkv.storage import MANIFEST, META
 from tests.simulation.calls import call, get, put
@@ -350,7 +351,7 @@ def test_the_same_damage_is_repaired_if_another_log_holds_the_entries(simulation
     erase_value(machine)
     cluster.start(1)
     cluster.start(2)
-    assert not cluster.lacks_majority()
+    assert not excuse(cluster)
     await_repairs(cluster, 1)
 
 

@@ -1,0 +1,57 @@
+"""The rule that says when a cluster must recover by itself, judged with what only the simulation knows.
+
+Writes must resume without a command if a majority of every configuration that may be in force is intact, not
+recovering, connected and has space, and no valid alarm stands. The rule knows nothing of how members elect a leader or
+repair each other, so a deadlock in those mechanisms cannot excuse itself.
+"""
+
+from raftkv.raft import NodeId
+from raftkv.simulation.cluster import SimulatedCluster
+
+MIN_VOTERS_FOR_REPAIR = 3
+
+
+class BeyondRepair(Exception):
+    """The cluster waits for an operator, and the rule allows that. Only the checks of liveness are skipped."""
+
+
+def excuse(cluster: SimulatedCluster) -> str:
+    """Return why the cluster may wait for an operator after its faults have ended; empty if it must recover.
+
+    In two cases, a cluster must recover even without the majority of the rule: if recovering members are its only
+    trouble, and if damaged stores are, while one intact store is up to date.
+    """
+    if cluster.repair_checks.corrupt:
+        return "CORRUPT is raised, and no majority agrees"
+    nodes = {process.replica.node.id: process.replica.node for process in cluster.serving()}
+    recovering = {member for member, node in nodes.items() if node.recovering}
+    fit = _fit(cluster)
+    for conf_state in cluster.configurations():
+        voters = {*conf_state.voters}
+        if voters <= fit or 2 * len((voters & fit) - recovering) > len(voters):
+            continue
+        if voters & recovering or not _can_repair_in_turn(cluster, voters, fit):
+            return (
+                f"of the voters {_named(voters)}, {_named(voters - fit)} are damaged or gone, and "
+                f"{_named(voters & recovering)} are recovering"
+            )
+    return ""
+
+
+def _fit(cluster: SimulatedCluster) -> set[NodeId]:
+    """Return the members that are intact and connected. A member that could run counts even if it does not."""
+    numbers = {*cluster.in_service} - {*cluster.unsound()}
+    return {member for member, number in cluster.members.items() if number in numbers} - cluster.replaced
+
+
+def _can_repair_in_turn(cluster: SimulatedCluster, voters: set[NodeId], fit: set[NodeId]) -> bool:
+    """Return whether all voters still serve the same state, and an intact one needs no snapshot."""
+    logs = {process.replica.node.id: process.replica.node.log for process in cluster.serving()}
+    if len(voters) < MIN_VOTERS_FOR_REPAIR or voters - logs.keys() or any(map(cluster.repair_checks.marks.get, voters)):
+        return False
+    compacted = max(logs[voter].snapshot_index for voter in voters)
+    return any(logs[voter].commit >= compacted for voter in voters & fit)
+
+
+def _named(members: set[NodeId]) -> str:
+    return "[" + ", ".join(f"{member:x}" for member in sorted(members)) + "]"

@@ -1,0 +1,159 @@
+"""When a simulated cluster may wait for an operator, and what is still checked then."""
+
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from raftkv import errors
+from raftkv.checkers.history import ClientOperation, WatchRecord, WatchSegment
+from raftkv.checkers.linearizability import Access
+from raftkv.checkers.violation import Violation
+from raftkv.pb import rpc_pb2
+from raftkv.simulation import run
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.liveness import BeyondRepair, excuse
+from raftkv.simulation.options import REPAIRS, Options
+from raftkv.simulation.repair_checks import MARK
+from raftkv.simulation.run import Simulation
+from raftkv.storage import MANIFEST, META
+from tests.simulation.calls import call, put
+
+
+def started(clients: int) -> Iterator[Simulation]:
+    options = Options(seed=1, faults=REPAIRS, clients=clients, watchers=clients, lockers=0, heartbeat_ms=200)
+    simulation = Simulation(options, plan=[])
+    cluster = simulation.cluster
+    for number in range(3):
+        cluster.start(number)
+    put(cluster, 0, b"key", b"value")
+    cluster.client_loop.run_in(simulation.clients.start)
+    cluster.run_for(3.0)
+    yield simulation
+    cluster.close()
+
+
+@pytest.fixture
+def simulation() -> Iterator[Simulation]:
+    yield from started(0)
+
+
+@pytest.fixture
+def busy() -> Iterator[Simulation]:
+    yield from started(2)
+
+
+def destroy_store(cluster: SimulatedCluster, number: int) -> None:
+    machine = cluster.machines[number]
+    cluster.kill(number, power=True)
+    machine.disk.damage(f"{machine.data_dir.store}/{MANIFEST}", b"damaged")
+    machine.needs_repair = True
+    cluster.start(number)
+
+
+def test_only_the_loss_of_a_majority_is_an_excuse(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    destroy_store(cluster, 0)
+    assert not excuse(cluster)
+    destroy_store(cluster, 1)
+    assert "are damaged or gone" in excuse(cluster)
+
+
+def test_recovering_members_are_an_excuse_only_while_another_voter_is_missing(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    for process in cluster.processes():
+        process.replica.node.recovering = True
+    assert not excuse(cluster)
+    destroy_store(cluster, 0)
+    assert "are recovering" in excuse(cluster)
+
+
+def test_two_damaged_members_that_still_serve_are_no_excuse(simulation: Simulation) -> None:
+    for machine in simulation.cluster.machines[:2]:
+        for path in machine.disk.synced_files(machine.data_dir.store):
+            machine.disk.damage(path, b"damaged")
+        machine.needs_repair = True
+    assert simulation.cluster.unsound() == [0, 1]
+    assert not excuse(simulation.cluster)
+
+
+def test_a_cluster_that_commits_entries_but_refuses_puts_has_not_recovered(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=min(cluster.members), alarm=rpc_pb2.NOSPACE)
+    call(cluster, 0, "/etcdserverpb.Maintenance/Alarm", request.SerializeToString())
+    before = len(cluster.invariants.committed)
+    with pytest.raises(Violation, match=r"^I23 liveness: no put was acknowledged"):
+        simulation.recover()
+    assert len(cluster.invariants.committed) > before
+
+
+def test_a_broken_invariant_is_not_excused(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    destroy_store(cluster, 0)
+    destroy_store(cluster, 1)
+    cluster.scheduler.after(1.0, cluster.fail, "I1: by hand")
+    with pytest.raises(Violation, match=r"^I1: by hand"):
+        simulation.recover()
+
+
+def test_a_cluster_without_a_majority_passes_the_checks_of_safety(busy: Simulation) -> None:
+    destroy_store(busy.cluster, 0)
+    destroy_store(busy.cluster, 1)
+    with pytest.raises(BeyondRepair):
+        busy.recover()
+    busy.finish()
+
+
+def test_a_cluster_with_a_valid_alarm_passes_the_checks_of_safety(busy: Simulation) -> None:
+    for process in busy.cluster.processes():
+        process.replica.state.store.backend.put(META, MARK, b"%d" % process.number)
+    busy.finish()
+    assert "CORRUPT" in excuse(busy.cluster)
+    assert any(op.error is not None and op.error.message == errors.Corrupt.TEXT for op in busy.history.operations)
+
+
+def lost_write(simulation: Simulation) -> None:
+    now, response = simulation.cluster.scheduler.now, rpc_pb2.PutResponse(header=rpc_pb2.ResponseHeader(revision=2))
+    simulation.history.operations.append(ClientOperation(99, 0, 0, "put", rpc_pb2.PutRequest(), now, now, response))
+
+
+def stale_read(simulation: Simulation) -> None:
+    written, read = Access("put", 1, 2, b"new"), Access("get", 3, 4)
+    written.answer(2, rpc_pb2.PutResponse())
+    read.answer(4, rpc_pb2.RangeResponse())
+    simulation.clients.accesses[b"r/0"] = [written, read]
+
+
+def missed_event(simulation: Simulation) -> None:
+    simulation.history.watches.append(WatchRecord(0, rpc_pb2.WatchCreateRequest(key=b"key"), [WatchSegment(1, 2)]))
+
+
+def early_expiry(simulation: Simulation) -> None:
+    cluster = simulation.cluster
+    call(cluster, 0, "/etcdserverpb.Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=7, TTL=2).SerializeToString())
+    simulation.history.renewals.append((7, cluster.scheduler.now, 60))
+    assert cluster.run_until(lambda: not simulation.replay().leases, 20.0)
+
+
+def other_state(simulation: Simulation) -> None:
+    process = simulation.cluster.process(2)
+    assert process is not None
+    process.replica.state.leases.grant(7, 1000)
+    # Otherwise the member would notice it.
+    process.loop.kill()
+
+
+@pytest.mark.plain_python("replaces a constant")
+@pytest.mark.parametrize(
+    ("change", "violation"),
+    [(lost_write, "I7"), (stale_read, "I11"), (missed_event, "I14"), (early_expiry, "I16"), (other_state, "I5")],
+)
+def test_a_run_beyond_repair_finds(
+    simulation: Simulation, change: Callable[[Simulation], None], violation: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(run, "HOPEFUL_SECONDS", 1.0)
+    change(simulation)
+    destroy_store(simulation.cluster, 0)
+    destroy_store(simulation.cluster, 1)
+    with pytest.raises(Violation, match=rf"^{violation}\b"):
+        simulation.finish()
+    assert excuse(simulation.cluster)
