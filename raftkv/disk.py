@@ -14,6 +14,7 @@ from raftkv.observe.histogram import Histogram
 
 MORE_FILES = "raise the limit on open files (`ulimit -n`, or LimitNOFILE in a systemd unit)"
 """The remedy for EMFILE and ENFILE, which are not the fault of the disk."""
+_PAGE_BYTES = 4096
 
 
 class File(Protocol):
@@ -67,6 +68,12 @@ class Disk(Protocol):
     def salt(self) -> int:
         """Return 32 random bits for the checksums of a new file. A simulated disk derives them from its seed."""
 
+    def boot_id(self) -> bytes | None:
+        """Return 16 bytes that identify the page cache in front of this disk; None if they are unknown.
+
+        While they stay the same, reads return every completed write, even one that a dead process has not synced.
+        """
+
 
 class OsFile:
     """A file of the operating system."""
@@ -99,11 +106,19 @@ class OsFile:
         self._times.written_bytes += len(data)
         started = time.perf_counter()
         view = memoryview(data)
+        in_page = _PAGE_BYTES - offset % _PAGE_BYTES
+        if failpoints.SETTING and len(view) > in_page and failpoints.is_armed(f"{self._purpose}-mid-write"):
+            # Linux checks for a fatal signal between the pages of a write.
+            self._write(offset, view[:in_page])
+            failpoints.inject(f"{self._purpose}-mid-write")
+        self._write(offset, view)
+        self._times.writes.observe(time.perf_counter() - started)
+
+    def _write(self, offset: int, view: memoryview) -> None:
         while view:
             written = system.write_at(self._fd, view, offset)
             offset += written
             view = view[written:]
-        self._times.writes.observe(time.perf_counter() - started)
 
     def sync(self) -> None:
         started = time.perf_counter()
@@ -186,6 +201,9 @@ class OsDisk:
 
     def salt(self) -> int:
         return int.from_bytes(os.urandom(4), "little")
+
+    def boot_id(self) -> bytes | None:
+        return system.boot_id()
 
 
 def free_bytes(path: str) -> int:

@@ -201,6 +201,23 @@ def write_at(fd: int, data: memoryview, offset: int) -> int:
         return os.pwrite(fd, data, offset)
 
 
+def boot_id() -> bytes | None:
+    """Return the 16 random bytes that the kernel drew when it booted; None if the system does not reveal them.
+
+    Containers that share the kernel of their host see its ID, unless their runtime replaces it.
+    """
+    try:
+        if sys.platform == "darwin":
+            text = _output_of("sysctl", "-n", "kern.bootsessionuuid")
+        else:
+            with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
+                text = file.read()
+        found = bytes.fromhex(text.replace("-", ""))
+    except (OSError, ValueError):
+        return None
+    return found if len(found) == 16 and any(found) else None
+
+
 def open_directory(path: str) -> int:
     """Return a descriptor of a directory."""
     if sys.platform == "win32":

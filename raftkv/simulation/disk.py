@@ -2,11 +2,14 @@
 
 Only synced data is certain to survive a power failure. Each 512-byte sector written since the last sync may survive on
 its own, and so may each directory change; a rename is a single change. When only the process dies, the page cache keeps
-everything. As on Linux, a failed fsync is reported once: the pages are then clean although they were not written, and
-reads still return them.
+everything, including the first part of a write that was cut short, and the boot ID stays the same.
+
+As on Linux, a failed fsync is reported once: the pages are then clean although they were not written, and reads still
+return them.
 """
 
 import errno
+import hashlib
 import os
 import random
 from collections.abc import Callable, Iterable
@@ -121,6 +124,9 @@ class FaultyDisk:
     def __init__(self, seed: int | str = 0) -> None:
         self.rng = random.Random(f"{seed}/disk")
         self.life = 0
+        self._boot_id = _digest(str(seed).encode())
+        self.mishaps = 0
+        """Number of power failures, and of changes to files by `flip` and `restore`."""
         self.cold = 0.0
         """Probability that a read would have to wait for the disk."""
         self.outage: Outage | None = None
@@ -189,6 +195,9 @@ class FaultyDisk:
     def salt(self) -> int:
         return self.rng.getrandbits(32)
 
+    def boot_id(self) -> bytes | None:
+        return self._boot_id
+
     # Faults
 
     def fail(self, operation: str, error: int, *, after: int = 0) -> None:
@@ -196,7 +205,10 @@ class FaultyDisk:
         self._faults[operation] = (after, error)
 
     def cut_power(self, *, after: int) -> None:
-        """Raise `PowerCut` after `after` more operations of any kind."""
+        """Raise `PowerCut` after `after` more operations of any kind. A write is cut short at a random byte.
+
+        What has ended the process is decided afterwards, by `crash` or `kill`.
+        """
         self._operations_left = after
 
     def calm(self) -> None:
@@ -211,8 +223,10 @@ class FaultyDisk:
         self.calm()
 
     def crash(self) -> None:
-        """Lose a random part of what was not synced, as in a power failure."""
+        """Lose a random part of what was not synced, as in a power failure, and get a new boot ID."""
         self.kill()
+        self._boot_id = _digest(self._boot_id)
+        self.mishaps += 1
         for change in self._changes:
             if self.rng.random() < 0.5:
                 _apply(change, self._durable)
@@ -226,6 +240,7 @@ class FaultyDisk:
 
     def flip(self, path: str, offset: int, bit: int) -> None:
         """Flip one bit on disk and in the page cache. Doing it twice restores the file."""
+        self.mishaps += 1
         for image in (self._cached[path].cached, self._cached[path].durable):
             if offset < len(image):
                 image[offset] ^= 1 << bit
@@ -243,6 +258,7 @@ class FaultyDisk:
 
     def restore(self, path: str, image: bytes) -> None:
         """Replace the contents of a file durably, as from a backup."""
+        self.mishaps += 1
         self._cached[path].replace(image)
 
     def synced_files(self, directory: str) -> dict[str, bytes]:
@@ -253,6 +269,7 @@ class FaultyDisk:
     def copy(self, directory: str, *, durable: bool = False) -> "FaultyDisk":
         """Return a disk without faults that has the files of a directory: as they are read, or only what is synced."""
         disk = FaultyDisk()
+        disk._boot_id = _digest(self._boot_id) if durable else self._boot_id
         for path, inode in (self._durable if durable else self._cached).items():
             if os.path.dirname(path) == directory:
                 disk._cached[path] = Inode(0)
@@ -329,6 +346,10 @@ class FaultyDisk:
     def _change(self, change: dict[str, Inode | None]) -> None:
         _apply(change, self._cached)
         self._changes.append(change)
+
+
+def _digest(data: bytes) -> bytes:
+    return hashlib.blake2b(data, digest_size=16).digest()
 
 
 def _apply(change: dict[str, Inode | None], entries: dict[str, Inode]) -> None:

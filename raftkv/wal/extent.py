@@ -1,8 +1,12 @@
-"""The file `extent`: which segments the log has, and how far the last one has at least been synced.
+"""The file `extent`: which segments the log has, and how far the last one has been synced.
 
 The segments alone cannot show that their end is missing: a log without its last segment, or with an older copy of its
-last block, is a valid log. This file claims only what is already durable, so it need not be synced with each group.
-A stale, damaged or missing one means that less is detected, and a start writes it again.
+last block, is a valid log. Nor can they show whether an incomplete last group was ever acknowledged.
+
+This file is written after each group has been synced, and before the group is acknowledged. It is not synced itself
+then, so after a power failure it is only a lower bound. But the page cache outlives a process: during the boot of the
+kernel that wrote it, the file is exact. A stale, damaged or missing one means that less is known, and a start writes it
+again.
 """
 
 import errno
@@ -14,8 +18,8 @@ from raftkv.wal import format as fmt
 
 NAME = "extent"
 
-_MAGIC = b"rkv.ext1"
-_FIELDS = struct.Struct("<QQQQ")
+_MAGIC = b"rkv.ext2"
+_FIELDS = struct.Struct("<QQQQ16s")
 BYTES = len(_MAGIC) + 4 + _FIELDS.size
 
 
@@ -26,6 +30,12 @@ class Extent(NamedTuple):
     last: int
     size: int
     synced: int
+    boot_id: bytes
+    """`Disk.boot_id` of the writer; zeros if it was unknown."""
+
+    def is_exact(self, boot_id: bytes | None) -> bool:
+        """Return whether no group after `synced` has been acknowledged, given the reader's `Disk.boot_id`."""
+        return self.boot_id == boot_id
 
 
 def encode(extent: Extent) -> bytes:

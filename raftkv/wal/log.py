@@ -12,6 +12,9 @@ only then are they acknowledged, and only then is the next group written. An unr
 Damage can imitate every torn write. So such a tail is removed only after the member is durably marked as recovering
 (docs/decisions/0027), and the same mark is set if the log ends earlier than `extent.py` says. Mark, term and vote are
 kept apart from the segments (`votes.py`).
+
+The exception is a write that was cut short by the death of the process. The extent then proves that the write was never
+acknowledged, so it is removed without the mark.
 """
 
 import errno
@@ -37,9 +40,6 @@ the zeros, one group pays for this instead of every group that reaches a new blo
 """
 SMALL_GROUP_BYTES = 16 << 10
 """Maximum size of a group that is followed by zeros. Large groups would gain little from writing each block twice."""
-BLOCK_BYTES = 4 << 10
-"""Size of a block of the file system. The extent is updated only after groups up to this size: a larger one cannot
-vanish with a single block, and a busy member saves the system call."""
 
 
 class EntryLike(Protocol):
@@ -149,6 +149,7 @@ class Wal:
     3. After an error in `write`, every later call raises.
     4. Both copies of the vote are durable before a segment contains their term and vote.
     5. The extent names only durable segments, and no more of the last one than is durable.
+    6. When `write` returns, and before it writes a group, the extent in the page cache names `_position` and this boot.
     """
 
     def __init__(self, disk: Disk, directory: str, identity: bytes, segment_bytes: int) -> None:
@@ -157,6 +158,7 @@ class Wal:
         self._directory = directory
         self._identity = identity
         self._segment_bytes = segment_bytes
+        self._boot_id = disk.boot_id()
         self._segments: list[_Segment] = []
         self._file: File | None = None
         self._votes: votes.VoteFiles | None = None
@@ -166,6 +168,7 @@ class Wal:
         self._encoded = self._written = RecordGroup()
         self._failed: BaseException | None = None
         self._unrepaired: tuple[int, bytes] | None = None
+        self._tail_lacks_marker = False
         self._lost_end = False
         self._has_extent = False
 
@@ -232,7 +235,8 @@ class Wal:
     def _save_extent(self, *, sync: bool) -> None:
         assert self._extent is not None, "the log is closed"
         first, last = self._segments[0].sequence, self._segments[-1].sequence
-        self._extent.write(0, extent.encode(extent.Extent(first, last, self._size, self._position)))
+        known = extent.Extent(first, last, self._size, self._position, self._boot_id or b"")
+        self._extent.write(0, extent.encode(known))
         if sync:
             self._extent.sync()
 
@@ -306,8 +310,7 @@ class Wal:
         self._position += needed
         self._written = groups[-1]
         segment.last_index = max(segment.last_index, *(group.last_index for group in groups))
-        if needed <= BLOCK_BYTES:
-            self._save_extent(sync=False)
+        self._save_extent(sync=False)
         if self._votes.current.recovering and any(group.recovered for group in groups):
             self._votes.end_recovery()
 
@@ -387,10 +390,13 @@ class Wal:
     def _load(self) -> WalContents:
         known = extent.read(self._disk, self._directory)
         contents, chain = self._load_segments()
+        self._lost_end = contents.repaired is not None
         if known is not None:
             self._has_extent = True
-            self._compare(known, contents)
-        self._lost_end = contents.repaired is not None
+            if (lost := self._compare(known, contents)) is not None:
+                contents.repaired, self._lost_end = lost, True
+            elif self._lost_end and self._was_cut_short(known):
+                contents.repaired, self._lost_end = f"{contents.repaired}, which was never acknowledged", False
         copies = votes.read_copies(self._disk, self._directory)
         vote = votes.newest(copies, contents.identity, contents.latest_vote())
         self._votes = votes.VoteFiles(self._disk, copies, vote)
@@ -403,8 +409,8 @@ class Wal:
         self._file = self._disk.open(self._segments[-1].path)
         return contents
 
-    def _compare(self, known: extent.Extent, contents: WalContents) -> None:
-        """Refuse a log that lacks a segment, and note in `contents` if its last segment ends early."""
+    def _compare(self, known: extent.Extent, contents: WalContents) -> str | None:
+        """Refuse a log that lacks a segment. If its last segment ends early, return a description of that."""
         first, last = self._segments[0], self._segments[-1]
         if last.sequence < known.last:
             raise CorruptLog(last.path, self._position, f"segment {known.last} is missing after this one")
@@ -412,12 +418,23 @@ class Wal:
         if first.sequence > known.first and not complete:
             raise CorruptLog(first.path, 0, f"segment {known.first} is missing before this one")
         if last.sequence > known.last:
-            return
+            return None
         if self._position < known.synced:
-            contents.repaired = f"{last.path}: lost the synced records from byte {self._position} to {known.synced}"
-        elif self._size < min(known.size, self._position + fmt.HEADER_BYTES):
+            return f"{last.path}: lost the synced records from byte {self._position} to {known.synced}"
+        if self._size < min(known.size, self._position + fmt.HEADER_BYTES):
             # Only the zeros after the last group would show that no other one followed.
-            contents.repaired = f"{last.path}: truncated from {known.size} to {self._size} bytes"
+            return f"{last.path}: truncated from {known.size} to {self._size} bytes"
+        return None
+
+    def _was_cut_short(self, known: extent.Extent) -> bool:
+        """Return whether the incomplete last group is a write during which its process died.
+
+        An exact extent would be proof enough. But a volume that was detached by force loses its page cache without a
+        reboot, so the log must also look as a dead process leaves it: the group begins just where the extent ends, and
+        its marker, which is written last, is missing.
+        """
+        follows = (known.last, known.synced) == (self._segments[-1].sequence, self._position)
+        return known.is_exact(self._boot_id) and follows and self._tail_lacks_marker
 
     def _load_segments(self) -> tuple[WalContents, int]:
         """Return the contents of all segments, and the chain value after them."""
@@ -462,12 +479,14 @@ class Wal:
             group.clear()
             last_group_start, group_start = group_start, offset
         tail = read_tail(reader, group_start)
+        has_marker = any(fmt.find_markers(tail, group_start, segment.salt))
         if last:
+            self._tail_lacks_marker = not has_marker
             contents.repaired = end_of_log(segment.path, tail, group_start, offset, segment.salt)
             self._size, self._position = reader.size, group_start
             last_group = reader.read(last_group_start, group_start - last_group_start)
             self._unrepaired = last_group_start, last_group + bytes(len(tail))
-        elif offset != group_start or any(fmt.find_markers(tail, group_start, segment.salt)):
+        elif offset != group_start or has_marker:
             raise CorruptLog(segment.path, offset, "a record is damaged")
         return chain
 

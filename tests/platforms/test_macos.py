@@ -81,6 +81,11 @@ def test_a_write_is_acknowledged_only_after_a_full_sync(tmp_path: Path) -> None:
         assert "in use" in refused.stderr
 
 
+def test_the_boot_id_is_known() -> None:
+    found = run_on("darwin", "-c", "from raftkv.system import boot_id; print(boot_id().hex())")
+    assert found.stdout.decode() == Path("/proc/sys/kernel/random/boot_id").read_text().replace("-", "")
+
+
 def test_snapshots_and_defragmented_stores_are_fully_synced(tmp_path: Path) -> None:
     def on_files(*arguments: str) -> None:
         result = run_on("darwin", "-m", "raftctl", *arguments, SYNCS=str(tmp_path / "syncs"))

@@ -12,7 +12,7 @@ from raftkv.disk import File, OsDisk
 from raftkv.raft import Entry, EntryKind
 from raftkv.wal import CorruptLog, Wal, WalError, extent
 from raftkv.wal.format import ENTRY, HEADER_BYTES, SECTOR_BYTES
-from raftkv.wal.log import BLOCK_BYTES, SMALL_GROUP_BYTES, ZERO_AHEAD_BYTES
+from raftkv.wal.log import SMALL_GROUP_BYTES, ZERO_AHEAD_BYTES
 from raftkv.wal.reader import WINDOW_BYTES
 from tests.support.disk import WrappedDisk
 
@@ -86,7 +86,7 @@ def test_small_groups_write_zeros_ahead_within_their_segment(tmp_path: Path, siz
     files = [path.read_bytes() for path in tmp_path.glob("*.wal")]
     assert [len(data) for data in files] == [segment, segment]
     extra = disk.times.written_bytes - sum(len(data.rstrip(b"\0")) for data in files)
-    extra -= extent.BYTES * len(made) if size < BLOCK_BYTES else 0
+    extra -= extent.BYTES * len(made)
     assert extra / ZERO_AHEAD_BYTES == pytest.approx(zeros, abs=0.02)
     assert read(tmp_path) == (replay(made), (1, 0, 0), None)
 
@@ -426,8 +426,8 @@ def test_a_torn_group_with_zeros_ahead_is_removed(lost: int, tmp_path: Path) -> 
     for group in made:
         wal.write([wal.encode((1, 0, 0), group)])
     wal.close()
-    # Each copy of the vote was written twice, and so was the extent.
-    others = 4 * (tmp_path / "vote.0").stat().st_size + 2 * extent.BYTES
+    # Each copy of the vote was written twice, and the extent at the start and after each group.
+    others = 4 * (tmp_path / "vote.0").stat().st_size + 3 * extent.BYTES
     assert disk.times.written_bytes == 2 * ZERO_AHEAD_BYTES + others
     with next(tmp_path.glob("*.wal")).open("r+b") as file:
         file.seek(ZERO_AHEAD_BYTES + lost * SECTOR_BYTES)

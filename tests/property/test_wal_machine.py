@@ -24,7 +24,7 @@ SEGMENT = 2 << 10
 DIRECTORY = "data/wal"
 SIZES = (0, 1, 30, 200, 450, 512, 700, 3000)
 CUTS = st.sampled_from((None, None, None, None, None, 0, 1, 1, 2, 3, 4, 5))
-"""Number of disk operations until the power fails; None: it does not."""
+"""Number of disk operations until a crash; None: there is none."""
 
 
 @dataclass
@@ -53,14 +53,18 @@ class WalMachine(RuleBasedStateMachine):
     an interrupted one, of which only the term and vote may have become durable.
     """
 
-    @initialize(seed=st.integers(0, 2**32))
-    def begin(self, seed: int) -> None:
+    @initialize(seed=st.integers(0, 2**32), kills=st.sampled_from((0.0, 0.5, 1.0)))
+    def begin(self, seed: int, kills: float) -> None:
+        """`kills` is the share of crashes in which only the process dies."""
         self.disk = FaultyDisk(seed)
         self.wal: Wal | None = Wal.create(self.disk, DIRECTORY, b"identity", SEGMENT)
         self.log = Log()
         self.possible = [self.log]
         self.released = 0
         self.term = 1
+        self.mishaps, self.losses = 0, 0
+        """Those of the disk and of the log at the last start."""
+        self.kills = kills
 
     @rule(
         data=st.data(),
@@ -154,7 +158,10 @@ class WalMachine(RuleBasedStateMachine):
         self.wal = None
 
     def _crash(self) -> None:
-        self.disk.crash()
+        if self.disk.rng.random() < self.kills:
+            self.disk.kill()
+        else:
+            self.disk.crash()
         self.wal = None
 
     @rule(where=st.floats(0, 1), cut=CUTS)
@@ -189,6 +196,8 @@ class WalMachine(RuleBasedStateMachine):
             self.disk.kill()
             return
         assert contents.identity == b"identity"
+        assert contents.losses == self.losses or self.disk.mishaps > self.mishaps, "only processes have crashed"
+        self.mishaps, self.losses = self.disk.mishaps, contents.losses
         for log in self.possible:
             if self._equal(contents, log):
                 self.wal, self.log, self.possible = wal, log, [log]

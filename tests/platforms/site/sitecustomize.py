@@ -17,6 +17,7 @@ import selectors
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import tempfile
 import types
@@ -58,7 +59,7 @@ def _hide_linux_files(event: str, arguments: tuple[Any, ...]) -> None:
 
 def _emulate_darwin() -> None:
     linux_fcntl, fsync, fallocate, setrlimit = fcntl.fcntl, os.fsync, os.posix_fallocate, resource.setrlimit
-    isdir, bind = os.path.isdir, socket.socket.bind
+    isdir, bind, run = os.path.isdir, socket.socket.bind, subprocess.run
 
     def darwin_fcntl(fd: int, command: int, argument: Any = 0) -> Any:
         if command == _F_PREALLOCATE:
@@ -81,6 +82,11 @@ def _emulate_darwin() -> None:
             print(path, file=syncs)
         return 0
 
+    def darwin_run(command: Any, *arguments: Any, **options: Any) -> Any:
+        if command == ["sysctl", "-n", "kern.bootsessionuuid"]:
+            command = ["sh", "-c", "tr a-f A-F < /proc/sys/kernel/random/boot_id"]
+        return run(command, *arguments, **options)
+
     def weak_fsync(fd: int) -> NoReturn:
         raise AssertionError("fsync is not durable on macOS")
 
@@ -100,6 +106,7 @@ def _emulate_darwin() -> None:
 
     vars(fcntl).update(fcntl=darwin_fcntl, F_FULLFSYNC=_F_FULLFSYNC, F_GETPATH=_F_GETPATH)
     vars(os).update(fsync=weak_fsync)
+    vars(subprocess).update(run=darwin_run)
     vars(os.path).update(isdir=lambda path: path != "/dev/shm" and isdir(path))
     vars(resource).update(setrlimit=darwin_setrlimit)
     vars(socket).update(TCP_KEEPALIVE=socket.TCP_KEEPIDLE)

@@ -11,8 +11,8 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.wal import CorruptLog, RefusedLog, Wal, WalContents
 from raftkv.wal.format import SECTOR_BYTES
-from raftkv.wal.log import BLOCK_BYTES
 
+BLOCK_BYTES = 4096
 SEGMENT_BYTES = 4 * BLOCK_BYTES
 FIRST = "wal/0000000000000000.wal"
 Files = dict[str, bytes]
@@ -22,12 +22,15 @@ def files(disk: FaultyDisk) -> Files:
     return {f"wal/{name}": disk.read(f"wal/{name}") for name in disk.list("wal")}
 
 
-def disk_of(contents: Files, seed: int = 0) -> FaultyDisk:
+def disk_of(contents: Files, seed: int = 0, *, rebooted: bool = False) -> FaultyDisk:
+    """Return a disk with these files. By default, it has the boot ID under which `history` wrote them."""
     disk = FaultyDisk(seed)
     for path, data in contents.items():
         disk.create(path, 0)
         disk.restore(path, data)
     disk.sync_directory("wal")
+    if rebooted:
+        disk.crash()
     return disk
 
 
@@ -143,17 +146,11 @@ def test_each_fault_has_the_documented_outcome(path: str, fault: Fault, outcome:
         assert (files(disk) == intact) == (outcome == "rewritten")
 
 
-@pytest.mark.parametrize(("last_bytes", "noticed"), [(4096, True), (4104, False)])
-def test_vanished_groups_are_noticed_only_if_one_had_at_most_4_kib(last_bytes: int, noticed: bool) -> None:
-    def used(state: Files) -> int:
-        return -(-end_of(state[FIRST]) // 8) * 8
-
-    empty, one = history([1000])
-    overhead = used(one) - used(empty) - 1000
-    _, older, previous, intact = history([100, 5000, last_bytes - overhead])
-    assert used(intact) - used(previous) == last_bytes
+@pytest.mark.parametrize("last_bytes", [100, 5000])
+def test_a_group_that_has_vanished_completely_is_noticed(last_bytes: int) -> None:
+    *_, older, intact = history([100, last_bytes])
     _, found = start(disk_of(intact | {FIRST: older[FIRST]}))
-    assert (len(found.entries), found.recovering) == (1, noticed)
+    assert (len(found.entries), found.recovering) == (1, True)
 
 
 def test_a_deleted_first_segment_is_refused_although_no_entry_follows() -> None:
@@ -182,7 +179,7 @@ def torn() -> Files:
 @pytest.mark.parametrize("operations", range(24))
 def test_the_mark_is_durable_before_the_tail_is_erased(operations: int) -> None:
     for seed in range(8):
-        disk = disk_of(torn(), seed)
+        disk = disk_of(torn(), seed, rebooted=True)
         wal, _ = Wal.open(disk, "wal", SEGMENT_BYTES)
         disk.cut_power(after=operations)
         with contextlib.suppress(PowerCut):
@@ -192,7 +189,7 @@ def test_the_mark_is_durable_before_the_tail_is_erased(operations: int) -> None:
 
 
 def test_the_mark_stays_until_the_recovery_ends_and_the_losses_for_good() -> None:
-    disk = disk_of(torn())
+    disk = disk_of(torn(), rebooted=True)
     wal, _ = start(disk)
     wal.write([wal.encode((5, 0, 1), [Entry(5, 2, EntryKind.NORMAL, b"again")])])
     disk.crash()

@@ -11,7 +11,6 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.wal import LostVote, RefusedLog, UnsupportedLog, Wal, WalError, votes
 from raftkv.wal import format as fmt
-from raftkv.wal.log import BLOCK_BYTES
 
 IDENTITY = b"identity"
 COPIES = ("wal/vote.0", "wal/vote.1")
@@ -177,12 +176,10 @@ def test_a_log_of_version_1_is_refused_with_the_way_to_move_its_data() -> None:
 
 
 def test_an_append_takes_one_write_and_one_sync() -> None:
-    """A small one also writes the extent, without a sync."""
-    disk, wal = voted(segment_bytes=4 * BLOCK_BYTES)
-    disk.cut_power(after=2)
-    wal.write([wal.encode((2, 7, 2), [Entry(2, 2, EntryKind.NORMAL, bytes(BLOCK_BYTES))])])
+    """It also writes the extent, without a sync."""
+    disk, wal = voted(segment_bytes=16 << 10)
     disk.cut_power(after=3)
-    wal.write([wal.encode(None, [Entry(2, 3, EntryKind.NORMAL, b"data")])])
+    wal.write([wal.encode((2, 7, 2), [Entry(2, 2, EntryKind.NORMAL, b"data")])])
 
 
 @pytest.mark.parametrize("operations", range(20))
