@@ -208,6 +208,10 @@ class SimulatedCluster:
         self.scheduler.after(seconds, self.start, number)
 
     def member_started(self, process: Process) -> None:
+        try:
+            self.invariants.started(process)
+        except Violation as violation:
+            self.fail(str(violation))
         if self.options.compares_changes:
             process.replica.state.subscribe(partial(self._entry_applied, process))
         if self.archivers is not None:

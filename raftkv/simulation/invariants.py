@@ -21,6 +21,7 @@ from raftkv.raft import (
 )
 from raftkv.replica.changes import EntryChanges, hash_state
 from raftkv.replica.replica import Replica
+from raftkv.simulation.disk import FaultyDisk
 from raftkv.simulation.machine import Process
 from raftkv.simulation.repair_checks import mark_of
 from raftkv.simulation.scheduler import Scheduler
@@ -86,6 +87,20 @@ class Invariants:
         self._votes: dict[tuple[NodeId, int], NodeId] = {}
         self._led: dict[NodeId, tuple[int, int]] = {}
         self._leading: dict[NodeId, Replica] = {}
+        self._last_start: dict[NodeId, tuple[FaultyDisk, int, int]] = {}
+        """Each member's disk at its last start, the `mishaps` of that disk, and the `losses` of its log."""
+
+    def started(self, process: Process) -> None:
+        """Check a process that has just opened its log.
+
+        Raises:
+            Violation: it begins a recovery, although nothing but the death of processes has happened to its disk.
+        """
+        disk, node = process.machine.disk, process.replica.node
+        before = self._last_start.get(node.id)
+        self._last_start[node.id] = disk, disk.mishaps, node.losses
+        if before is not None and before[:2] == (disk, disk.mishaps) and node.losses > before[2]:
+            raise Violation(f"I42: {node.id:x} is recovering, although only its process has crashed")
 
     def sent(self, message: Message) -> None:
         """Check the vote that a message reveals, and remember its term."""

@@ -1,14 +1,15 @@
-"""Damage to the end of a log that looks like a torn write, although it was acknowledged (docs/decisions/0027).
+"""Writes that are cut short, and damage that looks like one although it was acknowledged (docs/decisions/0027).
 
 No protocol survives the loss of every copy. So a tail is damaged only if another voter holds its entries, and only if
 the member does not forget a change of the configuration with it.
 """
 
+import contextlib
 import os
 import random
 
 from raftkv.raft import AppendEntriesResponse, EntryKind, HeartbeatResponse, Message
-from raftkv.simulation.disk import POWER_CUT, SECTOR_BYTES, FaultyDisk, Outage
+from raftkv.simulation.disk import POWER_CUT, SECTOR_BYTES, FaultyDisk, Outage, PowerCut
 from raftkv.simulation.machine import Machine
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.staged import fault
@@ -20,6 +21,28 @@ from raftkv.wal.reader import Reader
 
 class LogFaults(StoreFaults):
     """The faults that aim at the end of a member's log."""
+
+    @fault
+    def cut_write(self, rng: random.Random, seconds: float) -> int:
+        """Kill all processes in the middle of their writes, and some of their successors while they mend their logs."""
+        cluster, busy = self._cluster, 0.3
+
+        def kill() -> None:
+            for process in cluster.processes():
+                machine = process.machine
+                machine.disk.cut_power(after=0)
+                cluster.kill(machine.number, power=False)
+                while rng.random() < 0.5:
+                    machine.disk.cut_power(after=rng.randrange(30))
+                    with contextlib.suppress(PowerCut, RefusedLog, OSError):
+                        Wal.open(machine.disk, machine.data_dir.wal)[0].repair()
+                    machine.disk.kill()
+                self._later(rng.choice((0.02, seconds)), cluster.start, machine.number)
+
+        for process in cluster.processes():
+            process.machine.stall(busy)
+        self._later(busy, kill)
+        return -1
 
     @fault
     def lost_tail(self, rng: random.Random, seconds: float) -> int:
@@ -167,6 +190,10 @@ def _without_tail(rng: random.Random, disk: FaultyDisk, path: str) -> bytes:
         data[low:high] = bytes(max(0, high - low))
     else:
         known = extent.read(disk, os.path.dirname(path))
+        if known is not None and not known.is_exact(disk.boot_id()) and known.last == header.sequence and which < 0.7:
+            # The system writes the extent back when it likes, so a power failure can leave an earlier version.
+            known = known._replace(synced=min(known.synced, cut))
+            disk.restore(f"{os.path.dirname(path)}/{extent.NAME}", extent.encode(known))
         noticed = known is not None and known.last == header.sequence and cut < known.synced
         cut += 0 if noticed else 8
         data[cut:] = b"" if which < 0.45 else bytes(len(data) - cut)

@@ -206,6 +206,18 @@ def ignores_the_extent(original: Any) -> Any:
     return lambda self, known, contents: None
 
 
+@replaces(Wal, "_was_cut_short")
+def recovers_after_kills(original: Any) -> Any:
+    """A write that was cut short by the death of its process counts as a possible loss."""
+    return lambda self, known: False
+
+
+@replaces(Wal, "_was_cut_short")
+def trusts_the_extent_after_reboots(original: Any) -> Any:
+    """A group beyond the extent counts as never acknowledged, although a power failure may have made it stale."""
+    return lambda self, known: original(self, known._replace(boot_id=self._boot_id))
+
+
 @replaces(machine, "continue_from_store")
 def log_stays_behind_store(original: Any) -> Any:
     """A shortened log is used although the store has applied entries that it lacks."""

@@ -29,6 +29,8 @@ QUICKLY_FOUND = [
     ("erases-tail-before-marking", 150, "lost-tail", ("I4", "I24", "I32")),
     ("restarts-end-recovery", 20, "lost-tail", ("I24", "I32")),
     ("ignores-the-extent", 20, "lost-tail", ("I24", "I32")),
+    ("recovers-after-kills", 20, "cut-write", ("I42",)),
+    ("trusts-the-extent-after-reboots", 20, "lost-tail", ("I4", "I24", "I32")),
     ("log-stays-behind-store", 20, "lost-tail", ("member",)),
     ("proposes-twice", 40, None, ("I21",)),
     ("leases-expire-early", 40, None, ("I16",)),
