@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from raftkv.diagnosis.availability import has_quorum, voters
+from raftkv.diagnosis.availability import has_quorum, voters, works
 from raftkv.diagnosis.facts import Facts
 from raftkv.diagnosis.report import Finding, Severity
 from raftkv.diagnosis.wording import listed, plural
@@ -30,23 +30,35 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
 
 
 def shortened_logs(facts: Facts) -> Iterator[Finding]:
-    """Report members that may have lost acknowledged entries."""
-    silent = [one.name for one in voters(facts) if not one.seen.responds]
+    """Report members that may have lost acknowledged entries, and the election that waits because of them."""
+    missing = [one for one in voters(facts) if one.seen.absent or not (one.seen.responds or works(facts, one))]
+    present = [one for one in voters(facts) if one not in missing]
+    # Accepting a loss is dangerous, so it is suggested only where it leads to a leader.
+    majority = len(voters(facts)) // 2 + 1
+    waits = not has_quorum(facts) and sum(not one.seen.recovering for one in present) < majority <= len(present)
     for one in facts.members:
         if not one.seen.recovering:
             continue
-        summary = f"{one.name} dropped a damaged end of its log, and may have lost acknowledged entries."
-        evidence = ["Until a leader has sent them again, its vote counts only if all voters agree."]
-        if has_quorum(facts) or not silent:
-            advice = "It recovers by itself once it has caught up with a leader. Until then, stop no other member."
-            yield Finding("warning", "recovering", [one.name], summary, evidence, advice, ["raftctl doctor"])
-        else:
+        problem = f"{one.name} dropped a damaged end of its log, and may have lost acknowledged entries."
+        evidence = [
+            "A power failure during a write can cause this, and so can a failing disk.",
+            "Until a leader has sent the entries again, its vote counts only if all voters agree.",
+        ]
+        if waits and missing and one in present:
+            names = listed([other.name for other in missing])
             advice = (
-                f"Bring back {listed(silent)}. Only if that is impossible, stop {one.name} and accept the loss on its "
-                "machine. Acknowledged writes that the new leader lacks are then gone."
+                f"Bring back {names}, which loses nothing. Only if that is impossible, stop {one.name}, accept the "
+                "loss on its machine, and start it again. Acknowledged writes that the new leader lacks are then gone."
             )
             commands = ["raftkv wal accept-loss DATA_DIR"]
+            if silent := [other for other in missing if not other.seen.responds]:
+                advice += f" Once there is a leader, remove {listed([other.name for other in silent])} for good."
+                commands += [f"raftctl member remove {other.member.id:x}" for other in silent]
+            summary = f"No leader can be elected without {names}: {problem}"
             yield Finding("critical", "recovering", [one.name], summary, evidence, advice, commands)
+        else:
+            advice = "It recovers by itself once it has caught up with a leader. Until then, stop no other member."
+            yield Finding("warning", "recovering", [one.name], problem, evidence, advice, ["raftctl doctor"])
 
 
 def damaged_stores(facts: Facts) -> Iterator[Finding]:

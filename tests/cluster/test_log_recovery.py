@@ -1,17 +1,23 @@
 """Real members that have lost the end of their logs (docs/decisions/0027)."""
 
+import json
+import shlex
 import shutil
 import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from raftkv.system import SIGCONT
+from raftkv.disk import OsDisk
+from raftkv.system import SIGCONT, SIGKILL
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
+from raftkv.wal import extent
+from tests.support.zygote import raftctl
 
 VALUE = b"an acknowledged value"
 
@@ -31,6 +37,30 @@ def zero_from(member: MemberProcess, text: bytes) -> None:
     with segment(member).open("r+b") as file:
         file.seek(file.read(1 << 20).index(text))
         file.write(bytes(1 << 20))
+
+
+def reboot(member: MemberProcess) -> None:
+    """Make the log of a stopped member look as if the kernel had booted since it was written."""
+    directory = member.data / "member/wal"
+    known = extent.read(OsDisk(), str(directory))
+    assert known is not None
+    (directory / extent.NAME).write_bytes(extent.encode(known._replace(boot_id=b"an earlier boot.")))
+
+
+def cut_writes(cluster: Cluster) -> list[MemberProcess]:
+    """Kill all members, the followers in the middle of writing an entry. Return the followers."""
+    leader = cluster.leader()
+    followers = cluster.others(leader)
+    faults = [cluster.failpoint(member, "wal-mid-write", "exit") for member in followers]
+    with leader.client(timeout=60) as client, ThreadPoolExecutor() as pool:
+        pool.submit(client.put, "large", b"x" * 500_000)
+        assert [member.wait() for member in followers] == [-SIGKILL] * 2
+        for member in cluster.members:
+            cluster.kill(member)
+        client.close()
+    for fault in faults:
+        fault.undo()
+    return followers
 
 
 def metric(member: MemberProcess, name: str) -> float:
@@ -73,6 +103,38 @@ def lose_write(cluster: Cluster, member: MemberProcess, also_killed: list[Member
 def accept_loss(member: MemberProcess) -> "subprocess.CompletedProcess[str]":
     command = [sys.executable, "-m", "raftkv", "wal", "accept-loss", str(member.data)]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+def test_two_members_that_were_killed_in_the_middle_of_a_write_serve_without_the_third(cluster: Cluster) -> None:
+    put(cluster.leader())
+    followers = cut_writes(cluster)
+    for member in followers:
+        member.start()
+    assert [get(member) for member in followers] == [VALUE] * 2
+    for member in followers:
+        assert "which was never acknowledged" in member.log()
+        assert metric(member, "raftkv_log_losses_total") == 0
+
+
+def test_doctor_names_the_wait_after_a_power_failure_and_its_commands_end_it(cluster: Cluster) -> None:
+    put(cluster.leader())
+    torn, intact = cut_writes(cluster)
+    (gone,) = (member for member in cluster.members if member not in (torn, intact))
+    reboot(torn)
+    for member in (torn, intact):
+        cluster.restart(member)
+    endpoints = ("--endpoints", f"{torn.direct_endpoint},{intact.direct_endpoint}")
+    report = json.loads(raftctl("doctor", *endpoints, "-w", "json", "--observe", "1s").stdout)
+    (finding,) = (one for one in report["findings"] if one["code"] == "recovering")
+    assert (finding["severity"], finding["members"]) == ("critical", [torn.name])
+    assert finding["summary"].startswith(f"No leader can be elected without {gone.name}")
+    accept, remove = (shlex.split(command.replace("DATA_DIR", str(torn.data))) for command in finding["commands"])
+    cluster.kill(torn)
+    subprocess.run([sys.executable, "-m", *accept], capture_output=True, timeout=120, check=True)
+    cluster.restart(torn)
+    assert [get(member) for member in (torn, intact)] == [VALUE] * 2
+    until(lambda: raftctl(*remove[1:], *endpoints).status == 0, "the missing voter is removed")
+    put(intact)
 
 
 @pytest.mark.parametrize("holder_returns", [True, False])
@@ -157,6 +219,7 @@ def test_a_cluster_recovers_by_itself_when_all_members_have_a_torn_write(cluster
         with segment(member).open("r+b") as file:
             file.seek(len(file.read(1 << 20).rstrip(b"\0")) + 512)
             file.write(b"a sector of the next group")
+        reboot(member)
     for member in cluster.members:
         member.start()
     assert [get(member) for member in cluster.members] == [VALUE] * 3

@@ -451,7 +451,11 @@ def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: W
     world.isolate(2)
     world.isolate(3)
     assert world.found() == ["critical no-quorum", "critical recovering m3", "critical down m1"]
-    assert world.findings()[1].commands == ["raftkv wal accept-loss DATA_DIR"]
+    assert world.findings()[1].commands == ["raftkv wal accept-loss DATA_DIR", "raftctl member remove 1"]
+    assert world.findings()[1].summary.startswith("No leader can be elected without m1")
+    world.kill(2)
+    assert "warning recovering m3" in world.found()
+    assert "accept-loss" not in str(world.findings()), "one member is no majority"
 
 
 def test_damage_and_what_repairs_have_kept(world: World) -> None:
