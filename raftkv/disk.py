@@ -1,16 +1,20 @@
 """File access of the log and the store, behind an interface that the simulation replaces with a simulated disk.
 
-Nothing here caches, retries or hides an error.
+No method here caches, retries or hides an error.
 """
 
+import errno
 import os
 import shutil
 import time
-from typing import Protocol
+from collections.abc import Callable
+from typing import Protocol, TypeVar
 
 from raftkv import system
 from raftkv.observe import failpoints
 from raftkv.observe.histogram import Histogram
+
+T = TypeVar("T")
 
 MORE_FILES = "raise the limit on open files (`ulimit -n`, or LimitNOFILE in a systemd unit)"
 """The remedy for EMFILE and ENFILE, which are not the fault of the disk."""
@@ -204,6 +208,19 @@ class OsDisk:
 
     def boot_id(self) -> bytes | None:
         return system.boot_id()
+
+
+def with_second_try(read: Callable[[], T]) -> T:
+    """Return the result of `read`, which is repeated once if an I/O error (EIO) has made it fail.
+
+    A start gives up the files that it cannot read, and one passing error must not cause that.
+    """
+    try:
+        return read()
+    except Exception as error:
+        if not any(isinstance(one, OSError) and one.errno == errno.EIO for one in (error, error.__cause__)):
+            raise
+    return read()
 
 
 def free_bytes(path: str) -> int:

@@ -204,6 +204,8 @@ class ListenerTls:
         self._tls = tls
         self._files = [path for path in (tls.certificate, tls.key, tls.client_ca) if path is not None]
         self._stamps = list(map(_stamp, self._files))
+        self._failure: object = None
+        """The stamps and the error of a failed reload, which is logged only once."""
         self.context = self._current = tls.context()
         """Context of the listener; each handshake switches to one with the current files."""
         self._revocations = None if tls.revoked is None else Revocations(tls.revoked)
@@ -213,12 +215,15 @@ class ListenerTls:
     def _reload(self, connection: Any, name: str | None, context: ssl.SSLContext) -> None:
         found = list(map(_stamp, self._files))
         if found != self._stamps:
-            self._stamps = found
             try:
                 self._current = self._tls.context()
             except ValueError as error:
-                logger.warning("%s; still using the previous files", error)
+                # The next handshake tries again: the cause may be a permission or a limit, which no stamp shows.
+                if (found, str(error)) != self._failure:
+                    self._failure = found, str(error)
+                    logger.warning("%s; still using the previous files", error)
             else:
+                self._stamps, self._failure = found, None
                 logger.info("reloaded the TLS files %s", ", ".join(map(str, self._files)))
         connection.context = self._current
 

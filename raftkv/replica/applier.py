@@ -18,6 +18,8 @@ from raftkv.replica.timings import SlowRequestLog
 from raftkv.replica.wakeup import Wakeup
 from raftkv.replica.watches import Watches
 from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, Job, Steps, advance
+from raftkv.storage.files import REREAD_SECONDS
+from raftkv.storage.history import ColdRead
 
 OVERLOADED_SECONDS = 0.5
 """Time that committed entries may wait to be applied before watchers lose their share for catching up."""
@@ -115,11 +117,22 @@ class Applier:
         elif self._suspended or self._held_back():
             self._loop.call_later(HELD_SECONDS, self._lifecycle.run, self._continue)
         elif (job := self._apply_now()) is not None:
-            self._run_job(job, lambda: self._lifecycle.run(self._continue))
+            self._run(job, 0)
         elif self._committed:
             self._loop.call_soon(self._lifecycle.run, self._continue)
         else:
             self._continuing = False
+
+    def _run(self, job: Job, failures: int) -> None:
+        self._run_job(job, lambda: self._lifecycle.run(lambda: self._ran(job, failures)))
+
+    def _ran(self, job: Job, failures: int) -> None:
+        """Repeat a failed read. An entry cannot be skipped, so its error would stop this member for a repair."""
+        error = job.error if isinstance(job, ColdRead) else None
+        if error is not None and error.may_pass and failures < len(REREAD_SECONDS):
+            self._loop.call_later(REREAD_SECONDS[failures], self._lifecycle.run, lambda: self._run(job, failures + 1))
+        else:
+            self._continue()
 
     def _continue(self) -> None:
         self._apply()

@@ -51,17 +51,20 @@ class Repairs:
         hashes: StateHashes,
         comparisons: Comparisons,
         *,
+        lasting_damage: Callable[[], Awaitable[StoreDamaged | None]],
         flusher: Flusher,
         outgoing: OutgoingSnapshots,
         hand_over: Callable[[], Awaitable[None]],
         transfer_leadership: Callable[[], Awaitable[None]],
         fail: Callable[[StoreDamaged], None],
     ) -> None:
-        """`state` is only read. `hand_over` also sends clients away. `fail` stops this member."""
+        """`state` is only read. `lasting_damage` reads damaged files again. `hand_over` also sends clients away. `fail`
+        stops this member."""
         self._node = node
         self._state = state
         self._hashes = hashes
         self._comparisons = comparisons
+        self._lasting_damage = lasting_damage
         self._flusher = flusher
         self._outgoing = outgoing
         self._hand_over = hand_over
@@ -76,13 +79,19 @@ class Repairs:
     async def leave_when_damaged(self, after_seconds: float = 0.0) -> None:
         """Stop this member once its store is damaged, as soon as the others can do without it.
 
-        Until then it keeps serving everything else: two flipped bits must not stop a cluster of three.
+        Until then it keeps serving everything else: two flipped bits must not stop a cluster of three. It also
+        stays for `after_seconds` from now. Meanwhile it reads the damaged files again, because the error may pass.
         """
-        await asyncio.sleep(after_seconds)
+        clock = asyncio.get_running_loop().time
+        earliest = clock() + after_seconds
         pause, longest = RETRY_SECONDS
         while True:
             await asyncio.sleep(POLL_SECONDS)
-            if (damage := self._state.store.backend.damage) is None:
+            if (damage := await self._lasting_damage()) is None:
+                pause = RETRY_SECONDS[0]
+                continue
+            if clock() < earliest:
+                await asyncio.sleep(min(earliest - clock(), longest))
                 continue
             if await self._may_leave():
                 await self._hand_over()

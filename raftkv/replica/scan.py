@@ -1,7 +1,8 @@
-"""The background scan, which finds damage in data that nobody reads."""
+"""The background scan, which finds damage in data that nobody reads, and tells passing errors from damage."""
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterator
 from functools import partial
 
@@ -9,6 +10,8 @@ from raftkv import errors
 from raftkv.mvcc import Store
 from raftkv.replica.background import BackgroundJobs, Blocking
 from raftkv.storage import Backend, StoreDamaged
+from raftkv.storage.backend import Scan
+from raftkv.storage.files import REREAD_SECONDS
 
 logger = logging.getLogger(__name__)
 
@@ -37,25 +40,58 @@ class Scanner:
                 await self._scan(self._store.backend, bytes_per_second)
             except errors.Stopped:
                 return
-            except OSError as error:
-                logger.warning("could not scan the store: %s", error)
 
     async def _scan(self, backend: Backend, bytes_per_second: float) -> None:
         # One segment at a time, so that a slow scan keeps no others from being removed.
         first, end = 0, backend.history.end
         while backend is self._store.backend and first < end and (scan := backend.begin_scan(first)) is not None:
             first = scan.end
-            try:
-                await self._read(scan.pieces(), bytes_per_second)
-            except StoreDamaged:
-                # It has been logged, and the segment remembers it.
-                continue
-            except FileNotFoundError:
-                if backend is self._store.backend:
-                    backend.report_missing(scan)
+            # Damage has been logged, and the segment remembers it.
+            await self._verify(backend, scan, bytes_per_second)
         # Only a start reads the manifest. Writing it again is simpler than verifying it.
         backend.renew_manifest()
         self.scans += 1
+
+    async def lasting_damage(self) -> StoreDamaged | None:
+        """Read the damaged files again, and return the error of the first one that still fails, if any.
+
+        The others no longer count as damaged. While the disk reports errors, this tries again after `REREAD_SECONDS`.
+        """
+        damage = await self._verify_damaged()
+        for pause in REREAD_SECONDS:
+            if damage is None or not damage.may_pass:
+                break
+            await asyncio.sleep(pause)
+            damage = await self._verify_damaged()
+        return damage
+
+    async def _verify_damaged(self) -> StoreDamaged | None:
+        backend = self._store.backend
+        try:
+            while backend is self._store.backend and (scan := backend.begin_scan_of_damage()) is not None:
+                if (damage := await self._verify(backend, scan, math.inf)) is not None:
+                    # A file that was rewritten or replaced meanwhile no longer matters.
+                    return damage if scan.segment in self._store.backend.history.segments else None
+        except errors.Stopped:
+            pass
+        return None
+
+    async def _verify(self, backend: Backend, scan: Scan, bytes_per_second: float) -> StoreDamaged | None:
+        file = scan.segment.file
+        assert file is not None
+        try:
+            await self._read(scan.pieces(), bytes_per_second)
+        except StoreDamaged as error:
+            return error
+        except FileNotFoundError:
+            if backend is self._store.backend:
+                backend.report_missing(scan)
+            return StoreDamaged(file.path, "is missing")
+        except OSError as error:
+            # Only opening the file once more has failed, for example without a free descriptor. Its data is intact.
+            logger.warning("could not check that %s still exists: %s", file.path, error)
+        file.passed_scan()
+        return None
 
     async def _read(self, pieces: Iterator[int], bytes_per_second: float) -> None:
         while size_bytes := await self._jobs.in_thread(self._thread, partial(next, pieces, 0)):

@@ -302,6 +302,8 @@ class ReplicatedState:
             raise errors.Timeout from None
         except StoreDamaged as error:
             # DATA_LOSS would suggest that the write has failed.
+            if error.may_pass:
+                raise errors.Timeout from None
             self._on_damage(error)
             raise errors.Stopped from None
         pieces = [header]

@@ -320,6 +320,7 @@ def connect(
         state,
         hashes,
         comparisons,
+        lasting_damage=scanner.lasting_damage,
         flusher=flusher,
         outgoing=outgoing,
         hand_over=partial(availability.leave, leadership.hand_over, proposals),

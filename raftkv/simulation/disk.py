@@ -32,6 +32,8 @@ class Outage(NamedTuple):
     operations: tuple[str, ...]
     error: int
     chance: float
+    passing: bool = False
+    """Whether it is so short that the files which it affects do not count as `damaged`."""
 
 
 class Inode:
@@ -134,6 +136,8 @@ class FaultyDisk:
         """The errors that `fail` and `outage` have caused in the current process."""
         self.damaged: set[str] = set()
         """Paths of all files that have ever been damaged or unreadable."""
+        self.briefly_unreadable: set[str] = set()
+        """Paths of all files of which a `passing` outage has failed a read."""
         self._cached: dict[str, Inode] = {}
         self._durable: dict[str, Inode] = {}
         self._changes: list[dict[str, Inode | None]] = []
@@ -313,7 +317,7 @@ class FaultyDisk:
         outage = self.outage
         if outage is not None and self.in_outage(operation, path) and self.rng.random() < outage.chance:
             if operation == "read":
-                self.damaged.add(path)
+                (self.briefly_unreadable if outage.passing else self.damaged).add(path)
             if outage.error == POWER_CUT:
                 self.cut_power(after=0)
                 self.perform(operation, path, half)

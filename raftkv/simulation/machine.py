@@ -280,7 +280,7 @@ class Machine:
 
     def mount(self, disk: FaultyDisk) -> None:
         """Give a stopped machine another volume, and put its own away."""
-        self._damaged_before |= self.disk.damaged
+        self._damaged_before |= self.disk.damaged | self.disk.briefly_unreadable
         self.disk.outage, disk.cold = None, self.disk.cold
         self.disk, self.unmounted = disk, self.disk
 
@@ -327,7 +327,8 @@ class Machine:
 
     def names_damage(self, message: str) -> bool:
         """Return whether a message names a file of this machine that a fault has damaged."""
-        return any(f"{path} " in message for path in self.disk.damaged | self._damaged_before)
+        paths = self.disk.damaged | self.disk.briefly_unreadable | self._damaged_before
+        return any(f"{path} " in message for path in paths)
 
     def explains(self, error: BaseException | None) -> bool:
         """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""

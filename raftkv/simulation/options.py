@@ -24,7 +24,9 @@ ADDRESS_CHANGES = "address-changes"
 """Fault type: the operator also moves members to other peer URLs."""
 REJOINS = frozenset({"lost-volume", "second-process"})
 """Fault types with which the members have --auto-rejoin."""
-REPAIRS = frozenset({"lasting-damage", "stale-manifest", "damaged-pair", "differing-state", "heard-damage"})
+REPAIRS = frozenset(
+    {"lasting-damage", "stale-manifest", "damaged-pair", "differing-state", "heard-damage", "read-hiccup"}
+)
 """Fault types with which the members scan their stores, compare their states, and repair themselves."""
 OVERLOAD = "overload"
 """Fault type: many requests at the same time, to members with low limits."""

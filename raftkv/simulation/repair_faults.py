@@ -3,12 +3,13 @@
 Such a fault waits for no other kind, but is skipped while an earlier one has not been repaired.
 """
 
+import errno
 import os
 import random
 from functools import partial
 
 from raftkv.member import known_peers
-from raftkv.simulation.disk import FaultyDisk
+from raftkv.simulation.disk import FaultyDisk, Outage
 from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.rejoin_faults import RejoinFaults
 from raftkv.simulation.repair_checks import MARK
@@ -16,9 +17,15 @@ from raftkv.simulation.staged import fault
 from raftkv.simulation.store_faults import damaged
 from raftkv.storage import MANIFEST, META
 
+HICCUP_SECONDS = 0.4
+MAX_HICCUPS = 2
+"""Maximum duration of a `read-hiccup`, and their number in a run. More could fail each attempt to read a file again."""
+
 
 class RepairFaults(RejoinFaults):
     """The faults after which members repair themselves."""
+
+    _hiccups = 0
 
     def _victim(self, number: int) -> Process | None:
         """Return the process of a machine, if the cluster can be expected to repair it."""
@@ -84,6 +91,32 @@ class RepairFaults(RejoinFaults):
                 disk.flip(file.path, rng.randrange(file.values_bytes), rng.randrange(8))
                 disk.damaged.add(file.path)
                 process.machine.needs_repair = True
+        return -1
+
+    @fault
+    def read_hiccup(self, rng: random.Random, seconds: float) -> int:
+        """Fail all reads of all stores for a moment, as shared storage does. No file counts as damaged, so a member
+        that stops for a repair breaks I24, and one that still reports damage at the end breaks I23."""
+        cluster, duration = self._cluster, HICCUP_SECONDS * rng.uniform(0.2, 1.0)
+
+        def begin(process: Process) -> None:
+            disk = process.machine.disk
+            if not process.loop.dead and disk.outage is None and not disk.damaged:
+                disk.outage = Outage(process.machine.data_dir.store, ("read",), errno.EIO, 1.0, passing=True)
+                cluster.client_loop.call_soon(self._clients.read_everything, process.number)
+                self._later(duration, end, disk, disk.outage, process.number)
+
+        def end(disk: FaultyDisk, outage: Outage, number: int) -> None:
+            if disk.outage is outage:
+                disk.outage = None
+                cluster.start(number)
+
+        if self._hiccups < MAX_HICCUPS and rng.random() < 0.5:
+            self._hiccups += 1
+            for process in cluster.serving():
+                # Otherwise most current values would only be in memory.
+                process.loop.call_soon(process.replica.parts.lifecycle.run, process.replica.parts.flusher.begin)
+                self._later(0.05, begin, process)
         return -1
 
     @fault

@@ -374,13 +374,18 @@ class Backend(Tables):
 
     @property
     def damage(self) -> StoreDamaged | None:
-        """The first damage that a read has found in a file that is still in use."""
+        """The first damage that a read has found in a file that is still in use, and has not passed a scan since."""
         files = (segment.file for segment in self.history.segments)
         return next((StoreDamaged(file.path, file.problem) for file in files if file and file.problem), None)
 
     def begin_scan(self, first: int) -> Scan | None:
         """Prepare to verify the first segment with a file, from record `first` on, if there is one."""
         segment = next((one for one in self._stored() if one.number[-1] >= first), None)
+        return None if segment is None else Scan(self.files.disk, segment)
+
+    def begin_scan_of_damage(self) -> Scan | None:
+        """Prepare to verify the file that `damage` names, if there is one."""
+        segment = next((one for one in self.history.segments if one.file and one.file.problem), None)
         return None if segment is None else Scan(self.files.disk, segment)
 
     def report_missing(self, scan: Scan) -> None:

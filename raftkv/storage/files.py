@@ -19,6 +19,8 @@ logger = logging.getLogger(__name__)
 MANIFEST = "manifest"
 RECEIVED = "manifest.received"
 """The manifest of a store that another member has sent, until it replaces `MANIFEST`."""
+REREAD_SECONDS = (0.1, 0.4, 1.0, 1.5)
+"""Pauses between attempts at a read that the disk has failed. A member takes the error for lasting after the last."""
 _OF_GENERATION = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{12}\.seg|\.tmp)")
 _SHOWN_KEY_BYTES = 512
 """Maximum length of a key in a message. Clients limit the size of an error."""
@@ -63,6 +65,11 @@ class StoreDamaged(StatusError):
             f"member remove`), delete its data directory, and add it again. In a cluster of one, {sole}",
         )
 
+    @property
+    def may_pass(self) -> bool:
+        """Whether the disk has reported an error, as it does in a short outage, instead of returning wrong data."""
+        return isinstance(self.__cause__, OSError)
+
 
 def quoted(key: bytes) -> str:
     r"""Return a key for a message: in quotes, in ASCII, and shortened if it is long.
@@ -82,7 +89,7 @@ class SegmentFile:
         self.serial = serial
         self.values_bytes = self.index_bytes = self.index_checksum = 0
         self.problem = ""
-        """How the first read has failed; empty if none has."""
+        """How the first read has failed; empty if none has, or if the file has passed a scan since."""
         self.is_loading = False
         """Whether its store is being opened. Damage then makes that fail, and the caller reports it."""
         self._on_unused = on_unused
@@ -111,6 +118,12 @@ class SegmentFile:
             self.problem = problem
             logger.error("%s", error.message)
         return error
+
+    def passed_scan(self) -> None:
+        """Record that the index and all live values were read, and have passed their checksums."""
+        if self.problem:
+            self.problem = ""
+            logger.info("%s is no longer damaged: it was read again, and passes its checksums", self.path)
 
 
 class Files:

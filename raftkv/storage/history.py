@@ -25,8 +25,8 @@ READ_COST: Final = 4
 """Cost of reading a small value from the kernel's cache."""
 
 
-class _ColdRead:
-    """Reads values that are not cached, as a job for a thread."""
+class ColdRead:
+    """Reads values that are not cached, as a job for a thread. After an `error`, it can be run again."""
 
     def __init__(self, values: list[bytes]) -> None:
         """Each value that is read replaces an element of `values`."""
@@ -34,7 +34,8 @@ class _ColdRead:
         self.error: StoreDamaged | None = None
         self._values = values
 
-    def run(self) -> None:
+    def __call__(self) -> None:
+        self.error = None
         try:
             # Each miss makes the kernel start a read, so the disk works on all of them at once.
             missed = []
@@ -49,7 +50,8 @@ class _ColdRead:
                 self._values[at] = segment.cached(row) or segment.read(row)
         except StoreDamaged as error:
             self.error = error
-        self.wanted = []
+        else:
+            self.wanted = []
 
 
 class History:
@@ -125,7 +127,7 @@ class History:
             StoreDamaged: a value cannot be read, or fails its checksum.
         """
         values: list[bytes] = []
-        cold: _ColdRead | None = None
+        cold: ColdRead | None = None
         size = 0
         for number in numbers[start : start + SLICE_ITEMS]:
             segment, row = self.find(number)
@@ -133,17 +135,17 @@ class History:
             value = segment.cached(row) if cold is None else None
             if value is None:
                 if cold is None:
-                    cold = _ColdRead(values)
+                    cold = ColdRead(values)
                 cold.wanted.append((len(values), segment, row))
             values.append(value or b"")
             size += segment.size[row]
             if size >= SLICE_BYTES:
                 break
         if cold is not None:
-            yield cold.run
-            assert not cold.wanted, "the job was not run"
+            yield cold
             if cold.error is not None:
                 raise cold.error
+            assert not cold.wanted, "the job was not run"
         yield READ_COST * len(values) + size // BYTES_PER_UNIT
         return values
 

@@ -7,6 +7,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.status import Code
 from raftkv.storage import AUTH, LEASES, MANIFEST, META, Backend
 from raftkv.testing import until
-from tests.cluster.store_files import contents, flip_bit, segments, store_of
+from tests.cluster.store_files import Failpoints, contents, flip_bit, segments, store_of
 from tests.support.membership import FAST, add
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, wait_log
 from tests.support.restoring import raftctl
@@ -397,3 +398,29 @@ def test_without_a_majority_that_agrees_all_members_get_the_alarm(tmp_path: Path
         with members.client() as client:
             until(lambda: client.admin.alarms() == [Alarm(one, "CORRUPT") for one in ids], "the alarms are raised")
         assert [kept(member) for member in members.members] == [{}] * 3
+
+
+def test_a_failed_read_that_passes_leaves_no_member_damaged(tmp_path: Path) -> None:
+    """All members fail at once, as with shared storage, so none could repair another. No scan helps them."""
+    with Cluster(tmp_path, 3, "--scan-interval=0") as members:
+        failpoints = list(map(Failpoints, members.members))
+        members.start()
+        fill(members)
+        for member, armed in zip(members.members, failpoints, strict=True):
+            armed.set("store-read=eio")
+            with member.client() as client:
+                until(partial(fails_with_data_loss, client), "the value is read from its file")
+            armed.set("")
+        for member in members.members:
+            until(lambda one=member: "\nraftkv_store_damaged 0" in page(one, "/metrics")[1], "the mark ends")  # type: ignore[misc]
+            members.wait_ready(member)
+            with member.client() as client:
+                assert client.get("bad").value == VALUE
+
+
+def fails_with_data_loss(client: Client) -> bool:
+    try:
+        client.call(rpcs.RANGE, rpc_pb2.RangeRequest(key=b"bad"))
+    except ClientError as error:
+        return error.code is Code.DATA_LOSS
+    return False

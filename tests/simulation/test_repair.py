@@ -1,6 +1,7 @@
 """Rules of a repair that random faults do not reach, in a simulated cluster of three."""
 
 import asyncio
+import errno
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -17,13 +18,15 @@ from raftkv.replica.corruption import Comparisons
 from raftkv.replica.repairs import Repairs
 from raftkv.replica.scan import Scanner
 from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.disk import Outage
 from raftkv.simulation.liveness import BeyondRepair, excuse
 from raftkv.simulation.machine import THREADS, Machine, Process
 from raftkv.simulation.options import REPAIRS, Options
 from raftkv.simulation.repair_checks import MARK
 from raftkv.simulation.run import Simulation
+from raftkv.status import StatusError
 from raftkv.storage import MANIFEST, META
-from tests.simulation.calls import call, get, put
+from tests.simulation.calls import begin, call, get, put
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim
 
@@ -123,6 +126,71 @@ def test_a_late_store_for_a_repair_is_not_taken_for_a_snapshot_of_a_leader(quiet
     source.loop.run_in(lambda: source.loop.create_task(parts.repairs.send_store(receiver.id, only_as_leader=False)))
     assert not quiet.run_until(lambda: receiver.leader != expected, 3.0, step=0.001)
     assert (quiet.stops, parts.outgoing.sent[receiver.id].failures) == (0, 1)
+
+
+def fail_reads(machine: Machine, *, passing: bool) -> None:
+    machine.disk.outage = Outage(machine.data_dir.store, ("read",), errno.EIO, 1.0, passing)
+
+
+@pytest.mark.parametrize("needs_value", ["an entry", "a response", "a range"])
+def test_a_short_outage_of_the_disk_causes_no_repair(quiet: SimulatedCluster, needs_value: str) -> None:
+    process = running(quiet.machines[0])
+    backend = process.replica.state.store.backend
+    compare = rpc_pb2.Compare(key=b"key", target=rpc_pb2.Compare.VALUE, value=VALUE)
+    write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"result", value=b"equal"))
+    read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"key"))
+    request = {
+        "an entry": rpc_pb2.TxnRequest(compare=[compare], success=[write]),
+        "a response": rpc_pb2.TxnRequest(success=[read, write]),
+        "a range": rpc_pb2.TxnRequest(success=[read]),
+    }[needs_value]
+    fail_reads(process.machine, passing=True)
+    task = begin(quiet, 0, "/etcdserverpb.KV/Txn", request.SerializeToString(), 10.0)
+    quiet.run_for(2.0)
+    assert backend.damage is not None
+    process.machine.disk.outage = None
+    quiet.run_for(10.0)
+    assert (quiet.stops, backend.damage) == (0, None)
+    assert (task.exception() is None) == (needs_value == "an entry")
+    assert needs_value == "a range" or get(quiet, 0, b"result") == b"equal"
+
+
+def test_a_lasting_read_error_causes_a_repair(quiet: SimulatedCluster) -> None:
+    machine = quiet.machines[0]
+    fail_reads(machine, passing=False)
+    with pytest.raises(StatusError, match="cannot be read"):
+        get(quiet, 0, b"key")
+    assert quiet.run_until(lambda: quiet.stops == 1, 10.0)
+    machine.disk.outage = None
+    await_repairs(quiet, 1)
+
+
+def test_a_long_outage_of_all_disks_leaves_no_member_damaged(quiet: SimulatedCluster) -> None:
+    for machine in quiet.machines:
+        fail_reads(machine, passing=False)
+        with pytest.raises(StatusError, match="cannot be read"):
+            get(quiet, machine.number, b"key")
+    quiet.run_for(20.0)
+    for machine in quiet.machines:
+        machine.disk.outage = None
+    quiet.run_for(35.0)
+    assert [process.replica.state.store.backend.damage for process in quiet.processes()] == [None] * 3
+    assert quiet.stops == 0
+
+
+@pytest.mark.parametrize("successes", range(8))
+def test_one_failed_read_at_a_start_costs_no_file(
+    quiet: SimulatedCluster, caplog: pytest.LogCaptureFixture, successes: int
+) -> None:
+    """A segment of the log that cannot be read only refuses this start."""
+    quiet.kill(0, power=False)
+    quiet.machines[0].disk.fail("read", errno.EIO, after=successes)
+    quiet.start(0)
+    quiet.run_for(1.0)
+    quiet.machines[0].disk.calm()
+    quiet.start(0)
+    await_repairs(quiet, 0)
+    assert "rewriting it" not in caplog.text
 
 
 def test_a_damaged_member_stays_until_the_others_are_a_majority(cluster: SimulatedCluster) -> None:

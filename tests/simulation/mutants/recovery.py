@@ -11,7 +11,7 @@ from raftkv.member.repair import StoreRepair
 from raftkv.pb import peer_pb2
 from raftkv.raft import InstallSnapshot
 from raftkv.raft.progress import Progress
-from raftkv.replica import changes, replacement, state_hashes
+from raftkv.replica import applier, changes, replacement, state_hashes
 from raftkv.replica.member_changes import MemberChanges
 from raftkv.replica.membership import Membership
 from raftkv.replica.repairs import Repairs
@@ -20,6 +20,7 @@ from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.replica.snapshot_transfer import REPAIR_TERM
 from raftkv.replica.state_hashes import StateHashes
 from raftkv.status import StatusError
+from raftkv.storage.files import SegmentFile
 from tests.simulation.mutants.registry import replaces
 
 # Rejoining
@@ -129,6 +130,19 @@ async def _state_hash(hashing: Any) -> Any:
 def leaves_without_majority(original: Any) -> Any:
     """A damaged member leaves without asking whether the others can do without it."""
     return lambda self: asyncio.sleep(0, True)
+
+
+@replaces(SegmentFile, "passed_scan")
+def remembers_read_errors(original: Any) -> Any:
+    """A file counts as damaged for good after one failed read."""
+    Scanner.lasting_damage = lambda self: asyncio.sleep(0, self._store.backend.damage)  # type: ignore[method-assign]
+    return lambda self: None
+
+
+@replaces(applier, "REREAD_SECONDS")
+def applies_without_rereading(original: Any) -> Any:
+    """A member stops for a repair when one read for an entry fails."""
+    return ()
 
 
 @replaces(changes, "_replicated_items")

@@ -115,6 +115,31 @@ def test_replaced_files_apply_to_the_next_connection(world: World, run: Run) -> 
     run(scenario)
 
 
+def test_a_failed_reload_is_repeated_although_no_file_has_changed(
+    world: World, run: Run, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A script writes the new key as root, and then runs chown. The error is injected, because root reads any file."""
+    new = Authority(world.directory / "new")
+    alice = world.authority.issue("alice")
+
+    def deny(*_: object, **__: object) -> None:
+        raise PermissionError
+
+    async def scenario() -> None:
+        async with serving(world.asking) as server:
+            old_client, new_client = world.client(alice), world.client(alice, new.file)
+            renewed, key = new.issue("server")
+            world.tls.key.write_bytes(key.read_bytes())
+            world.tls.certificate.write_bytes(renewed.read_bytes())
+            with monkeypatch.context() as patch:
+                patch.setattr(ssl.SSLContext, "load_cert_chain", deny)
+                assert [await ask(server, old_client) for _ in range(3)] == ["alice"] * 3
+            assert await ask(server, new_client) == "alice"
+
+    run(scenario)
+    assert caplog.text.count("still using the previous files") == 1
+
+
 def test_resumed_sessions_do_not_bypass_the_checks(world: World, run: Run) -> None:
     alice = world.authority.issue("alice")
     revoked = world.authority.revoke()

@@ -13,7 +13,7 @@ from raftkv.member import first_start
 from raftkv.member.data_dir import DataDir
 from raftkv.mvcc import Events, Store, hash_as_etcd
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.simulation.disk import FaultyDisk
+from raftkv.simulation.disk import FaultyDisk, Outage
 from raftkv.status import Code
 from raftkv.steps import finish
 from raftkv.storage import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, manifest
@@ -279,11 +279,16 @@ def test_a_read_error_is_reported_as_damage() -> None:
     assert len(contents(store)) == 5
 
 
-@pytest.mark.parametrize("earlier_reads", [0, 1], ids=["manifest", "index"])
-def test_a_read_error_at_a_start_is_reported_as_damage(original: Original, earlier_reads: int) -> None:
+@pytest.mark.parametrize("part", ["manifest", "index"])
+def test_a_lasting_read_error_at_a_start_is_reported_as_damage(
+    original: Original, part: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     data_dir = DataDir("data")
     disk = disk_with({path.replace(DIRECTORY, data_dir.store, 1): image for path, image in original.images.items()})
-    disk.fail("read", errno.EIO, after=earlier_reads)
+    if part == "index":
+        # Only the manifest is read as a whole.
+        monkeypatch.setattr(disk, "read", disk.copy(data_dir.store).read)
+    disk.outage = Outage(data_dir.store, ("read",), errno.EIO, 1.0)
     with pytest.raises(first_start.DamagedStore, match="cannot be read"):
         first_start.open_store(disk, data_dir, WalContents(b"", (1, 0, 0)))
 
