@@ -38,7 +38,7 @@ class Contacts:
         """Return the member that makes a call, and note the URLs that it announces.
 
         Raises:
-            ClusterIDMismatch: the caller belongs to another cluster, or addresses another member.
+            StatusError: the caller belongs to another cluster, or addresses another member.
         """
         sender = self._authenticator.sender(context)
         self._urls.update(announcement(context).urls)

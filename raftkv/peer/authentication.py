@@ -9,6 +9,7 @@ from raftkv.config.flag_types import url_problem
 from raftkv.peer.addresses import Announcement
 from raftkv.raft import NodeId
 from raftkv.rpc import Context
+from raftkv.status import Code, StatusError
 
 logger = logging.getLogger(__name__)
 
@@ -18,6 +19,7 @@ TO = "x-raftkv-to"
 URLS = "x-raftkv-peer-urls"
 URLS_AS_OF = "x-raftkv-peer-urls-index"
 REFUSAL_LOG_SECONDS = 60.0
+OTHER_CLUSTER_REMEDY = "check --initial-cluster and --initial-cluster-token of both"
 REMOVED = "raftkv: the member has been permanently removed from the cluster"
 """Response to a member that has been removed, from which it learns of its removal."""
 
@@ -52,20 +54,36 @@ class PeerAuthenticator:
         """Return the member that makes this call.
 
         Raises:
-            ClusterIDMismatch: the caller belongs to another cluster or addresses another member. This is logged
-                occasionally.
+            ClusterIDMismatch: the caller belongs to another cluster. Every refusal is logged occasionally.
+            StatusError: FAILED_PRECONDITION if it addresses another member, or has the ID of this one.
         """
         cluster, sender, to = (_hexadecimal(context.metadata.get(name)) for name in (CLUSTER_ID, FROM, TO))
         if cluster == self._cluster_id and to == self._member_id and sender not in (0, self._member_id):
             return sender
+        refusal: StatusError
+        if cluster != self._cluster_id or not sender:
+            refusal = errors.ClusterIDMismatch()
+            problem = f"this member belongs to cluster {self._cluster_id:x}; {OTHER_CLUSTER_REMEDY}"
+        else:
+            problem = self._confusion(sender, to)
+            refusal = StatusError(Code.FAILED_PRECONDITION, f"raftkv: {problem}")
         if self._refusals.allows((cluster, sender, to)):
             logger.warning(
-                "refused messages from member %x of cluster %x, at %s, for member %x: this is member %x of cluster %x; "
-                "check --initial-cluster and --initial-cluster-token of both",
-                *(sender, cluster, context.peer, to),
-                *(self._member_id, self._cluster_id),
+                "refused messages from member %x of cluster %x, at %s: %s", sender, cluster, context.peer, problem
             )
-        raise errors.ClusterIDMismatch
+        raise refusal
+
+    def _confusion(self, sender: NodeId, to: NodeId) -> str:
+        """Return why a call from the right cluster is refused, with the remedy."""
+        if sender == self._member_id:
+            return (
+                f"member {sender:x} has called itself, or a copy of itself, at the peer URL of member {to:x}. Unless "
+                "it has just replaced that member, stop the copy, or correct that URL (`raftctl member update`)"
+            )
+        return (
+            f"member {self._member_id:x} listens at the peer URL of member {to:x}. If it has just replaced that "
+            "member, nothing needs to be done. Otherwise correct the URL (`raftctl member update`)"
+        )
 
 
 class LogThrottle:

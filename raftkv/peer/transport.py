@@ -33,10 +33,12 @@ from urllib.parse import urlsplit
 
 from google.protobuf.message import DecodeError
 
+from raftkv import errors
 from raftkv.observe.histogram import Histogram, doubling
 from raftkv.peer import codec
 from raftkv.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.peer.authentication import (
+    OTHER_CLUSTER_REMEDY,
     REFUSAL_LOG_SECONDS,
     REMOVED,
     LogThrottle,
@@ -111,6 +113,8 @@ class PeerTransport:
         self._incoming: dict[asyncio.Task[None], tuple[NodeId, Announcement]] = {}
         """Open streams from other members. Cancelling the task ends the stream."""
         self._addresses = AddressBook({})
+        self._own_urls: tuple[str, ...] = ()
+        """The last known URLs of this member. A snapshot from before it was added does not list them."""
         self._streams: dict[NodeId, _Stream] = {}
         self._responses: dict[NodeId, _Stream] = {}
         """Streams to announced addresses. Each starts with its first response."""
@@ -143,7 +147,10 @@ class PeerTransport:
         """
         if self._closed:
             return
-        peers, moved = addresses.urls, addresses.own.urls != self._addresses.own.urls
+        # A member that has rejoined finds its former ID at its own URLs, until it has applied the replacement.
+        self._own_urls = addresses.own.urls or self._own_urls
+        peers = {peer: urls for peer, urls in addresses.urls.items() if tuple(urls) != self._own_urls}
+        moved = addresses.own.urls != self._addresses.own.urls
         self._addresses = addresses
         for peer in sorted(self._streams):
             if peer not in peers:
@@ -494,11 +501,8 @@ class _Stream:
         if (code, details) == (Code.FAILED_PRECONDITION, REMOVED):
             transport.on_removed()
         elif code == Code.FAILED_PRECONDITION and self._refusals.allows(target):
-            logger.warning(
-                "member %x at %s refuses this member's messages: %s; "
-                "check --initial-cluster and --initial-cluster-token of both",
-                *(self.peer, target, details),
-            )
+            remedy = f"; {OTHER_CLUSTER_REMEDY}" if details == errors.ClusterIDMismatch.TEXT else ""
+            logger.warning("member %x at %s refuses this member's messages: %s%s", self.peer, target, details, remedy)
         if code == Code.OK:
             return "the member closed it, as members do when they stop"
         return details if code is None else f"{Code(code).name}: {details}"

@@ -304,6 +304,17 @@ def test_a_watch_ends_when_its_permission_is_revoked(one: Process) -> None:
             assert next(own).value == b"sent"
 
 
+def test_a_watch_ends_when_its_user_is_deleted(one: Process) -> None:
+    """etcd continues the watch."""
+    with client_of(one, "root") as root:
+        root.auth.add_user("leaving", "s3cret")
+        root.auth.grant_role("leaving", "root")
+        with one.client(user="leaving", password="s3cret") as leaving, leaving.watch("shared") as shared:
+            root.auth.delete_user("leaving")
+            with pytest.raises(errors.PermissionDenied):
+                next(shared)
+
+
 def test_a_half_closed_watch_ends_when_the_permission_of_its_last_watcher_is_revoked(one: Process) -> None:
     create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"shared")).SerializeToString()
     token = (("token", token_of(one.endpoint, "ann")),)

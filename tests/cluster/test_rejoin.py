@@ -71,6 +71,8 @@ def check_rejoined(running: Cluster, member: Process, before: dict[str, Member])
 
     until(promoted, f"{member} is a voter again")
     running.wait_ready(member)
+    for wrong in ("cluster ID mismatch", "--initial-cluster-token of both", "has called itself"):
+        assert wrong not in member.log() + other.log()
     after = listed(member)
     assert {name: one.peer_urls for name, one in after.items()} == {name: one.peer_urls for name, one in before.items()}
     assert [name for name in after if after[name].id != before[name].id] == [member.name]

@@ -184,19 +184,25 @@ def test_the_queue_of_a_paused_peer_is_limited_and_drops_the_newest_messages(
 
 
 @pytest.mark.parametrize(
-    ("cluster_id", "believed_id"), [(CLUSTER + 1, 2), (CLUSTER, 3)], ids=["other cluster", "other member"]
+    ("cluster_id", "own_id", "believed_id", "cause"),
+    [
+        (CLUSTER + 1, 1, 2, "--initial-cluster-token"),
+        (CLUSTER, 1, 3, "member 2 listens at the peer URL of member 3"),
+        (CLUSTER, 2, 3, "member 2 has called itself, or a copy of itself"),
+    ],
+    ids=["other cluster", "other member", "same ID"],
 )
 def test_a_connection_to_the_wrong_member_is_refused_with_one_warning_on_each_side(
-    cluster_id: int, believed_id: int, caplog: pytest.LogCaptureFixture
+    cluster_id: int, own_id: int, believed_id: int, cause: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def scenario() -> None:
-        stranger, b = Host(1, cluster_id=cluster_id), Host(2)
+        stranger, b = Host(own_id, cluster_id=cluster_id), Host(2)
         try:
             await b.start({})
             await stranger.start({believed_id: [b.url]})
             # Wait for several refusals: each side must still log only one warning.
             while sum("FAILED_PRECONDITION" in record.getMessage() for record in caplog.records) < 3:
-                stranger.send(heartbeat(1, believed_id))
+                stranger.send(heartbeat(own_id, believed_id))
                 await asyncio.sleep(0.01)
             assert b.received == []
             assert stranger.unreachable
@@ -207,8 +213,9 @@ def test_a_connection_to_the_wrong_member_is_refused_with_one_warning_on_each_si
         run(scenario())
     warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
     assert len(warnings) == 2, warnings
-    assert any("refused messages from member 1 of cluster" in text for text in warnings)
-    assert any("etcdserver: cluster ID mismatch" in text and "--initial-cluster-token" in text for text in warnings)
+    assert any(f"refused messages from member {own_id} of cluster" in text for text in warnings)
+    assert all(cause in text for text in warnings)
+    assert any("etcdserver: cluster ID mismatch" in text for text in warnings) == (cluster_id != CLUSTER)
 
 
 @pytest.mark.parametrize("batch", [b"\x0a\xff", b"not a batch"])
