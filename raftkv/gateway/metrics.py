@@ -63,6 +63,12 @@ def _runtime_metrics() -> CollectorRegistry:
     return registry
 
 
+def missing_space(missing_bytes: Mapping[str, int]) -> str:
+    """Return the metric for the disk space that a member lacks, by purpose."""
+    samples = (({"purpose": purpose}, size) for purpose, size in missing_bytes.items())
+    return gauge("raftkv_disk_missing_bytes", "Disk space to free before this member accepts data again.", samples)
+
+
 def starting_metrics() -> bytes:
     """Return the metrics of a member that has no replica yet. Alerts on a missing leader apply to it as well."""
     own = (
@@ -165,6 +171,7 @@ class Metrics:
         yield histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes up to a revision.", timings.hash_kv)
         yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", parts.reclaimer.defragmenting)
         yield gauge("raftkv_store_damaged", "1 if a file of the store is damaged.", backend.damage is not None)
+        yield missing_space(parts.shortage.missing_bytes())
         yield counter("raftkv_store_scans_total", "Completed background scans.", parts.scanner.scans)
         yield counter("raftkv_store_scanned_bytes_total", "Bytes read by them.", parts.scanner.scanned_bytes)
         installing = parts.node.installing

@@ -19,7 +19,7 @@ from raftkv.raft import Entry, EntryKind, HardState, RaftNode, Role
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports, ReplicaOptions
-from raftkv.replica.replacement import Refused
+from raftkv.replica.replacement import Refused, has_healthy_majority
 from raftkv.replica.replica import Replica
 from raftkv.replica.state import applied_position
 from raftkv.status import StatusError
@@ -102,6 +102,7 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
         lineages=replica.state.membership.lineages.values(),
         leading=replica.node.role is Role.LEADER,
         level=_above_base(replica.state.membership.versions.level),
+        healthy_majority=has_healthy_majority(replica.node),
     )
 
 

@@ -56,6 +56,10 @@ class Contacts:
                 found += [(url, member) for member in others if url in member.peerURLs]
         return found
 
+    async def confirm_majority(self) -> bool:
+        """Return whether a leader confirms that a healthy majority of the voters holds every committed entry."""
+        return any(known.healthy_majority for known in await asyncio.gather(*map(self._ask, sorted(self._urls))))
+
     async def _ask(self, url: str) -> peer_pb2.KnownMembers:
         try:
             known = peer_pb2.KnownMembers.FromString(await self._call(url, MEMBERS, b"", timeout=ASK_SECONDS))

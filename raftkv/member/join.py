@@ -16,6 +16,7 @@ from raftkv.member.identity import DataLost, Identity
 from raftkv.pb import peer_pb2
 from raftkv.peer.connection import Dialer
 from raftkv.peer.unary import ConnectionPool
+from raftkv.replica.member_changes import PEER_MEMBERS
 from raftkv.replica.membership import Membership
 from raftkv.status import StatusError
 
@@ -23,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 ASK_SECONDS = 10.0
 """How long a new member looks for others that know it, in addition to two election timeouts."""
-MEMBERS = "/raftkvpb.Peer/Members"
+MEMBERS = PEER_MEMBERS
 PAUSE_SECONDS = 0.2
 FORGOTTEN = (
     "it has forgotten its votes and must not vote again. Restore its --data-dir, or remove the member and add it as a "

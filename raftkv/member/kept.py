@@ -5,14 +5,18 @@
     member/kept/0003-lost/       all files of a member that has rejoined with a new ID
 
 A store that differed had valid checksums, so it may have been the better one. Only an operator removes it. Of all other
-directories, the newest `LIMIT` stay. All functions block, and raise OSError.
+directories, the newest `LIMIT` stay, unless their space is needed. All functions block, and raise OSError.
 """
 
+import logging
 import os
 import re
 from collections.abc import Iterable
+from contextlib import closing
 
 from raftkv.disk import Disk
+
+logger = logging.getLogger(__name__)
 
 DIRECTORY = "kept"
 DAMAGED = "damaged"
@@ -66,6 +70,35 @@ class Kept:
         disk.sync_directory(directory)
         self._remove_old()
         return directory
+
+    def files(self, directory: str) -> list[str]:
+        """Return the paths of the files that are kept in a directory. There are none after `make_room`."""
+        return [os.path.join(directory, name) for name in self._disk.list(directory) if name != REASON]
+
+    def _expendable(self) -> list[str]:
+        return [path for _, kind, path in self._found() if kind != DIFFERED and REASON in self._disk.list(path)]
+
+    def expendable_bytes(self) -> int:
+        """Return the size of the files that `make_room` may delete."""
+        size = 0
+        for directory in self._expendable():
+            for path in self.files(directory):
+                with closing(self._disk.open(path, writable=False)) as file:
+                    size += file.size()
+        return size
+
+    def make_room(self, wanted_bytes: int) -> None:
+        """Delete the files of whole directories, oldest first, until this much space is free.
+
+        They may hold the last copy of a write, so a healthy majority must just have confirmed that it holds every
+        committed entry. Each `REASON` stays, because a directory without it is `unfinished`.
+        """
+        for directory in self._expendable():
+            if (paths := self.files(directory)) and self._disk.free_bytes(directory) < wanted_bytes:
+                logger.warning("deleting the files in %s: their space is needed", directory)
+                for path in paths:
+                    self._disk.remove(path)
+                self._disk.sync_directory(directory)
 
     def _remove_old(self) -> None:
         for path in [path for _, kind, path in self._found() if kind != DIFFERED][:-LIMIT]:

@@ -285,6 +285,9 @@ def start_anew(
     if paths or kept.unfinished(LOST):
         logger.warning("the old files are kept in %s", kept.keep(LOST, moving(), lost.problem))
     failpoint("rejoin-moved")
+    if known.healthy_majority:
+        # The new log needs a segment, and the store must still be able to flush.
+        kept.make_room(2 * segment_bytes)
     store = open_store(disk, data_dir, None)
     try:
         founders, members = known.founders, known.members

@@ -3,7 +3,7 @@
 This member has no replica meanwhile, so the same steps serve a store that cannot be opened at all:
 
 1. Another member sends its store as of a new check in the log, and names the hash that a majority has there.
-2. The store is written beside the old one, and its hash is computed here.
+2. The store is received like any snapshot, beside the old one if it fits there, and its hash is computed here.
 3. The log records it like any snapshot. Term and vote stay, unless the store is from a later term.
 4. The damaged files are kept (`raftkv.member.kept`), and the new manifest is renamed into place.
 
@@ -14,7 +14,6 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import AsyncIterator
 from functools import partial
 
 from google.protobuf.message import DecodeError
@@ -30,7 +29,7 @@ from raftkv.observe.failpoints import failpoint
 from raftkv.pb import peer_pb2
 from raftkv.peer import MESSAGES, SNAPSHOT
 from raftkv.peer.authentication import REMOVED, call_metadata
-from raftkv.peer.snapshot import receive_snapshot
+from raftkv.peer.snapshot import SILENCE_SECONDS, receive_snapshot
 from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
 from raftkv.replica.background import Blocking, in_thread
 from raftkv.replica.changes import hash_state
@@ -39,9 +38,9 @@ from raftkv.replica.failures import StateDiffers, explain, replacement
 from raftkv.replica.membership import Membership, decode_conf_state, encode_conf_state, stored_members
 from raftkv.replica.protocols import Volume
 from raftkv.replica.repairs import PEER_SEND_STORE
+from raftkv.replica.room import Room
 from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver
-from raftkv.replica.snapshot_transfer import IncomingSnapshot
-from raftkv.replica.timings import TransferTimings
+from raftkv.replica.snapshot_transfer import IncomingSnapshots
 from raftkv.rpc import Context, Method, Requests
 from raftkv.status import Code, StatusError
 from raftkv.storage import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables, unused_generation
@@ -53,8 +52,6 @@ PATIENCE_SECONDS = 15.0
 """Time after which no further member is asked. The caller may then serve the undamaged part of the old store."""
 PAUSE_SECONDS = (0.1, 2.0)
 """Shortest and longest pause after all members have been asked."""
-SILENCE_SECONDS = 30.0
-"""Time after which a transfer that does not begin or continue is abandoned."""
 
 
 def calls_for_repair(error: BaseException | None, membership: Membership) -> bool:
@@ -108,14 +105,17 @@ class StoreRepair:
         self._contents = contents
         self._call = call
         self._thread = thread
-        self._volume = volume
         self._identity = identity = Identity.decode(contents.identity)
         self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
         self._kept = Kept(disk, data_dir.path)
         self._request: _Request | None = None
-        self._idle = asyncio.Event()
-        """Set unless a store is being received or installed."""
-        self._idle.set()
+        self._confirmed = peer_pb2.StateHash()
+        """The hash that the store being received must have."""
+        self.room = Room("a repair", volume, confirm=self._contacts.confirm_majority, thread=thread)
+        """Tells whether the last store that was offered did not fit."""
+        self._incoming = IncomingSnapshots(
+            accept=self._accept, install=self._install, room=self.room, thread=thread, fail=self._refuse
+        )
         self._replaced = False
         self._failure: Exception | None = None
         """An error that ends the member: a conflict, a store that is too new, or one after the log may have recorded
@@ -151,13 +151,13 @@ class StoreRepair:
         logger.error(
             "cannot repair the store yet, and nothing was deleted: %s. A repair needs room for a second store, and a "
             "running majority of the voters without this member. Free space, start those that are down, or %s",
-            *(problem, replacement(self._identity.member_id)),
+            *(self.room.problem or problem, replacement(self._identity.member_id)),
         )
         return False
 
     async def close(self) -> None:
         """Wait until nothing changes the log or the store any more. The peer port must have been stopped."""
-        await self._idle.wait()
+        await self._incoming.close()
         await in_thread(self._thread, lambda: None)
 
     def _check_history(self) -> None:
@@ -182,7 +182,7 @@ class StoreRepair:
             logger.info("repairing the store from member %x, at index %d", source, request.confirmed.index)
             async with asyncio.timeout(SILENCE_SECONDS):
                 await request.began.wait()
-            await self._idle.wait()
+            await self._incoming.close()
         except StatusError as error:
             if error.message == REMOVED:
                 # With --auto-rejoin, the leader decides whether it was replaced, and so may return.
@@ -206,26 +206,22 @@ class StoreRepair:
         sender, request = self._contacts.called(context), self._request
         if request is not None and request.source == sender:
             await request.answered.wait()
-            return await receive_snapshot(
-                _without_silence(parts), sender, self._identity.member_id, partial(self._begin, request)
-            )
+            return await receive_snapshot(parts, sender, self._identity.member_id, self._incoming.begin)
         raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not asked for this store")
 
-    def _begin(self, request: "_Request", message: InstallSnapshot) -> IncomingSnapshot:
-        confirmed = request.confirmed
-        wanted = request is self._request and not request.began.is_set() and self._idle.is_set()
-        if not wanted or confirmed is None or confirmed.index != message.metadata.index:
+    def _accept(self, message: InstallSnapshot) -> SnapshotReceiver:
+        request = self._request
+        if request is None or request.source != message.sender or request.began.is_set():
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not asked for this store")
+        if request.confirmed is None or request.confirmed.index != message.metadata.index:
             raise StatusError(Code.UNAVAILABLE, "raftkv: no majority has confirmed this store")
         directory = self._data_dir.store
         receiver = SnapshotReceiver(self._disk, directory, unused_generation(self._disk, directory), message)
-        # The thread does this before its first write. A crash may have left files of that generation.
+        # The thread does this before it measures the free space. A crash may have left files of that generation.
         self._thread(partial(self._prepare, receiver), lambda error: None)
+        self._confirmed = request.confirmed.hash
         request.began.set()
-        self._idle.clear()
-        install = partial(self._install, confirmed.hash)
-        return IncomingSnapshot(
-            receiver, TransferTimings(), install=install, thread=self._thread, fail=self._refuse, on_end=self._idle.set
-        )
+        return receiver
 
     def _refuse(self, error: UnsupportedFormat) -> None:
         self._failure = StartError(str(error))
@@ -236,8 +232,8 @@ class StoreRepair:
 
     # The new store
 
-    async def _install(self, confirmed: peer_pb2.StateHash, message: InstallSnapshot, loaded: LoadedStore) -> bool:
-        if not await in_thread(self._thread, partial(self._is_usable, confirmed, message.metadata, loaded)):
+    async def _install(self, message: InstallSnapshot, loaded: LoadedStore) -> bool:
+        if not await in_thread(self._thread, partial(self._is_usable, self._confirmed, message.metadata, loaded)):
             return False
         try:
             with contextlib.closing(loaded.store.backend):
@@ -292,13 +288,3 @@ class _Request:
         self.answered = asyncio.Event()
         """Set when `confirmed` is known, or will never be. The store may arrive earlier."""
         self.began = asyncio.Event()
-
-
-async def _without_silence(parts: Requests) -> AsyncIterator[bytes]:
-    """Pass on the parts of a stream, and end it early if its sender has been suspended or cut off."""
-    iterator = aiter(parts)
-    with contextlib.suppress(StopAsyncIteration, TimeoutError):
-        while True:
-            async with asyncio.timeout(SILENCE_SECONDS):
-                part = await anext(iterator)
-            yield part

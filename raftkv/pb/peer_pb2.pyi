@@ -59,7 +59,7 @@ class MembersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class KnownMembers(_message.Message):
-    __slots__ = ("cluster_id", "cluster_token", "members", "founders", "lineages", "leading", "level")
+    __slots__ = ("cluster_id", "cluster_token", "members", "founders", "lineages", "leading", "level", "healthy_majority")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
@@ -67,6 +67,7 @@ class KnownMembers(_message.Message):
     LINEAGES_FIELD_NUMBER: _ClassVar[int]
     LEADING_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    HEALTHY_MAJORITY_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     cluster_token: str
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
@@ -74,7 +75,8 @@ class KnownMembers(_message.Message):
     lineages: _containers.RepeatedCompositeFieldContainer[_log_pb2.Lineage]
     leading: bool
     level: int
-    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., level: _Optional[int] = ...) -> None: ...
+    healthy_majority: bool
+    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., level: _Optional[int] = ..., healthy_majority: bool = ...) -> None: ...
 
 class RejoinRequest(_message.Message):
     __slots__ = ("cluster_id", "name", "peer_urls", "former_id")
@@ -281,16 +283,20 @@ class Heartbeat(_message.Message):
     def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
-    __slots__ = ("context", "disk_ticks", "stalled_recently", "losses")
+    __slots__ = ("context", "disk_ticks", "stalled_recently", "losses", "disk_full", "damaged")
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     DISK_TICKS_FIELD_NUMBER: _ClassVar[int]
     STALLED_RECENTLY_FIELD_NUMBER: _ClassVar[int]
     LOSSES_FIELD_NUMBER: _ClassVar[int]
+    DISK_FULL_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_FIELD_NUMBER: _ClassVar[int]
     context: bytes
     disk_ticks: int
     stalled_recently: bool
     losses: int
-    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ..., losses: _Optional[int] = ...) -> None: ...
+    disk_full: bool
+    damaged: bool
+    def __init__(self, context: _Optional[bytes] = ..., disk_ticks: _Optional[int] = ..., stalled_recently: bool = ..., losses: _Optional[int] = ..., disk_full: bool = ..., damaged: bool = ...) -> None: ...
 
 class InstallSnapshot(_message.Message):
     __slots__ = ("metadata",)

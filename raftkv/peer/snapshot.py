@@ -7,7 +7,7 @@ interrupted, the current leader starts it again from the beginning.
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from typing import Protocol
 from urllib.parse import urlsplit
 
@@ -24,6 +24,9 @@ SNAPSHOT = "/raftkvpb.Peer/Snapshot"
 CHUNK_BYTES = 256 << 10
 MAX_READ_BYTES = 4 << 20
 """Maximum size of one read from the file. Hashing and sending it takes about 10 ms."""
+SILENCE_SECONDS = 30.0
+"""Time after which a receiver abandons a transfer that does not continue, because its sender is suspended or cut off.
+Until then, it refuses all other senders."""
 INSTALL_SECONDS = 600.0
 """Time for the receiver to load a complete store. Pings detect a dead receiver earlier."""
 
@@ -74,11 +77,13 @@ async def _send_data(
     digest = hashlib.sha256()
     started = loop.time()
     offset = 0
+    # At a low rate, the pause after a whole chunk would be taken for silence.
+    least = max(1, int(min(CHUNK_BYTES, rate * SILENCE_SECONDS / 10)))
     while offset < size_bytes and not call.ended.done():
         # A read takes two event loop iterations, which are long on a busy leader. With reads of a fixed size, its log
         # could grow faster than the store is sent.
         due = int((loop.time() - started) * rate) - offset
-        data = await read(offset, min(max(due, CHUNK_BYTES), MAX_READ_BYTES))
+        data = await read(offset, min(max(due, least), MAX_READ_BYTES))
         offset += len(data)
         digest.update(data)
         for start in range(0, len(data), CHUNK_BYTES):
@@ -93,6 +98,9 @@ async def _send_data(
 
 class Sink(Protocol):
     """Where a received store is written."""
+
+    async def reserve(self, size_bytes: int) -> None:
+        """Check that a store of this size fits, before any of it is written."""
 
     async def write(self, data: bytes) -> None: ...
 
@@ -109,10 +117,11 @@ async def receive_snapshot(
     """Receive a store from another member, and return the encoded response.
 
     Raises:
-        StatusError: the data is damaged or does not belong to the message, or the sink fails.
+        StatusError: the data is damaged or does not belong to the message, the sender is silent, or the sink fails.
     """
+    stream = aiter(parts)
     try:
-        head = peer_pb2.SnapshotPart.FromString(await anext(aiter(parts), b""))
+        head = peer_pb2.SnapshotPart.FromString(await _next_part(stream) or b"")
         message = codec.decode(head.message)
     except (DecodeError, ValueError) as error:
         raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed snapshot") from error
@@ -120,9 +129,10 @@ async def receive_snapshot(
         raise StatusError(Code.INVALID_ARGUMENT, "raftkv: the snapshot's message is not for this member")
     sink = begin(message)
     try:
+        await sink.reserve(head.size)
         digest = hashlib.sha256()
         left = head.size
-        async for encoded in parts:
+        while (encoded := await _next_part(stream)) is not None:
             part = peer_pb2.SnapshotPart.FromString(encoded)
             if part.hash:
                 if left or part.hash != digest.digest():
@@ -139,3 +149,11 @@ async def receive_snapshot(
     finally:
         sink.abandon()
     raise StatusError(Code.DATA_LOSS, "raftkv: the snapshot does not have the announced size")
+
+
+async def _next_part(stream: AsyncIterator[bytes]) -> bytes | None:
+    try:
+        async with asyncio.timeout(SILENCE_SECONDS):
+            return await anext(stream, None)
+    except TimeoutError as error:
+        raise StatusError(Code.DEADLINE_EXCEEDED, "raftkv: the sender of the snapshot is silent") from error

@@ -47,12 +47,16 @@ class Config:
 
 @dataclass(frozen=True, slots=True)
 class DiskStatus:
-    """How fast the node's disk is. It affects who leads, and never what is safe."""
+    """The condition of the node's disk. It affects who leads and who gets entries, and never what is safe."""
 
     ticks: int = 0
     """Ticks that have passed during the current write or the last one, whichever is more."""
     stalled: bool = False
     stalled_recently: bool = False
+    full: bool = False
+    """Whether the disk is nearly full. A learner then gets no entries."""
+    damaged: bool = False
+    """Whether a file of the state machine is known to be damaged."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -221,6 +221,9 @@ class Leader:
         """Send the entries that a follower lacks, as far as its window allows. An empty append still carries the commit
         index."""
         progress = self._progress[peer]
+        if progress.disk_full and peer in self._members.current.learners:
+            # No commit depends on a learner, so it can wait for space.
+            return
         while not progress.paused():
             if not self._append_from(peer, progress, self._log.last_index + 1) or progress.next > self._log.last_index:
                 return
@@ -310,6 +313,7 @@ class Leader:
         progress.active = True
         progress.silent_ticks = 0
         progress.disk_ticks, progress.stalled_recently = message.disk_ticks, message.stalled_recently
+        progress.disk_full, progress.damaged = message.disk_full, message.damaged
         # A lost probe may be repeated now.
         progress.probe_sent = False
         if progress.match < self._log.last_index:

@@ -161,6 +161,8 @@ class HeartbeatResponse:
     disk_ticks: int = 0
     stalled_recently: bool = False
     losses: int = 0
+    disk_full: bool = False
+    damaged: bool = False
 
 
 @dataclass(slots=True)

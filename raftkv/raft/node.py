@@ -716,7 +716,15 @@ class RaftNode:
                 self.recovering = False
         disk = self.disk
         answer = HeartbeatResponse(
-            self.id, message.sender, self.term, message.context, disk.ticks, disk.stalled_recently, self.losses
+            self.id,
+            message.sender,
+            self.term,
+            message.context,
+            disk.ticks,
+            disk.stalled_recently,
+            self.losses,
+            disk.full,
+            disk.damaged,
         )
         # Only a durable term may be revealed. If it is durable, the response need not wait for entries that are being
         # written.

@@ -44,7 +44,7 @@ class Progress:
         self.silent_ticks = NEVER
         """Ticks since the follower last responded to a heartbeat."""
         self.disk_ticks = 0
-        self.stalled_recently = False
+        self.stalled_recently = self.disk_full = self.damaged = False
         """The follower's `DiskStatus` according to that response."""
         self.probe_sent = False
         """In PROBE: whether an append is in flight."""
@@ -59,6 +59,10 @@ class Progress:
     def observed_silence(self) -> int:
         """Ticks for which this leader has waited in vain: since the last response, or since it began to wait."""
         return self.silent_ticks % NEVER
+
+    def needs_snapshot(self, snapshot_index: int) -> bool:
+        """Whether the next entry for the follower is no longer in a log that is compacted up to `snapshot_index`."""
+        return self.next <= snapshot_index
 
     def paused(self) -> bool:
         """Whether nothing may be sent now."""

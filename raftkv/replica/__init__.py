@@ -39,7 +39,7 @@ Other requests:
     conf_changes        puts an applied change into force
     leadership          waits for a leader, and transfers leadership
     availability        decides when clients are sent to the other members
-    quota               the space quota
+    quota               the space quota; `alarm_owners` decides who may hold its alarm
     maintenance         hashes, backups and defragmentation
 
 The disk:
@@ -49,6 +49,7 @@ The disk:
     recovery            explains a wait for entries that this member may have lost
     compaction          removes compacted history, and compacts automatically
     snapshot_transfer   sends and receives the store; `snapshot_files` has the steps on disk
+    room, shortage      check that a received store fits, and report the space that is lacking
     installer           switches to a received store
     disk_monitor        detects a stalled disk; `stalled_leader` then transfers leadership
 

@@ -2,7 +2,8 @@
 
 While NOSPACE is active, every member refuses requests that need space; while CORRUPT is active, every member refuses
 all writes. An alarm stays active until it is disarmed, with one exception. A NOSPACE alarm that only its member has
-raised is automatic: it also ends when that member clears it or is removed.
+raised is automatic: it also ends when that member clears it or is removed, or when the leader clears it
+because that member cannot (`alarm_owners`).
 """
 
 import asyncio
@@ -44,12 +45,13 @@ def raise_alarm(propose: Proposer, kind: "rpc_pb2.AlarmType", member: int) -> as
     return propose("alarm", request.SerializeToString(), MEMBER)
 
 
-def clear_alarm(propose: Proposer, member: int) -> asyncio.Future[list[bytes]]:
+def clear_alarm(propose: Proposer, member: int, reason: str) -> asyncio.Future[list[bytes]]:
     """Clear a member's NOSPACE alarm through the log, with the result and the errors of `propose`.
 
-    The entry has no effect unless the alarm is automatic when the entry is applied.
+    The entry has no effect unless the alarm is automatic when the entry is applied. `reason` says what the member is
+    or does.
     """
-    logger.info("member %x has space again and clears its alarm NOSPACE", member)
+    logger.info("member %x %s, so its alarm NOSPACE is cleared", member, reason)
     request = rpc_pb2.AlarmRequest(action=DEACTIVATE, memberID=member, alarm=NOSPACE)
     return propose("alarm", request.SerializeToString(), MEMBER)
 

@@ -70,6 +70,13 @@ class DiskMonitor:
         """Why the disk counts as stalled; empty if it does not."""
         self._remembered_ticks = 0
         """Ticks until the last stall is forgotten."""
+        self._full = self._damaged = False
+        self.shortage = ""
+        """Why the disk has no room to catch up with the leader; empty if it has."""
+
+    def report(self, *, full: bool, damaged: bool, shortage: str) -> None:
+        """Record what does not follow from the times of writes."""
+        self._full, self._damaged, self.shortage = full, damaged, shortage
 
     def flush_began(self, size_bytes: int) -> None:
         """Record the start of a flush of the store."""
@@ -93,7 +100,7 @@ class DiskMonitor:
         memory = MEMORY_ELECTIONS * self._election_ticks
         self._remembered_ticks = memory if problem else max(0, self._remembered_ticks - 1)
         ticks = max(self.log.recent_ticks(memory), self.store.recent_ticks(memory))
-        return DiskStatus(ticks, bool(problem), self._remembered_ticks > 0)
+        return DiskStatus(ticks, bool(problem), self._remembered_ticks > 0, self._full, self._damaged)
 
     def _find_problem(self) -> str:
         limit = self._election_ticks

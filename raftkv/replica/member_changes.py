@@ -14,11 +14,13 @@ import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 
+from google.protobuf.message import DecodeError
+
 from raftkv import errors
 from raftkv.config.flag_types import url_problem
 from raftkv.observe.failpoints import failpoint
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
-from raftkv.raft import NodeId, ProposalDropped, RaftNode, Role
+from raftkv.raft import NOBODY, NodeId, ProposalDropped, RaftNode, Role
 from raftkv.replica import replacement
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.membership import Membership
@@ -28,6 +30,7 @@ from raftkv.status import Code, StatusError
 logger = logging.getLogger(__name__)
 
 PEER_CHANGE = "/raftkvpb.Peer/ChangeMembers"
+PEER_MEMBERS = "/raftkvpb.Peer/Members"
 
 RETRY_SECONDS = 0.05
 POLL_SECONDS = 0.01
@@ -194,6 +197,16 @@ class MemberChanges:
         logger.warning("member %s (%x) has lost its data, and was replaced by learner %x", change.name, old, change.new)
         return change.new
 
+    async def confirm_majority(self) -> bool:
+        """Return whether the leader confirms that a healthy majority of the voters holds every committed entry."""
+        if self._node.leader in (NOBODY, self._node.id):
+            return replacement.has_healthy_majority(self._node)
+        try:
+            answer = await self._call_peer(self._node.leader, PEER_MEMBERS, b"", self._timeout_seconds)
+            return peer_pb2.KnownMembers.FromString(answer).healthy_majority
+        except (ConnectionError, StatusError, DecodeError):
+            return False
+
     # Through the log
 
     async def _decided(self, wanted: peer_pb2.MemberChange) -> log_pb2.ConfChange:
@@ -284,6 +297,10 @@ class MemberChanges:
         if not found.isLearner:
             raise errors.MemberNotLearner
         if not found.name or self._matched(member) < READY_SHARE * self._node.log.last_index:
+            raise errors.LearnerNotReady
+        # A voter without space would not help a quorum, or would stop all puts with its alarm.
+        progress = self._node.followers()[member]
+        if progress.disk_full or progress.needs_snapshot(self._node.log.snapshot_index):
             raise errors.LearnerNotReady
         if self._strict:
             # An unreachable learner would count towards the quorum from now on, however complete its log is.

@@ -57,6 +57,12 @@ class Volume(Protocol):
     def free_bytes(self) -> int:
         """Return the free space."""
 
+    def kept_bytes(self) -> int:
+        """Return the size of the kept files that `delete_kept` may delete."""
+
+    def delete_kept(self, wanted_bytes: int) -> None:
+        """Delete kept files until this much space is free. A healthy majority must hold every committed entry."""
+
 
 class Ticked(Protocol):
     """A part with periodic work."""

@@ -41,6 +41,7 @@ class Quota:
         alarms: Alarms,
         *,
         propose: Proposer,
+        may_raise: Callable[[], bool],
         max_bytes: int,
         volume: Volume | None,
         jobs: BackgroundJobs,
@@ -48,11 +49,12 @@ class Quota:
         lifecycle: Lifecycle,
     ) -> None:
         """`store` and `alarms` are only read. A `max_bytes` of 0 stands for etcd's default. `volume` is measured
-        in the log's `thread`."""
+        in the log's `thread`. Unless this member `may_raise` the alarm, it only refuses its own clients."""
         self._node = node
         self._store = store
         self._alarms = alarms
         self._propose = propose
+        self._may_raise = may_raise
         self._volume = volume
         self._reserve_bytes = RESERVE_BYTES if volume is None else volume.reserve_bytes
         self._jobs = jobs
@@ -83,7 +85,7 @@ class Quota:
         # After a restart, the disk may still be full although it has not been measured yet.
         disk_known = self._volume is None or self._measured_bytes is not None
         if self._alarms.is_automatic(self._node.id) and disk_known and self._has_room():
-            self._propose_once(lambda: clear_alarm(self._propose, self._node.id))
+            self._propose_once(lambda: clear_alarm(self._propose, self._node.id, "has space again"))
 
     def _measured(self) -> None:
         self._measuring = False
@@ -129,7 +131,7 @@ class Quota:
             NoSpace: the store or the disk is full.
         """
         if not self.admits(cost_bytes):
-            if not self._alarms.is_on(NOSPACE, self._node.id) and not self._has_room():
+            if not self._alarms.is_on(NOSPACE, self._node.id) and not self._has_room() and self._may_raise():
                 await raise_alarm(self._propose, NOSPACE, self._node.id)
             raise errors.NoSpace
 
@@ -143,10 +145,15 @@ class Quota:
         free = self._measured_bytes
         return free is None or free - self._store.backend.pending_bytes - cost_bytes > self._reserve_bytes
 
+    def missing_bytes(self, cost_bytes: int) -> int:
+        """Return the space that must be freed before this much `fits`."""
+        needed = self._store.backend.pending_bytes + cost_bytes + self._reserve_bytes + 1
+        return 0 if self._measured_bytes is None else max(0, needed - self._measured_bytes)
+
     def raise_alarm(self) -> None:
         """Raise NOSPACE for this member unless it is active: the other members accept puts that must also be stored
         here."""
-        if not self._alarms.is_on(NOSPACE, self._node.id):
+        if not self._alarms.is_on(NOSPACE, self._node.id) and self._may_raise():
             self._propose_once(lambda: raise_alarm(self._propose, NOSPACE, self._node.id))
 
     def _propose_once(self, propose: Callable[[], asyncio.Future[list[bytes]]]) -> None:

@@ -15,6 +15,7 @@ from raftkv.raft import InstallSnapshot, NodeId, Role, SnapshotMetadata
 from raftkv.replica.corruption import Comparison, Comparisons
 from raftkv.replica.flush import Flusher
 from raftkv.replica.protocols import RaftView
+from raftkv.replica.room import Room
 from raftkv.replica.snapshot_transfer import REPAIR_TERM, OutgoingSnapshots
 from raftkv.replica.state import ReplicatedState
 from raftkv.replica.state_hashes import StateHashes
@@ -54,6 +55,7 @@ class Repairs:
         lasting_damage: Callable[[], Awaitable[StoreDamaged | None]],
         flusher: Flusher,
         outgoing: OutgoingSnapshots,
+        room: Room,
         hand_over: Callable[[], Awaitable[None]],
         transfer_leadership: Callable[[], Awaitable[None]],
         fail: Callable[[StoreDamaged], None],
@@ -67,6 +69,7 @@ class Repairs:
         self._lasting_damage = lasting_damage
         self._flusher = flusher
         self._outgoing = outgoing
+        self._room = room
         self._hand_over = hand_over
         self._transfer_leadership = transfer_leadership
         self._fail = fail
@@ -100,7 +103,7 @@ class Repairs:
             if any(map(self._outgoing.is_sending, self._node.conf_state.voters)):
                 # A damaged store cannot be sent, and the repair may need the voter that waits for it.
                 await self._transfer_leadership()
-            if pause == RETRY_SECONDS[0]:
+            if pause == RETRY_SECONDS[0] and not self._room.missing_bytes:
                 logger.warning("this member keeps serving its undamaged data, because %s", self._why_it_stays())
             await asyncio.sleep(pause)
             pause = min(2 * pause, longest)
@@ -121,6 +124,9 @@ class Repairs:
     async def _may_leave(self) -> bool:
         voters = self._node.conf_state
         if not voters.has_quorum({*voters.voters} - {self._node.id}):
+            return False
+        # The store of another member is about as large as this one.
+        if not await self._room.make(self._state.store.backend.size_bytes):
             return False
         try:
             index, enough = await self._hashes.check(), partial(may_leave, self._node.id)

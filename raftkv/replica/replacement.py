@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 
 from raftkv.pb import rpc_pb2
 from raftkv.pb.peer_pb2 import RejoinRequest, RejoinResponse
-from raftkv.raft import NodeId, RaftNode
+from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.membership import Membership
 
 SILENT_ELECTIONS = 3
@@ -90,6 +90,16 @@ def _check_no_other(node: RaftNode, membership: Membership, old: NodeId) -> None
     for learner in node.conf_state.learners:
         if learner != old and membership.lineage(learner).promote and _responds(node, learner):
             raise Refused(RejoinResponse.WAIT, f"member {learner:x} is rejoining, and must be promoted first")
+
+
+def has_healthy_majority(node: RaftNode) -> bool:
+    """Return whether `node` leads, and a majority of the voters is healthy and knows of no damage in its stores."""
+    # A new leader does not know what is committed before an entry of its own term is.
+    if node.role is not Role.LEADER or node.log.term(node.log.commit) != node.term:
+        return False
+    damaged = {node.id: node.disk.damaged} | {peer: one.damaged for peer, one in node.followers().items()}
+    voters = node.conf_state.voters
+    return node.conf_state.has_quorum([voter for voter in voters if _healthy(node, voter) and not damaged[voter]])
 
 
 def _responds(node: RaftNode, member: NodeId) -> bool:

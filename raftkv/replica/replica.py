@@ -81,3 +81,4 @@ class Replica:
         self.parts.reads.fail_all(errors.Stopped())
         self.api.scheduler.fail_all(errors.Stopped)
         self.api.leases.close()
+        self.parts.shortage.close()

@@ -3,10 +3,11 @@
 Raft asks for a snapshot with InstallSnapshot. The leader sends the last flush of its store, with the exact position in
 the log that it corresponds to. At most one transfer to each peer is in progress, and at most one
 snapshot is received at a time. The log is not compacted during a transfer, nor until the follower has fetched the
-entries after it.
+entries after it. A receiver refuses a store that does not fit (`room`), and the sender tries again later.
 """
 
 import asyncio
+import errno
 import logging
 import math
 from collections import Counter, defaultdict
@@ -17,6 +18,7 @@ from typing import TypeVar
 from raftkv.mvcc import Store
 from raftkv.raft import InstallSnapshot, NodeId
 from raftkv.replica.background import Blocking, in_thread
+from raftkv.replica.room import Room
 from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
 from raftkv.replica.timings import TransferTimings
 from raftkv.status import Code, StatusError
@@ -61,6 +63,8 @@ class OutgoingSnapshots:
         self._thread = thread
         self._loop = asyncio.get_running_loop()
         self._sending: dict[NodeId, asyncio.Task[None]] = {}
+        self._pausing: set[NodeId] = set()
+        """The peers in `_sending` whose transfer has failed."""
         self._failures: Counter[NodeId] = Counter()
         self._sent: dict[NodeId, tuple[float, float]] = {}
         """For a peer that has installed its snapshot: the fewest entries that it has lacked since, and the time until
@@ -79,7 +83,8 @@ class OutgoingSnapshots:
                 del self._sent[peer]
             elif lacking < fewest:
                 self._sent[peer] = lacking, now + HOLD_SECONDS
-        return bool(self._sending or self._sent)
+        # A follower that keeps refusing its snapshot must not make the log grow here.
+        return bool(self._sending.keys() - self._pausing or self._sent)
 
     async def close(self) -> None:
         """Cancel all transfers and wait for the thread."""
@@ -128,8 +133,10 @@ class OutgoingSnapshots:
                 self._sent[peer] = math.inf, self._loop.time() + HOLD_SECONDS
             else:
                 self._failures[peer] += 1
+                self._pausing.add(peer)
                 await asyncio.sleep(pause)
         finally:
+            self._pausing.discard(peer)
             del self._sending[peer]
         self._report(peer, ok)
 
@@ -148,15 +155,36 @@ class OutgoingSnapshots:
             self._thread(copy.close, lambda error: None)
 
 
-class IncomingSnapshots:
-    """The snapshots that one member receives, one at a time."""
+def receiver_beside(store: Store, message: InstallSnapshot) -> SnapshotReceiver:
+    """Return the receiver for a snapshot that is to replace an open store: the `accept` of a running member.
 
-    def __init__(self, store: Store, *, install: Install, thread: Blocking, fail: Fail) -> None:
-        """A snapshot is written to the directory of `store`."""
-        self._fail = fail
-        self._store = store
+    Raises:
+        StatusError: the snapshot is for a repair that has ended.
+    """
+    if message.term == REPAIR_TERM:
+        raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member is no longer repairing its store")
+    files = store.backend.files
+    return SnapshotReceiver(files.disk, files.directory, files.generation + 1, message)
+
+
+class IncomingSnapshots:
+    """The stores that one member receives, one at a time: to catch up, after a rejoin, or for a repair."""
+
+    def __init__(
+        self,
+        *,
+        accept: Callable[[InstallSnapshot], SnapshotReceiver],
+        install: Install,
+        room: Room,
+        thread: Blocking,
+        fail: Fail,
+    ) -> None:
+        """`accept` says where a store is written, or raises StatusError if it is not wanted."""
+        self._accept = accept
         self._install = install
+        self._room = room
         self._thread = thread
+        self._fail = fail
         self._idle = asyncio.Event()
         """Set unless a snapshot is being received or installed."""
         self._idle.set()
@@ -166,23 +194,27 @@ class IncomingSnapshots:
         """Prepare to receive a snapshot.
 
         Raises:
-            StatusError: another one is being received, or this one is for a repair that has ended.
+            StatusError: another one is being received, or this one is not wanted.
         """
-        if message.term == REPAIR_TERM:
-            raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member is no longer repairing its store")
         if not self._idle.is_set():
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member is already receiving a snapshot")
+        receiver = self._accept(message)
         logger.info("receiving a snapshot from member %x: %s", message.sender, message.metadata)
         self._idle.clear()
-        files = self._store.backend.files
-        receiver = SnapshotReceiver(files.disk, files.directory, files.generation + 1, message)
         times = self.received[message.sender]
         return IncomingSnapshot(
-            receiver, times, install=self._install, thread=self._thread, fail=self._fail, on_end=self._idle.set
+            receiver,
+            times,
+            install=self._install,
+            room=self._room,
+            thread=self._thread,
+            fail=self._fail,
+            on_end=self._idle.set,
         )
 
     async def close(self) -> None:
-        """Wait until no transfer changes the store's directory any more. The peer port must have been stopped."""
+        """Wait until no transfer changes the store's directory any more. Unless the peer port has been stopped, another
+        one may begin afterwards."""
         await self._idle.wait()
 
 
@@ -195,6 +227,7 @@ class IncomingSnapshot:
         times: TransferTimings,
         *,
         install: Install,
+        room: Room,
         thread: Blocking,
         fail: Fail,
         on_end: Callable[[], None],
@@ -202,6 +235,9 @@ class IncomingSnapshot:
         """`on_end` is called once the snapshot has been installed or discarded."""
         self._receiver = receiver
         self._times = times
+        self._room = room
+        self._size_bytes = 0
+        self._filled_disk = False
         self._install = install
         self._thread = thread
         self._fail = fail
@@ -211,13 +247,27 @@ class IncomingSnapshot:
         times.began()
         self._ending: asyncio.Task[None] | None = None
 
+    async def reserve(self, size_bytes: int) -> None:
+        """Make room for a store of this size.
+
+        Raises:
+            StatusError: it does not fit.
+        """
+        self._size_bytes = size_bytes
+        if not await self._room.make(size_bytes):
+            raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {self._room.problem}")
+
     async def write(self, data: bytes) -> None:
         """Write the next bytes.
 
         Raises:
-            StatusError: the disk fails.
+            StatusError: the disk fails, or has become nearly full.
         """
-        await self._in_thread(partial(self._receiver.write, data))
+        await self._in_thread(partial(self._write, data))
+
+    def _write(self, data: bytes) -> None:
+        self._receiver.write(data)
+        self._room.check_reserve()
 
     async def finish(self) -> None:
         """Complete and install the snapshot. This continues even if the call that brought it is cancelled.
@@ -252,6 +302,8 @@ class IncomingSnapshot:
         self._times.ended(self._loop.time() - self._started, ok=ok)
         try:
             await in_thread(self._thread, self._receiver.discard)
+            if self._filled_disk:
+                await self._room.make(self._size_bytes)
         finally:
             self._on_end()
 
@@ -260,6 +312,7 @@ class IncomingSnapshot:
             return await in_thread(self._thread, work)
         except (OSError, ValueError, StoreDamaged, UnsupportedFormat) as error:
             logger.error("cannot install a snapshot: %s", error)
+            self._filled_disk = isinstance(error, OSError) and error.errno == errno.ENOSPC
             if isinstance(error, UnsupportedFormat):
                 self._fail(error)
             raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot install the snapshot: {error}") from error

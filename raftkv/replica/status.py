@@ -68,8 +68,8 @@ class MemberStatus:
 
     @property
     def disk_problem(self) -> str:
-        """Why the disk counts as stalled; empty if it does not."""
-        return self._disk.problem
+        """Why the disk keeps this member from applying entries: it is stalled, or has no room. Otherwise empty."""
+        return self._disk.problem or self._disk.shortage
 
     @property
     def failed(self) -> bool:

@@ -12,7 +12,8 @@ from functools import partial
 from raftkv.auth.tokens import SimpleTokens
 from raftkv.lease import Lessor
 from raftkv.mvcc import Store
-from raftkv.raft import RaftNode
+from raftkv.raft import InstallSnapshot, RaftNode
+from raftkv.replica.alarm_owners import AlarmOwners
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.applier import Applier
 from raftkv.replica.authentication import Authenticator
@@ -47,7 +48,9 @@ from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.recovery import RecoveryLog
 from raftkv.replica.repairs import Repairs
 from raftkv.replica.scan import Scanner
-from raftkv.replica.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots
+from raftkv.replica.shortage import Shortage
+from raftkv.replica.snapshot_files import SnapshotReceiver
+from raftkv.replica.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots, receiver_beside
 from raftkv.replica.stalled_leader import StallHandover
 from raftkv.replica.state import ReplicatedState
 from raftkv.replica.state_hashes import StateHashes
@@ -79,6 +82,7 @@ class Parts:
     timings: Timings
     slow_requests: SlowRequestLog
     disk: DiskMonitor
+    shortage: Shortage
     availability: Availability
     proposals: Proposals
     reads: LinearizableReads
@@ -200,11 +204,13 @@ def connect(
         strict=options.strict_reconfig_check,
         max_learners=options.max_learners,
     )
+    alarm_owners = AlarmOwners(node, state.alarms, propose=propose)
     quota = Quota(
         node,
         store,
         state.alarms,
         propose=propose,
+        may_raise=alarm_owners.may_raise,
         max_bytes=options.quota_bytes,
         volume=ports.volume,
         jobs=jobs,
@@ -213,6 +219,15 @@ def connect(
     )
 
     # The disk
+    shortage = Shortage(
+        node,
+        store,
+        quota,
+        disk,
+        volume=ports.volume,
+        confirm=member_changes.confirm_majority,
+        thread=ports.background_thread,
+    )
     compaction = CompactionTask(store, timings, clock=clock, fail=lifecycle.fail)
     outgoing = OutgoingSnapshots(
         store,
@@ -298,7 +313,18 @@ def connect(
     installer = SnapshotInstaller(
         state, writer, offer=inbox.offer_snapshot, on_received=ports.on_snapshot_received, on_restored=restored
     )
-    incoming = IncomingSnapshots(store, install=installer.install, thread=ports.background_thread, fail=lifecycle.fail)
+
+    def accept(message: InstallSnapshot) -> SnapshotReceiver:
+        alarm_owners.doubt()
+        return receiver_beside(store, message)
+
+    incoming = IncomingSnapshots(
+        accept=accept,
+        install=installer.install,
+        room=shortage.for_snapshot,
+        thread=ports.background_thread,
+        fail=lifecycle.fail,
+    )
 
     availability = Availability(node, disk, lambda: state.index)
 
@@ -323,6 +349,7 @@ def connect(
         lasting_damage=scanner.lasting_damage,
         flusher=flusher,
         outgoing=outgoing,
+        room=shortage.for_repair,
         hand_over=partial(availability.leave, leadership.hand_over, proposals),
         transfer_leadership=leadership.hand_over,
         fail=lifecycle.fail,
@@ -333,7 +360,7 @@ def connect(
         node,
         disk,
         # An outage ends watches with an error after which clients resume them, before `leadership` ends them for good.
-        (reads, availability, leadership, leases, quota, flusher, reclaimer, RecoveryLog(node)),
+        (reads, availability, leadership, leases, alarm_owners, quota, shortage, flusher, reclaimer, RecoveryLog(node)),
         stall_handover=StallHandover(node),
         tick_seconds=options.tick_seconds,
         rng=rng,
@@ -382,6 +409,7 @@ def connect(
         timings=timings,
         slow_requests=slow_requests,
         disk=disk,
+        shortage=shortage,
         availability=availability,
         proposals=proposals,
         reads=reads,

@@ -26,6 +26,9 @@ class Sink:
         self.data = b""
         self.finished = self.abandoned = False
 
+    async def reserve(self, size_bytes: int) -> None:
+        assert not self.data
+
     async def write(self, data: bytes) -> None:
         self.data += data
 
@@ -167,5 +170,24 @@ def test_a_leader_with_long_iterations_reads_more_at_a_time(monkeypatch: pytest.
         assert sinks[0].finished
         assert len(lengths) == 4
         assert max(lengths) <= snapshot.MAX_READ_BYTES
+
+    transfer(test)
+
+
+def test_a_transfer_is_abandoned_when_its_sender_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a suspended sender would keep out all others."""
+
+    async def test(url: str, sinks: list[Sink]) -> None:
+        async def hang(offset: int, length: int) -> bytes:
+            while not sinks:
+                await asyncio.sleep(0.01)
+            monkeypatch.setattr(snapshot, "SILENCE_SECONDS", 0.05)
+            while offset and not sinks[0].abandoned:
+                await asyncio.sleep(0.01)
+            return await read(offset, snapshot.CHUNK_BYTES)
+
+        with pytest.raises(ConnectionError, match="DEADLINE_EXCEEDED"):
+            await send_snapshot(url, (), MESSAGE, len(FILE), hang, bytes_per_second=FAST)
+        assert not sinks[0].finished
 
     transfer(test)

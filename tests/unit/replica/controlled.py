@@ -96,6 +96,12 @@ class FixedVolume:
     def free_bytes(self) -> int:
         return self.free
 
+    def kept_bytes(self) -> int:
+        return 0
+
+    def delete_kept(self, wanted_bytes: int) -> None:
+        raise AssertionError("there are no kept files")
+
 
 class Follower:
     """Member 2 of a cluster of two. It never ticks."""

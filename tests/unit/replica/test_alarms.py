@@ -136,6 +136,7 @@ class Member:
             self.store,
             self.state.alarms,
             propose=self._propose,
+            may_raise=lambda: True,
             max_bytes=max_bytes,
             volume=self.volume,
             jobs=BackgroundJobs(lifecycle),

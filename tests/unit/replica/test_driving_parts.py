@@ -78,6 +78,7 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         store,
         one.state.alarms,
         propose=pytest.fail,
+        may_raise=lambda: True,
         max_bytes=-1,
         volume=None,
         jobs=one.jobs,

@@ -5,6 +5,7 @@ import random
 import shutil
 from collections.abc import Callable, Coroutine
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -21,7 +22,7 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import LoadedStore
-from raftkv.replica.snapshot_transfer import IncomingSnapshots
+from raftkv.replica.snapshot_transfer import IncomingSnapshots, receiver_beside
 from raftkv.replica.state import ReplicatedState, applied_position
 from raftkv.status import Code, StatusError
 from raftkv.steps import finish
@@ -245,7 +246,13 @@ def test_a_snapshot_is_refused_while_another_one_arrives(directories: tuple[Path
         with copy_of(leader) as copy:
             message = InstallSnapshot(LEADER, FOLLOWER, TERM, copy.metadata())
             part = copy.read(0, copy.size_bytes - 1)
-        transfers = IncomingSnapshots(Store(backend), install=Mock(), thread=Thread().run, fail=Mock())
+        transfers = IncomingSnapshots(
+            accept=partial(receiver_beside, Store(backend)),
+            install=Mock(),
+            room=Mock(),
+            thread=Thread().run,
+            fail=Mock(),
+        )
         first = transfers.begin(message)
         await first.write(part)
         with pytest.raises(StatusError) as refused:
