@@ -95,6 +95,7 @@ class FaultyFile:
         # A write that fails or is hit by a power failure may be partial.
         done = self._disk.rng.randrange(len(data) + 1)
         self._disk.perform("write", self._path, lambda: self._inode.write(offset, data[:done]))
+        self._disk.allocate(offset + len(data) - len(self._inode.cached), self._path)
         self._inode.write(offset, data)
 
     def sync(self) -> None:
@@ -132,8 +133,10 @@ class FaultyDisk:
         self.cold = 0.0
         """Probability that a read would have to wait for the disk."""
         self.outage: Outage | None = None
+        self.size_bytes: int | None = None
+        """Capacity, which all files share; None: unlimited."""
         self.failures: list[OSError] = []
-        """The errors that `fail` and `outage` have caused in the current process."""
+        """The errors that `fail`, `outage` and `size_bytes` have caused in the current process."""
         self.damaged: set[str] = set()
         """Paths of all files that have ever been damaged or unreadable."""
         self.briefly_unreadable: set[str] = set()
@@ -153,6 +156,7 @@ class FaultyDisk:
 
     def create(self, path: str, size: int) -> FaultyFile:
         self.perform("create", path)
+        self.allocate(size - (len(self._cached[path].cached) if path in self._cached else 0), path)
         self._change({path: Inode(size)})
         return FaultyFile(self, self._cached[path], path)
 
@@ -193,8 +197,7 @@ class FaultyDisk:
                 self._changes.append(change)
 
     def free_bytes(self, directory: str) -> int:
-        """A simulated disk is full without warning."""
-        return 1 << 60
+        return 1 << 60 if self.size_bytes is None else max(0, self.size_bytes - self.used_bytes())
 
     def salt(self) -> int:
         return self.rng.getrandbits(32)
@@ -203,6 +206,14 @@ class FaultyDisk:
         return self._boot_id
 
     # Faults
+
+    def used_bytes(self, directory: str = "") -> int:
+        """Return the size of all files below a directory. A removed file takes no space, even while it is open."""
+        return sum(len(inode.cached) for path, inode in self._cached.items() if path.startswith(directory))
+
+    def leave_free(self, free_bytes: int) -> None:
+        """Set the capacity so that this much is free now."""
+        self.size_bytes = self.used_bytes() + free_bytes
 
     def fail(self, operation: str, error: int, *, after: int = 0) -> None:
         """Make an operation fail once with an errno, after it has succeeded `after` more times."""
@@ -322,6 +333,11 @@ class FaultyDisk:
                 self.cut_power(after=0)
                 self.perform(operation, path, half)
             self._raise(outage.error, path, half)
+
+    def allocate(self, size_bytes: int, path: str) -> None:
+        """Raise ENOSPC unless the files can grow by this much."""
+        if size_bytes > 0 and size_bytes > self.free_bytes(path):
+            self._raise(errno.ENOSPC, path, lambda: None)
 
     def in_outage(self, operation: str, path: str) -> bool:
         """Return whether `outage` applies to an operation."""

@@ -196,7 +196,7 @@ class MembershipModel:
         self.learners: set[NodeId] = set()
         self.owed_a_vote: set[NodeId] = set()
         """Members that have taken the place of a voter, whatever has become of them."""
-        self._removed: set[NodeId] = set()
+        self.removed: set[NodeId] = set()
         self.urls = {member: frozenset(urls) for member, urls in founders.items()}
 
     def apply(self, entry: Entry) -> None:
@@ -218,7 +218,7 @@ class MembershipModel:
             self.voters.discard(change.remove)
             self.learners.discard(change.remove)
             del self.urls[change.remove]
-            self._removed.add(change.remove)
+            self.removed.add(change.remove)
         elif kind == "update" and change.update.ID in self.urls:
             self._take_urls(change.update)
         elif kind == "replace" and change.replace.old in self.urls:
@@ -227,11 +227,11 @@ class MembershipModel:
                 self.owed_a_vote.add(change.replace.new)
             self.voters.discard(old)
             self.learners.discard(old)
-            self._removed.add(old)
+            self.removed.add(old)
             self._add(rpc_pb2.Member(ID=change.replace.new, peerURLs=urls, isLearner=True), entry.index)
 
     def _add(self, member: rpc_pb2.Member, index: int) -> None:
-        if member.ID in self.voters | self.learners | self._removed:
+        if member.ID in self.voters | self.learners | self.removed:
             raise Violation(f"I10: entry {index} reuses the member ID {member.ID:x}")
         if self._take_urls(member):
             (self.learners if member.isLearner else self.voters).add(member.ID)

@@ -36,6 +36,9 @@ LONG_STALL = "long-stall"
 """Fault type: after all other faults and checks, disks stall, and the cluster must keep serving."""
 LEADER_DEATH = "leader-death"
 """Fault type: after all other faults and checks, the leader's process dies, and clients must hardly notice."""
+SMALL_DISK = "small-disk"
+"""Fault type: disks have a size, which the members watch. After all other faults and checks, a follower's disk is too
+small, and the cluster must keep accepting puts."""
 BACKUP = "backup"
 """Fault type: the members have --backup-url, and the archive is restored at the end."""
 FAILING_ARCHIVE = "failing-archive"
@@ -151,6 +154,7 @@ PROBABILITIES = {
     OVERLOAD: 0.15,
     LONG_STALL: 0.15,
     LEADER_DEATH: 0.15,
+    SMALL_DISK: 0.12,
     BACKUP: 0.15,
     FAILING_ARCHIVE: 0.1,
     **dict.fromkeys(REJOINS, 0.15),
@@ -215,6 +219,13 @@ def draw(
         clocks = generator(seed, CLOCK_SKEW)
         options.rates = [clocks.choice((0.8, 1.0, 1.25)) for _ in range(nodes)]
         options.offsets = [clocks.random() * 1e6 for _ in range(nodes)]
+    if SMALL_DISK in faults:
+        if OVERLOAD in faults:
+            # Requests are small then, and must soon add up to several reserves.
+            options.segment_bytes = min(CHOICES["segment_bytes"])
+        # As in a real member, the reserve is a segment of the log.
+        options.reserve_bytes = options.segment_bytes
+        options.snapshot_count = min(options.snapshot_count, 40)
     if OVERLOAD in faults:
         # Many requests together exceed these limits, but none does alone.
         largest = 6 * (options.value_bytes + 60) + 200

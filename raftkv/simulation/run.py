@@ -29,9 +29,10 @@ from raftkv.simulation.limits import limited
 from raftkv.simulation.liveness import BeyondRepair, excuse
 from raftkv.simulation.machine import Process
 from raftkv.simulation.members import MembershipModel
-from raftkv.simulation.options import LEADER_DEATH, LONG_STALL, Options, generator
+from raftkv.simulation.options import LEADER_DEATH, LONG_STALL, SMALL_DISK, Options, generator
 from raftkv.simulation.repair_checks import mark_of
 from raftkv.simulation.scheduler import SECOND
+from raftkv.simulation.space import SpaceTrial
 from raftkv.simulation.stalls import StallTrial
 from raftkv.status import Code
 from raftkv.storage import MANIFEST, StoreDamaged
@@ -127,7 +128,9 @@ class Simulation:
         self._check()
         if self._archive is not None:
             self._archive.run()
-        if LONG_STALL in self.options.faults:
+        if SMALL_DISK in self.options.faults:
+            SpaceTrial(self.cluster).run(generator(self.options.seed, SMALL_DISK))
+        elif LONG_STALL in self.options.faults:
             StallTrial(self.cluster).run(generator(self.options.seed, LONG_STALL))
         elif LEADER_DEATH in self.options.faults:
             FailoverTrial(self.cluster).run(generator(self.options.seed, LEADER_DEATH))
@@ -324,9 +327,12 @@ class Simulation:
 
     def replay(self, index: int | None = None) -> Model:
         """Return the state that follows from the committed entries up to an index, by default from all."""
-        model = Model()
+        model, members = Model(), self._replay_members(0)
         for entry in self.cluster.invariants.committed[:index]:
             model.apply(entry.index, entry.term, entry.data if entry.kind is EntryKind.NORMAL else b"")
+            members.apply(entry)
+            for member in members.removed:
+                model.remove_member(member)
         return model
 
     def _replay_members(self, index: int | None = None) -> MembershipModel:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.disk import POWER_CUT, SECTOR_BYTES, Outage
+from raftkv.simulation.disk import POWER_CUT, SECTOR_BYTES, FaultyDisk, Outage
 from raftkv.simulation.machine import Process
 from raftkv.simulation.staged import StagedFaults, fault
 
@@ -17,6 +17,7 @@ class StoreFaults(StagedFaults):
     def __init__(self, cluster: SimulatedCluster, clients: Clients) -> None:
         super().__init__(cluster)
         self._clients = clients
+        self._shrunk: list[FaultyDisk] = []
 
     @fault
     def torn_flush(self, rng: random.Random, seconds: float) -> int:
@@ -90,6 +91,43 @@ class StoreFaults(StagedFaults):
     def full_store(self, rng: random.Random, seconds: float) -> int:
         """Fail flushes, rewrites and received snapshots with ENOSPC. The member must keep running."""
         return self._outage(rng, seconds, rng.choice((("create",), ("write",), ("write", "sync"))), errno.ENOSPC)
+
+    @fault
+    def small_disk(self, rng: random.Random, seconds: float) -> int:
+        """Shrink a disk, so that a second store does not fit, the member raises NOSPACE, or nothing is free. Sometimes
+        the member is cut off until it may need a snapshot, or the disk shrinks only once a job of the store begins."""
+        cluster, number = self._cluster, self._any(rng)
+        machine, reserve = cluster.machines[number], cluster.options.reserve_bytes or 0
+        disk = machine.disk
+        self._shrunk.append(disk)
+
+        def shrink() -> None:
+            store = disk.used_bytes(machine.data_dir.store)
+            disk.leave_free(rng.choice((0, reserve // 2, reserve + store // 2, 3 * reserve + store // 2)))
+
+        def began(process: Process) -> None:
+            if rng.random() < 0.3:
+                machine.on_store_job.disarm()
+                shrink()
+
+        def end() -> None:
+            machine.on_store_job.disarm()
+            disk.size_bytes = None
+            cluster.start(number)
+
+        if rng.random() < 0.5:
+            self._cut(self._links(number), seconds)
+        if rng.random() < 0.3:
+            self._later(seconds, machine.on_store_job.arm, began)
+        else:
+            shrink()
+        self._later(2 * seconds + 3 * self._election, end)
+        return number
+
+    def heal(self) -> None:
+        super().heal()
+        for disk in self._shrunk:
+            disk.size_bytes = None
 
     @fault
     def unreadable_store(self, rng: random.Random, seconds: float) -> int:

@@ -5,7 +5,7 @@ docs/explanations/guarantees.md lists how many seeds it takes to find each of th
 """
 
 # Importing a module registers its mutants.
-from tests.simulation.mutants import backup, consensus, log, recovery, services, store  # noqa: F401
+from tests.simulation.mutants import backup, consensus, log, recovery, services, space, store  # noqa: F401
 from tests.simulation.mutants.registry import MUTANTS
 
 __all__ = ["MUTANTS"]

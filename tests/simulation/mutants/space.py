@@ -1,0 +1,35 @@
+"""Mutants of the rules for members that lack disk space."""
+
+import asyncio
+from typing import Any
+from unittest.mock import patch
+
+from raftkv.member.kept import Kept
+from raftkv.replica.alarm_owners import AlarmOwners
+from raftkv.replica.room import Room
+from tests.simulation.mutants.registry import replaces
+
+
+@replaces(Room, "make")
+def accepts_stores_that_do_not_fit(original: Any) -> Any:
+    """A member receives a snapshot until its disk is full."""
+    patch.object(Room, "check_reserve", lambda self: None).start()
+    return lambda self, size_bytes: asyncio.sleep(0, True)
+
+
+@replaces(AlarmOwners, "may_raise")
+def every_member_raises_alarms(original: Any) -> Any:
+    """A learner, or a member that waits for a snapshot, raises NOSPACE."""
+    return lambda self: True
+
+
+@replaces(AlarmOwners, "_obstacle")
+def alarms_outlast_their_members(original: Any) -> Any:
+    """Only the member that has raised NOSPACE clears it."""
+    return lambda self, member, progress: ""
+
+
+@replaces(Kept, "make_room")
+def never_deletes_kept_files(original: Any) -> Any:
+    """The old store of a member that rejoins stays, even if the new one does not fit beside it."""
+    return lambda self, wanted_bytes: None

@@ -1,0 +1,199 @@
+"""Rules for a lack of disk space that random faults do not reach, in a simulated cluster of three."""
+
+import os
+from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
+
+from raftkv import errors
+from raftkv.member.assembly import known_members
+from raftkv.member.kept import DAMAGED, DIFFERED, LOST, Kept
+from raftkv.pb import rpc_pb2
+from raftkv.replica.alarms import NOSPACE
+from raftkv.replica.replica import Replica
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.machine import Machine
+from raftkv.simulation.options import REPAIRS, Options
+from raftkv.status import StatusError
+from tests.simulation.calls import call, get, put
+from tests.simulation.searching import sim
+
+RESERVE = 32 << 10
+VALUE = b"v" * 8 * RESERVE
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    options = Options(seed=7, faults=REPAIRS, reserve_bytes=RESERVE, snapshot_count=10, catch_up_entries=1)
+    cluster = SimulatedCluster(options)
+    for machine in cluster.machines:
+        machine.config = replace(machine.config, corrupt_check_time_seconds=0.0, scan_interval_seconds=0.0)
+        machine.start()
+    assert cluster.run_until(lambda: cluster.leader() is not None, 20.0)
+    put(cluster, 0, b"key", VALUE)
+    cluster.run_for(3.0)
+    yield cluster
+    cluster.close()
+
+
+def replica(machine: Machine) -> Replica:
+    assert machine.process is not None
+    return machine.process.replica
+
+
+def roles(cluster: SimulatedCluster) -> list[Machine]:
+    """Return the leader's machine, and then the others."""
+    leader = cluster.leader()
+    assert leader is not None
+    return sorted(cluster.machines, key=lambda machine: machine.number != leader.number)
+
+
+def alarmed(machine: Machine) -> bool:
+    return bool(replica(machine).state.alarms.get(NOSPACE))
+
+
+def compact_log(cluster: SimulatedCluster, leader: Machine) -> None:
+    """Write until the leader has dropped the entries that it has now. Deletions need no space."""
+    log = replica(leader).node.log
+    last = log.last_index
+    for _ in range(15):
+        call(cluster, leader.number, "/etcdserverpb.KV/DeleteRange", b"\n\1x")
+    assert cluster.run_until(lambda: log.snapshot_index > last, 3.0)
+
+
+def damage(machine: Machine) -> None:
+    file = max(
+        (one.file for one in replica(machine).state.store.backend.durable[1] if one.file),
+        key=lambda file: file.values_bytes,
+    )
+    machine.disk.flip(file.path, 100, 0)
+    machine.disk.damaged.add(file.path)
+    machine.needs_repair = True
+    file.damaged("fails a checksum")
+
+
+def keep(machine: Machine, kind: str) -> str:
+    """Give a member a kept file of the size of a store, and return its directory."""
+    path = os.path.join(machine.data_dir.path, "old")
+    machine.disk.create(path, len(VALUE)).sync()
+    return Kept(machine.disk, machine.data_dir.path).keep(kind, [path], "a test")
+
+
+def add_learner(cluster: SimulatedCluster, leader: Machine) -> tuple[int, Machine]:
+    request = rpc_pb2.MemberAddRequest(peerURLs=["http://m3:2380"], isLearner=True).SerializeToString()
+    member = rpc_pb2.MemberAddResponse.FromString(
+        call(cluster, leader.number, "/etcdserverpb.Cluster/MemberAdd", request)
+    ).member.ID
+    assert leader.process is not None
+    return member, cluster.machines[cluster.join(member, known_members(leader.process.identity, replica(leader)))]
+
+
+def promote(cluster: SimulatedCluster, leader: Machine, member: int) -> None:
+    request = rpc_pb2.MemberPromoteRequest(ID=member).SerializeToString()
+    call(cluster, leader.number, "/etcdserverpb.Cluster/MemberPromote", request)
+
+
+def test_every_check_passes_with_small_disks_rejoins_and_repairs() -> None:
+    done = sim("--seeds", "5", "--seconds", "6", "--jobs", "1", "--faults", "small-disk,lost-volume,lasting-damage")
+    assert done.returncode == 0, done.stdout
+
+
+def test_a_full_learner_gets_no_entries_raises_no_alarm_and_is_not_promoted(cluster: SimulatedCluster) -> None:
+    leader = roles(cluster)[0]
+    member, learner = add_learner(cluster, leader)
+    cluster.run_for(5.0)
+    learner.disk.leave_free(RESERVE // 2)
+    cluster.run_for(1.0)
+    with pytest.raises(StatusError, match=errors.LearnerNotReady.TEXT):
+        promote(cluster, leader, member)
+    last = replica(learner).node.log.last_index
+    put(cluster, leader.number, b"more", b"")
+    cluster.run_for(1.0)
+    assert (replica(learner).node.log.last_index, alarmed(leader)) == (last, False)
+    assert "no room for more entries" in replica(learner).api.status.disk_problem
+    learner.disk.size_bytes = None
+    cluster.run_for(1.0)
+    promote(cluster, leader, member)
+    assert get(cluster, learner.number, b"key") == VALUE
+
+
+def test_a_learner_that_refuses_its_snapshot_is_not_promoted_and_holds_no_log(cluster: SimulatedCluster) -> None:
+    leader = roles(cluster)[0]
+    # So that the learner has more than 90% of the log.
+    for _ in range(400):
+        put(cluster, leader.number, b"more", b"")
+    member, learner = add_learner(cluster, leader)
+    cluster.run_for(5.0)
+    learner.disk.leave_free(4 * RESERVE)
+    cluster.network.cuts.update([(leader.number, learner.number)])
+    compact_log(cluster, leader)
+    cluster.network.cuts.clear()
+    assert cluster.run_until(lambda: bool(replica(learner).parts.shortage.for_snapshot.problem), 5.0)
+    with pytest.raises(StatusError, match=errors.LearnerNotReady.TEXT):
+        promote(cluster, leader, member)
+    compact_log(cluster, leader)
+
+
+def test_a_transfer_ends_when_another_program_fills_the_disk(cluster: SimulatedCluster) -> None:
+    leader, follower, _ = roles(cluster)
+    cluster.kill(follower.number, power=False)
+    compact_log(cluster, leader)
+    cluster.start(follower.number)
+    used = follower.disk.used_bytes()
+    assert cluster.run_until(lambda: follower.disk.used_bytes() > used + RESERVE, 5.0, step=0.0005)
+    follower.disk.leave_free(RESERVE // 2)
+    assert cluster.run_until(lambda: bool(replica(follower).parts.shortage.for_snapshot.problem), 0.5)
+    assert not cluster.run_until(lambda: alarmed(leader), 5.0)
+    assert (follower.snapshots, follower.disk.used_bytes() < used + RESERVE) == (0, True)
+
+
+def test_the_alarm_of_a_member_that_then_needs_a_snapshot_is_cleared(cluster: SimulatedCluster) -> None:
+    leader, follower, _ = roles(cluster)
+    follower.disk.leave_free(RESERVE // 2)
+    assert cluster.run_until(lambda: alarmed(leader), 5.0)
+    cluster.kill(follower.number, power=False)
+    compact_log(cluster, leader)
+    cluster.start(follower.number)
+    assert cluster.run_until(lambda: not alarmed(leader), 3.0)
+    assert not cluster.run_until(lambda: alarmed(leader), 10.0)
+
+
+def test_a_damaged_member_leaves_only_when_a_second_store_fits(cluster: SimulatedCluster) -> None:
+    _, follower, _ = roles(cluster)
+    follower.disk.leave_free(4 * RESERVE)
+    damage(follower)
+    cluster.run_for(10.0)
+    assert cluster.stops == 0
+    follower.disk.leave_free(follower.disk.free_bytes("") + replica(follower).parts.shortage.missing_bytes()["repair"])
+    assert cluster.run_until(lambda: cluster.repair_checks.repairs == 1, 40.0)
+
+
+@pytest.mark.parametrize("kind", [LOST, DAMAGED, DIFFERED])
+def test_kept_files_are_deleted_instead_of_an_alarm_unless_they_differed(cluster: SimulatedCluster, kind: str) -> None:
+    leader, follower, _ = roles(cluster)
+    directory = keep(follower, kind)
+    cluster.run_for(3.0)
+    assert "old" in follower.disk.list(directory)
+    follower.disk.leave_free(2 * RESERVE)
+    cluster.run_for(3.0)
+    assert ("old" in follower.disk.list(directory), alarmed(leader)) == (kind == DIFFERED, False)
+    assert Kept(follower.disk, follower.data_dir.path).unfinished(kind) is None
+
+
+@pytest.mark.parametrize("trouble", ["down", "damaged"])
+def test_kept_files_stay_without_a_healthy_majority(cluster: SimulatedCluster, trouble: str) -> None:
+    leader, follower, other = roles(cluster)
+    directory = keep(follower, LOST)
+    cluster.kill(other.number, power=False)
+    if trouble == "down":
+        cluster.kill(leader.number, power=False)
+    else:
+        damage(leader)
+    cluster.run_for(2.0)
+    follower.disk.leave_free(2 * RESERVE)
+    cluster.run_for(10.0)
+    assert "old" in follower.disk.list(directory)
+    cluster.start(leader.number)
+    cluster.start(other.number)
+    assert cluster.run_until(lambda: "old" not in follower.disk.list(directory), 20.0)
