@@ -86,6 +86,14 @@ groups:
           summary: "{{ $labels.job }} refuses writes, because member {{ $labels.server_id }} has no space."
           runbook: docs/guides/runbook.md#quota-and-disk-space
 
+      - alert: RaftkvNoRoom
+        expr: max by (job, instance) (raftkv_disk_missing_bytes{job=~".*raftkv.*"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} accepts no data until {{ $value | humanize1024 }}B of its disk are freed."
+          runbook: docs/guides/runbook.md#quota-and-disk-space
+
       - alert: RaftkvCorrupt
         expr: max by (job) (etcd_debugging_server_alarms{job=~".*raftkv.*", alarm_type="CORRUPT"}) == 1
         labels: {severity: critical}

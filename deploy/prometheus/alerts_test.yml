@@ -153,6 +153,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftkvQuotaNearlyReached", instance="b"}', value: 1}
 
+  - name: a lack of room alerts if it lasts
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
+      - {series: 'raftkv_disk_missing_bytes{job="raftkv", instance="a", purpose="snapshot"}', values: 0 5000x5}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="RaftkvNoRoom", instance="a"}', value: 1}
+
   - name: an alarm alerts once, although every member reports it
     interval: 1m
     input_series:

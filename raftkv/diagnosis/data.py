@@ -1,12 +1,13 @@
 """Rules about the stores: space, compaction, and members whose data differs."""
 
+import math
 from collections import defaultdict
 from collections.abc import Hashable, Iterator
 
 from raftkv.client import Status
 from raftkv.diagnosis.availability import has_quorum
 from raftkv.diagnosis.facts import Facts, MemberFacts, Observation
-from raftkv.diagnosis.report import Finding
+from raftkv.diagnosis.report import Finding, Severity
 from raftkv.diagnosis.wording import listed, plural, size
 
 NEARLY_FULL = 0.8
@@ -80,6 +81,30 @@ def space(facts: Facts) -> Iterator[Finding]:
         names, evidence = map(list, zip(*nearly_full, strict=True))
         summary = f"The quota is nearly used up on {listed(names)}. Once it is, the cluster refuses puts."
         yield Finding("warning", "quota", names, summary, evidence, free, commands)
+
+
+def missing_space(facts: Facts) -> Iterator[Finding]:
+    """Report members that accept no data, because it does not fit on their disk."""
+    severity: Severity = "warning" if has_quorum(facts) else "critical"
+    purposes = {"snapshot": "a snapshot", "repair": "a repair", "entries": "more entries"}
+    for one in facts.members:
+        if not (missing := one.seen.missing_bytes):
+            continue
+        purpose = max(missing, key=missing.__getitem__)
+        summary = f"The disk of {one.name} has no room for {purposes.get(purpose, purpose)}."
+        evidence = ["It accepts no data that does not fit, and raises no alarm."]
+        if one.member.is_learner:
+            evidence.append("It is a learner, and is not promoted meanwhile.")
+        if one.seen.after.total("raftkv_kept_directories"):
+            evidence.append("It has files in member/kept, which take a part of the space.")
+        # Rounded up with a margin, because the store may grow until the next attempt.
+        advice = (
+            f"Free {math.ceil(missing[purpose] / 2**20) + 1} MiB or more on the file system of its data directory, or "
+            "enlarge it. The member then continues by itself within a minute."
+        )
+        if quota := max(filter(None, (quota_bytes(other.seen) for other in facts.members)), default=0):
+            advice += f" Plan for four times the quota plus 1 GiB, which is {size(4 * quota + 2**30)}."
+        yield Finding(severity, "no-room", [one.name], summary, evidence, advice, ["df -h DATA_DIR"])
 
 
 def _full(one: MemberFacts, usage: str, *, near: bool, advice: str, commands: list[str]) -> Finding:

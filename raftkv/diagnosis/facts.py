@@ -91,6 +91,16 @@ class Observation:
         return bool(self.after.total("raftkv_disk_stalled"))
 
     @property
+    def missing_bytes(self) -> dict[str, float]:
+        """The disk space that the member lacks, by what it is needed for."""
+        return {labels["purpose"]: size for labels, size in self.after.samples("raftkv_disk_missing_bytes") if size}
+
+    @property
+    def waits_for_space(self) -> bool:
+        """Whether a lack of disk space keeps the member from following the log. A damaged one may still follow it."""
+        return bool(self.missing_bytes) and (self.absent or set(self.missing_bytes) != {"repair"})
+
+    @property
     def sends_away(self) -> list[str]:
         """The evidence that the member sends its clients to the others; empty if it does not."""
         return ["It sends its clients to the other members."] if self.after.total("raftkv_sending_clients_away") else []

@@ -13,7 +13,7 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
     severity: Severity = "warning" if has_quorum(facts) else "critical"
     for one in facts.members:
         name, seen = one.name, one.seen
-        if not seen.absent:
+        if not seen.absent or seen.waits_for_space:
             continue
         code, summary, advice = "starting", f"{name} is still starting.", "Its log shows the progress."
         if any("this member is rejoining" in reason for reason in seen.unready):

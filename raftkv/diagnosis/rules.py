@@ -48,6 +48,7 @@ def blind_spots(facts: Facts) -> Iterator[Finding]:
 
 RULES = (
     availability.quorum,
+    data.missing_space,
     repairs.absent_members,
     repairs.shortened_logs,
     data.differences,

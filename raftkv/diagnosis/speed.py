@@ -97,7 +97,7 @@ def lag(facts: Facts) -> Iterator[Finding]:
     if (leader := facts.leader) is None:
         return
     for one in facts.members:
-        status = one.seen.status
+        status = None if one.seen.waits_for_space else one.seen.status
         if status and one.seen.responds and status.leader_id and (entries := _entries_behind(one.seen, leader.seen)):
             applied = status.raft_applied_index - one.seen.samples[0].status.raft_applied_index
             evidence = [

@@ -1,10 +1,7 @@
 """A member on a small file system that becomes full rejects writes, keeps its data, and recovers."""
 
-import contextlib
-import errno
 import os
 import signal
-import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,46 +15,17 @@ from raftkv.pb import rpc_pb2
 from raftkv.status import Code
 from raftkv.testing import until
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
+from tests.support.small_disk import fill, mounted
 
 NO_SPACE = (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
-DISK_MIB = 256
 VALUE = b"v" * 100_000
 
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
     """A small file system, mounted for the test."""
-    directory = tmp_path / "disk"
-    directory.mkdir()
-    done = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "none", str(directory)], capture_output=True, check=False
-    )
-    if done.returncode:
-        pytest.skip(f"mounting a file system is not permitted here: {done.stderr.decode().strip()}")
-    try:
+    with mounted(tmp_path / "disk") as directory:
         yield directory
-    finally:
-        subprocess.run(["umount", "-l", str(directory)], check=True)
-
-
-def free(disk: Path) -> int:
-    found = os.statvfs(disk)
-    return found.f_bavail * found.f_frsize
-
-
-def fill(disk: Path, left: int) -> None:
-    """Fill the disk with another file until only `left` bytes are free."""
-    with (disk / "ballast").open("ab") as ballast:
-        while (size := min(1 << 20, free(disk) - left)) > 0:
-            try:
-                ballast.write(bytes(size))
-                ballast.flush()
-            except OSError as error:
-                assert error.errno == errno.ENOSPC
-                # Otherwise closing the file would try again to write the remaining data.
-                with contextlib.suppress(OSError):
-                    ballast.close()
-                return
 
 
 def put_until_refused(client: Client, prefix: str) -> dict[str, int]:

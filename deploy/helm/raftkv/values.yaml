@@ -20,8 +20,8 @@ clusterDomain: cluster.local
 
 # The volume of each member. Fixed at the installation.
 storage:
-  # Three times the quota, plus 1 GiB.
-  size: 8Gi
+  # Four times the quota, plus 1 GiB: a member receives a store beside its old one, and each may be twice the quota.
+  size: 9Gi
   # Default: the default class of the Kubernetes cluster.
   className: ""
 
