@@ -17,7 +17,7 @@ from raftkv.storage.backend import Backend, Flush, Journal, Rewrite
 from raftkv.storage.files import MANIFEST, RECEIVED, StoreDamaged
 from raftkv.storage.history import History
 from raftkv.storage.manifest import UnsupportedFormat, read_tables
-from raftkv.storage.packing import Packer, Unpacker, unused_generation
+from raftkv.storage.packing import DamagedValue, Packer, Unpacker, unused_generation
 from raftkv.storage.view import AUTH, LEASES, META, Record, Tables, View
 
 __all__ = [
@@ -27,6 +27,7 @@ __all__ = [
     "META",
     "RECEIVED",
     "Backend",
+    "DamagedValue",
     "Flush",
     "History",
     "Journal",

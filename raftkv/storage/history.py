@@ -100,6 +100,15 @@ class History:
         number: int = segments[at].number[bisect_left(segments[at].mod_revision, revision)]
         return number
 
+    def locate(self, revision: int, sub_revision: int) -> tuple[Segment, int] | None:
+        """Return the segment and the row of a put that is not dead, by the numbers that are the same on all members."""
+        for segment in self.segments:
+            first, end = bisect_left(segment.mod_revision, revision), bisect_right(segment.mod_revision, revision)
+            row = bisect_left(segment.sub_revision, sub_revision, first, end)
+            if row < end and segment.sub_revision[row] == sub_revision:
+                return (segment, row) if segment.size[row] and not segment.dead[row] else None
+        return None
+
     def run(self, first: int, end: int) -> tuple[Segment, int, int]:
         """Return a segment and the rows, half-open, that hold as many records from `first` to `end` as possible.
 

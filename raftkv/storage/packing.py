@@ -3,12 +3,18 @@
     stream   length of the manifest u64 (little endian) · the manifest's file · each segment's file, in order
 
 Segments never change, so nothing is copied first. Every value is verified before it is sent. Dead ones become zeros.
+A damaged index is encoded again from memory, and the reader may supply a copy of a damaged value.
 """
 
+import contextlib
 import os
 import struct
 from collections import deque
 from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import cast
+
+from google_crc32c import value as crc32c
 
 from raftkv.disk import Disk, File
 from raftkv.pb import storage_pb2
@@ -16,10 +22,24 @@ from raftkv.storage.backend import Backend
 from raftkv.storage.files import MANIFEST, RECEIVED, Files, StoreDamaged, generations
 from raftkv.storage.manifest import decode_manifest, encode_manifest, tables_of
 from raftkv.storage.segment import Segment, inverted, unpack_flags
-from raftkv.storage.segment_file import in_pieces, read_index, read_values, rows_of
+from raftkv.storage.segment_file import encode_index, in_pieces, read_index, read_values, rows_of
 from raftkv.storage.view import Tables
 
 _LENGTH = struct.Struct("<Q")
+
+
+class DamagedValue:
+    """A value that cannot be read, and what identifies an intact copy of it."""
+
+    def __init__(self, segment: Segment, row: int, damage: StoreDamaged) -> None:
+        self.revision = segment.mod_revision[row]
+        self.sub_revision = segment.sub_revision[row]
+        self.damage = damage
+        self._expected = segment.size[row], segment.checksum[row]
+
+    def matches(self, value: bytes) -> bool:
+        """Return whether a value has the size and the checksum that this one was written with."""
+        return (len(value), crc32c(value)) == self._expected
 
 
 class Packer:
@@ -31,6 +51,8 @@ class Packer:
         self.size_bytes = _LENGTH.size + len(self._data) + sum(one.values_bytes + one.index_bytes for one in files)
         self._pieces = _pieces(self._data, segments)
         self._rest = memoryview(b"")
+        self.missing: DamagedValue | None = None
+        """The value at which `read` has stopped, until `supply` replaces it."""
 
     def tables(self) -> Tables:
         """Return the tables of the store."""
@@ -40,30 +62,72 @@ class Packer:
         """Return the next `length` bytes, or fewer at the end. Blocks.
 
         Raises:
-            StoreDamaged: a file cannot be read, or fails a checksum.
+            StoreDamaged: a value cannot be read, or fails its checksum. No bytes were consumed, and `missing` is set.
         """
-        parts = []
-        while length and (rest := self._rest or memoryview(next(self._pieces, b""))):
-            parts.append(rest[:length])
-            self._rest = rest[length:]
+        parts: list[memoryview] = []
+        while length and self.missing is None:
+            if not self._rest:
+                piece = next(self._pieces, b"")
+                if isinstance(piece, DamagedValue):
+                    self.missing, self._rest = piece, memoryview(b"".join(parts))
+                    break
+                if not piece:
+                    break
+                self._rest = memoryview(piece)
+            parts.append(self._rest[:length])
+            self._rest = self._rest[length:]
             length -= len(parts[-1])
+        if self.missing is not None:
+            raise self.missing.damage
         return b"".join(parts)
+
+    def supply(self, value: bytes) -> int:
+        """Continue with a copy of the `missing` value, which it `matches`. Return the unread bytes up to its end."""
+        self.missing, self._rest = None, memoryview(b"".join((self._rest, value)))
+        return len(self._rest)
 
     def close(self) -> None:
         """Release the files."""
-        self._pieces = iter(())
+        self._pieces, self.missing = iter(()), None
 
 
-def _pieces(data: bytes, segments: Sequence[Segment]) -> Iterator[bytes]:
+def _pieces(data: bytes, segments: Sequence[Segment]) -> Iterator[bytes | DamagedValue]:
     yield _LENGTH.pack(len(data)) + data
     for segment, entry in zip(segments, decode_manifest(MANIFEST, data).segments, strict=True):
-        assert segment.file is not None
         alive = inverted(unpack_flags(entry.dead, len(segment.keys)))
-        values = read_values(segment, rows_of(alive))
-        yield from in_pieces(
-            next(values) if flag else bytes(size) for flag, size in zip(alive, segment.size, strict=True)
-        )
-        yield read_index(segment.file)
+        values = _values(segment, list(rows_of(alive)))
+        padded = (next(values) if flag else bytes(size) for flag, size in zip(alive, segment.size, strict=True))
+        for kind, run in groupby(padded, type):
+            if kind is DamagedValue:
+                yield from run
+            else:
+                yield from in_pieces(cast("Iterator[bytes]", run))
+        yield _index(segment)
+
+
+def _values(segment: Segment, rows: Sequence[int]) -> Iterator[bytes | DamagedValue]:
+    done = 0
+    with contextlib.suppress(StoreDamaged):
+        for value in read_values(segment, rows):
+            yield value
+            done += 1
+    # One by one, because a large read does not tell which of its values are damaged.
+    for row in rows[done:]:
+        try:
+            yield segment.read(row) if segment.size[row] else b""
+        except StoreDamaged as damage:
+            yield DamagedValue(segment, row, damage)
+
+
+def _index(segment: Segment) -> bytes:
+    assert segment.file is not None
+    try:
+        return read_index(segment.file)
+    except StoreDamaged:
+        index = encode_index(segment)
+        if crc32c(index) != segment.file.index_checksum:
+            raise
+        return index
 
 
 def unused_generation(disk: Disk, directory: str) -> int:

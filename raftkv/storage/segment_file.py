@@ -41,8 +41,8 @@ def write_segment(files: Files, serial: int, sources: Sequence[Source]) -> Segme
         narrowest(list(chain.from_iterable(compress(getattr(segment, name), wanted) for segment, wanted in sources)))
         for name in COLUMNS
     ]
-    index = storage_pb2.SegmentIndex(keys=keys, columns=map(_encode_column, columns)).SerializeToString()
     written = Segment(keys, columns, None, first=columns[0][0])
+    index = encode_index(written)
     values = chain.from_iterable(read_values(segment, rows_of(wanted)) for segment, wanted in sources)
     try:
         file = files.create_segment(serial, written.offset[-1] + len(index))
@@ -57,6 +57,12 @@ def write_segment(files: Files, serial: int, sources: Sequence[Source]) -> Segme
     file.values_bytes, file.index_bytes, file.index_checksum = written.offset[-1], len(index), crc32c(index)
     written.file = file
     return written
+
+
+def encode_index(segment: Segment) -> bytes:
+    """Return the index of a segment as it is in its file."""
+    columns = (_encode_column(getattr(segment, name)) for name in COLUMNS)
+    return storage_pb2.SegmentIndex(keys=segment.keys, columns=columns).SerializeToString()
 
 
 def entry_of(segment: Segment) -> storage_pb2.SegmentEntry:
