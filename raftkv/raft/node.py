@@ -256,6 +256,23 @@ class RaftNode:
         else:
             self._become_candidate(transfer=False)
 
+    @_guarded
+    def extend_log(self, message: AppendEntries) -> None:
+        """As a pre-candidate, append entries from a voter that cannot lead, and campaign again (docs/decisions/0026).
+
+        The message has no authority, so it must continue our log exactly, replaces nothing, and is not acknowledged. We
+        then hold a longer prefix of some leader's log, just as if that leader's last appends had reached us.
+        """
+        log, entries = self.log, message.entries
+        continues = (message.prev_log_index, message.prev_log_term) == (log.last_index, log.last_term)
+        if self.role is not Role.PRE_CANDIDATE or not continues or not entries:
+            return
+        self._become_follower(max(self.term, entries[-1].term), NOBODY)
+        log.merge(entries)
+        # As with any append, we must learn which configuration the entries were proposed under.
+        log.commit_to(min(message.commit, log.last_index))
+        self.campaign()
+
     def report_disk(self, status: DiskStatus) -> None:
         """Report the state of this node's disk. A slow one lengthens the election timeout."""
         self.disk = status
@@ -408,6 +425,18 @@ class RaftNode:
     def installing(self) -> bool:
         """Whether a snapshot has been accepted whose Ready has not been advanced yet."""
         return self._snapshot is not None or any(ready.snapshot is not None for ready in self._outstanding)
+
+    @property
+    def vote_is_durable(self) -> bool:
+        """Whether the current term and vote may be revealed."""
+        return self._durable_vote == (self.term, self.voted_for)
+
+    def vote_request(self, peer: NodeId) -> RequestVote | None:
+        """Return the request of our current campaign that a peer has not answered yet, if it may be sent now."""
+        pre_vote = self.role is Role.PRE_CANDIDATE
+        if peer in self._votes or not (pre_vote or (self.role is Role.CANDIDATE and self.vote_is_durable)):
+            return None
+        return self._vote_request(peer, self.term + pre_vote, pre_vote=pre_vote, transfer=False)
 
     @property
     def election_timer(self) -> tuple[int, int]:

@@ -58,6 +58,7 @@ class Walk:
             },
             self.compact: rng.choice((0, 0, 6)),
             self.reconfigure: 8 if self.spare else 0,
+            self.extend_log: 8 if number % 3 == 0 else 0,
         }
         self.steps: list[Callable[[], None]] = list(weights)
         self.weights = list(weights.values())
@@ -122,6 +123,20 @@ class Walk:
         self.trace.append(node)
         with suppress(ProposalDropped):
             self.group.nodes[node].propose([b"%04d" % self.count])
+        self.group.take(node)
+
+    def extend_log(self) -> None:
+        """Let a node campaign, and get some of the entries that follow its log on another disk, as during a repair."""
+        node, other = self.any_node(), self.any_node()
+        core, disk = self.group.nodes[node], self.group.disks[other]
+        last = core.log.last_index
+        if not core.config.pre_vote or not disk.snapshot_index <= last < len(disk.entries):
+            return
+        term, entries = disk.entries[last - 1].term if last else 0, disk.entries[last:][: self.random.choice((1, 100))]
+        message = AppendEntries(other, node, disk.hard_state.term, last, term, entries, disk.hard_state.commit, True)
+        self.trace.append(message)
+        core.campaign()
+        core.extend_log(message)
         self.group.take(node)
 
     def reconfigure(self) -> None:

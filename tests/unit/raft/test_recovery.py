@@ -216,3 +216,44 @@ def test_the_only_electable_member_learns_of_a_committed_change_from_vote_reques
             group.tick(node)
         group.settle(lambda message: message.to not in running)
     assert group.nodes[ahead].role is Role.LEADER
+
+
+# A voter without a store (docs/decisions/0026)
+
+
+def extension(group: Group, prev_index: int, prev_term: int) -> AppendEntries:
+    """Return the entries of node 1 after an index, as it gives them to node 3."""
+    disk = group.disks[1]
+    return AppendEntries(1, 3, disk.hard_state.term, prev_index, prev_term, disk.entries[prev_index:], 2, True)
+
+
+def test_a_pre_candidate_takes_entries_that_continue_its_log_and_acknowledges_nothing() -> None:
+    group = written(without=3)
+    node = group.nodes[3]
+    node.campaign()
+    node.extend_log(extension(group, 1, 1))
+    group.take(3)
+    group.sync(3)
+    assert (group.disks[3].entries, node.log.commit, node.role) == (group.disks[1].entries, 2, Role.PRE_CANDIDATE)
+    assert not any(isinstance(message, AppendEntriesResponse) for message in group.network)
+
+
+@pytest.mark.parametrize(("campaigns", "prev"), [(False, (1, 1)), (True, (0, 0)), (True, (1, 7))])
+def test_other_entries_without_a_leader_are_ignored(campaigns: bool, prev: tuple[int, int]) -> None:
+    group = written(without=3)
+    node = group.nodes[3]
+    if campaigns:
+        node.campaign()
+    node.extend_log(extension(group, *prev))
+    assert node.log.last_index == 1
+
+
+def test_a_candidate_reveals_its_vote_request_only_when_its_own_vote_is_durable() -> None:
+    group = Group(3, pre_vote=False)
+    node = group.nodes[1]
+    assert node.vote_request(2) is None
+    node.campaign()
+    group.take(1)
+    assert node.vote_request(2) is None
+    group.sync(1)
+    assert node.vote_request(2) in group.network
