@@ -7,6 +7,7 @@ from raftkv.api.messages import decode
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.peer import PeerAuthenticator
 from raftkv.replica.api import ReplicaApi
+from raftkv.replica.borrowing import PEER_READ_VALUE
 from raftkv.replica.corruption import PEER_HASH_STATE
 from raftkv.replica.leases import PEER_RENEW, PEER_TIME_TO_LIVE
 from raftkv.replica.member_changes import PEER_CHANGE
@@ -64,4 +65,12 @@ def repair_methods(cluster_id: int, member_id: int, repairs: Callable[[], Repair
         as_leader = decode(peer_pb2.StoreRequest, request).only_as_leader
         return (await started.send_store(sender, only_as_leader=as_leader)).SerializeToString()
 
-    return {PEER_HASH_STATE: Method.unary(hash_state), PEER_SEND_STORE: Method.unary(send_store)}
+    async def read_value(request: bytes, context: Context) -> bytes:
+        sender, started = authenticated(context)
+        return (await started.read_value(sender, decode(peer_pb2.ValueRequest, request))).SerializeToString()
+
+    return {
+        PEER_HASH_STATE: Method.unary(hash_state),
+        PEER_SEND_STORE: Method.unary(send_store),
+        PEER_READ_VALUE: Method.unary(read_value),
+    }

@@ -108,6 +108,16 @@ class KnownPeers:
     def __contains__(self, member: NodeId) -> bool:
         return member in self._noted
 
+    def remember_now(self, member: NodeId) -> None:
+        """Like `remember`, for a member without a store, which cannot `mend`. Blocks.
+
+        A damaged file stays as it is, because the next `mend` then records all members.
+        """
+        if not self._problem and member not in self._durable:
+            self._noted.add(member)
+            note_heard(self._disk, self._directory, self._noted)
+            self._durable = frozenset(self._noted)
+
     async def remember(self, member: NodeId) -> None:
         """Record a member, durably. After an OSError, the member must stop."""
         if member in self._durable:

@@ -25,6 +25,7 @@ from raftkv.peer import MESSAGES, SNAPSHOT, PeerAuthenticator, PeerTransport
 from raftkv.peer import snapshot as peer_snapshot
 from raftkv.peer.authentication import announcement
 from raftkv.replica.replica import Replica
+from raftkv.replica.vote_exchange import PEER_VOTE
 from raftkv.rpc import App, Context, Method, Multiplexer, Requests
 from raftkv.status import Code, StatusError
 
@@ -71,6 +72,7 @@ class PeerPort:
             join.MEMBERS: Method.unary(partial(self._answer_members, identity)),
             REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
             MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
+            PEER_VOTE: Method.client_stream(self._exchange_votes, PEER_MESSAGE_BYTES, limited=False),
             SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
             **peer_methods(cluster_id, member_id, lambda: self._replica.api if self._replica else None),
             **repair_methods(cluster_id, member_id, lambda: self._replica.parts.repairs if self._replica else None),
@@ -101,6 +103,10 @@ class PeerPort:
 
     async def _receive(self, batches: Requests, context: Context) -> bytes:
         return await self._started()[1].receive(batches, context)
+
+    async def _exchange_votes(self, batches: Requests, context: Context) -> bytes:
+        replica, transport = self._started()
+        return await replica.parts.votes.exchange(await transport.admit(context), batches)
 
     async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
         replica, transport = self._started()

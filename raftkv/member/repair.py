@@ -7,7 +7,8 @@ This member has no replica meanwhile, so the same steps serve a store that canno
 3. The log records it like any snapshot. Term and vote stay, unless the store is from a later term.
 4. The damaged files are kept (`raftkv.member.kept`), and the new manifest is renamed into place.
 
-Nothing is removed before step 3. After a crash, the store is still damaged or already replaced.
+Until step 3, it still votes (`raftkv.member.log_voter`). Nothing is removed before that step.
+After a crash, the store is still damaged or already replaced.
 """
 
 import asyncio
@@ -25,6 +26,8 @@ from raftkv.member.contacts import CallUrl, Contacts
 from raftkv.member.data_dir import DataDir
 from raftkv.member.identity import DataLost, Identity
 from raftkv.member.kept import DAMAGED, DIFFERED, Kept
+from raftkv.member.known_peers import KnownPeers
+from raftkv.member.log_voter import LogVoter
 from raftkv.observe.failpoints import failpoint
 from raftkv.pb import peer_pb2
 from raftkv.peer import MESSAGES, SNAPSHOT
@@ -108,6 +111,14 @@ class StoreRepair:
         self._identity = identity = Identity.decode(contents.identity)
         self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
         self._kept = Kept(disk, data_dir.path)
+        self._voter = LogVoter(
+            wal,
+            contents,
+            call=call,
+            remember=lambda peer: KnownPeers(disk, data_dir.path).remember_now(peer),
+            thread=thread,
+        )
+        self._voting: dict[tuple[str, NodeId], asyncio.Task[None]] = {}
         self._request: _Request | None = None
         self._confirmed = peer_pb2.StateHash()
         """The hash that the store being received must have."""
@@ -118,8 +129,8 @@ class StoreRepair:
         )
         self._replaced = False
         self._failure: Exception | None = None
-        """An error that ends the member: a conflict, a store that is too new, or one after the log may have recorded
-        the new store."""
+        """An error that ends the member: a conflict, a store that is too new, a vote that cannot be written, or
+        one after the log may have recorded the new store."""
         self.methods = {
             MESSAGES: Method.client_stream(self._refuse_messages, limited=False),
             SNAPSHOT: Method.client_stream(self._receive, limited=False),
@@ -134,11 +145,27 @@ class StoreRepair:
             OSError, WalError: the disk fails.
         """
         await in_thread(self._thread, self._check_history)
+        try:
+            return await self._ask_all()
+        finally:
+            for task in self._voting.values():
+                task.cancel()
+
+    async def _vote(self, url: str, candidate: NodeId) -> None:
+        try:
+            await self._voter.serve(url, candidate)
+        except Exception as error:
+            self._failure = error
+
+    async def _ask_all(self) -> bool:
         clock = asyncio.get_running_loop().time
         deadline, (pause, longest) = clock() + PATIENCE_SECONDS, PAUSE_SECONDS
         problem = "no other member responds"
         while clock() < deadline:
             sources = [(url, member.ID) for url, member in await self._contacts.find()]
+            for one in sources:
+                if one not in self._voting:
+                    self._voting[one] = asyncio.ensure_future(self._vote(*one))
             # Only the leader can keep the entries that follow its store until this member has returned.
             for as_leader, (url, source) in [(first, one) for first in (True, False) for one in sources]:
                 problem = await self._fetch(url, source, as_leader=as_leader) or problem
@@ -264,7 +291,7 @@ class StoreRepair:
 
     def _replace(self, metadata: SnapshotMetadata, loaded: LoadedStore) -> None:
         failpoint("repair-confirmed")
-        term, voted_for, _ = self._contents.hard_state
+        term, voted_for, _ = self._voter.retire()
         hard_state = (term, voted_for, metadata.index) if term >= metadata.term else (metadata.term, 0, metadata.index)
         # The check is newer than this log, so each entry is either in the new store or can never be committed.
         snapshot = metadata.index, metadata.term, encode_conf_state(metadata.conf_state)

@@ -30,6 +30,20 @@ class StoreRequest(_message.Message):
     only_as_leader: bool
     def __init__(self, only_as_leader: bool = ...) -> None: ...
 
+class ValueRequest(_message.Message):
+    __slots__ = ("revision", "sub_revision")
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    SUB_REVISION_FIELD_NUMBER: _ClassVar[int]
+    revision: int
+    sub_revision: int
+    def __init__(self, revision: _Optional[int] = ..., sub_revision: _Optional[int] = ...) -> None: ...
+
+class StoredValue(_message.Message):
+    __slots__ = ("value",)
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    value: bytes
+    def __init__(self, value: _Optional[bytes] = ...) -> None: ...
+
 class ConfirmedStore(_message.Message):
     __slots__ = ("index", "hash")
     INDEX_FIELD_NUMBER: _ClassVar[int]

@@ -57,6 +57,8 @@ Damage:
     scan                reads the whole store in the background
     corruption          compares the state with other members; `state_hashes` computes the hash
     repairs             leaves for a repair, and sends the store to members that have left
+    borrowing           fetches damaged values from other members, for a snapshot
+    vote_exchange       gets the votes of members that have left
 
 Shared by the parts:
     ticker              Raft's ticks, and periodic work

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from raftkv import errors
@@ -133,15 +133,16 @@ class Leadership:
         if not await self._transfer(target, lambda leader: leader == target, self._timeout_seconds):
             raise errors.TimeoutLeaderTransfer
 
-    async def hand_over(self) -> None:
+    async def hand_over(self, among: Collection[NodeId] | None = None) -> None:
         """If this member leads, transfer leadership to the most advanced reachable voter, and wait for it briefly.
 
-        A voter whose disk is stalled comes last.
+        A voter whose disk is stalled comes last. `among` limits the choice.
         """
         node = self._node
         followers, limit = node.followers(), node.config.election_ticks
         # A member that has just become unreachable may have as complete a log as any other, but cannot take over.
         candidates = sorted({*node.conf_state.voters} - {node.id, *self._silent})
+        candidates = [voter for voter in candidates if among is None or voter in among]
         if node.role is Role.LEADER and candidates:
             target = max(candidates, key=lambda voter: (followers[voter].disk_ticks < limit, followers[voter].match))
             logger.info("transferring leadership to member %x", target)

@@ -5,7 +5,7 @@ The member that has left fetches a store without a replica (`raftkv.member.repai
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
 from raftkv import errors
@@ -57,7 +57,8 @@ class Repairs:
         outgoing: OutgoingSnapshots,
         room: Room,
         hand_over: Callable[[], Awaitable[None]],
-        transfer_leadership: Callable[[], Awaitable[None]],
+        transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
+        in_thread: Callable[[Callable[[], bytes]], Awaitable[bytes]],
         fail: Callable[[StoreDamaged], None],
     ) -> None:
         """`state` is only read. `lasting_damage` reads damaged files again. `hand_over` also sends clients away. `fail`
@@ -72,6 +73,7 @@ class Repairs:
         self._room = room
         self._hand_over = hand_over
         self._transfer_leadership = transfer_leadership
+        self._in_thread = in_thread
         self._fail = fail
         self._preparing = asyncio.Lock()
         self._leaving = False
@@ -101,8 +103,9 @@ class Repairs:
                 self._fail(damage)
                 return
             if any(map(self._outgoing.is_sending, self._node.conf_state.voters)):
-                # A damaged store cannot be sent, and the repair may need the voter that waits for it.
-                await self._transfer_leadership()
+                # The repair may need the voter that waits. An intact member sends its store faster than this one, which
+                # must borrow each damaged value. A damaged one would only hand the leadership back.
+                await self._transfer_leadership(await self._intact_members())
             if pause == RETRY_SECONDS[0] and not self._room.missing_bytes:
                 logger.warning("this member keeps serving its undamaged data, because %s", self._why_it_stays())
             await asyncio.sleep(pause)
@@ -139,6 +142,28 @@ class Repairs:
             logger.debug("not compared with the others: %s", error)
             self._leaving = False
         return self._leaving
+
+    async def _intact_members(self) -> list[NodeId]:
+        """Return the members that are up to date, and know of no damage."""
+        try:
+            found = await self._comparisons.compare(await self._hashes.check(), lambda found: False)
+        except StatusError:
+            return []
+        return [member for member in found.digests if member not in found.damaged]
+
+    async def read_value(self, to: NodeId, wanted: peer_pb2.ValueRequest) -> peer_pb2.StoredValue:
+        """Return a value for a member whose own copy is damaged (`raftkv.replica.borrowing`).
+
+        Raises:
+            StatusError: `to` was removed, or this member has no intact copy.
+        """
+        if self._state.membership.is_removed(to):
+            raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
+        found = self._state.store.backend.history.locate(wanted.revision, wanted.sub_revision)
+        if found is None:
+            raise StatusError(Code.NOT_FOUND, f"raftkv: this member has no such value in revision {wanted.revision}")
+        segment, row = found
+        return peer_pb2.StoredValue(value=await self._in_thread(partial(segment.read, row)))
 
     async def hash_at(self, index: int) -> peer_pb2.StateHash:
         """Return this member's hash at a check, with the errors of `StateHashes.at`, unless it is about to leave."""

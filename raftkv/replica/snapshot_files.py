@@ -16,7 +16,7 @@ from raftkv.observe.failpoints import failpoint
 from raftkv.raft import InstallSnapshot, SnapshotMetadata
 from raftkv.replica.membership import stored_conf_state
 from raftkv.replica.state import applied_position
-from raftkv.storage import MANIFEST, RECEIVED, Backend, Packer, Tables, Unpacker, read_tables
+from raftkv.storage import MANIFEST, RECEIVED, Backend, DamagedValue, Packer, Tables, Unpacker, read_tables
 
 
 class StoreCopy:
@@ -34,10 +34,20 @@ class StoreCopy:
         """Read and verify up to `length` bytes. `offset` must be the end of the previous read. Blocks.
 
         Raises:
-            StoreDamaged: a file cannot be read, or fails a checksum.
+            StoreDamaged: a file cannot be read, or fails a checksum. If that has set `missing`, the same read can be
+                repeated after `supply`.
         """
         failpoint("snapshot-sent-in-part" if offset else "snapshot-sending")
         return self._packer.read(length)
+
+    @property
+    def missing(self) -> DamagedValue | None:
+        """The damaged value at which `read` has stopped."""
+        return self._packer.missing
+
+    def supply(self, value: bytes) -> int:
+        """Continue with a copy of the `missing` value, as `Packer.supply` does."""
+        return self._packer.supply(value)
 
     def close(self) -> None:
         self._packer.close()

@@ -22,7 +22,7 @@ from raftkv.replica.room import Room
 from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
 from raftkv.replica.timings import TransferTimings
 from raftkv.status import Code, StatusError
-from raftkv.storage import StoreDamaged, UnsupportedFormat
+from raftkv.storage import DamagedValue, StoreDamaged, UnsupportedFormat
 
 logger = logging.getLogger(__name__)
 
@@ -52,10 +52,12 @@ class OutgoingSnapshots:
         match_indexes: Callable[[], Mapping[NodeId, int]],
         send: SendSnapshot,
         report: Callable[[NodeId, bool], None],
+        borrow: Callable[[DamagedValue], Awaitable[bytes]],
         thread: Blocking,
     ) -> None:
         """`store` is only read. `match_indexes` is that of the Raft node, and `report` tells it whether a peer has
-        installed its snapshot."""
+        installed its snapshot. `borrow` is `Borrower.borrow`."""
+        self._borrow = borrow
         self._store = store
         self._match_indexes = match_indexes
         self._send = send
@@ -149,10 +151,20 @@ class OutgoingSnapshots:
                 raise OSError(f"the store holds {metadata.index}, less than {message.metadata.index}")
             message = InstallSnapshot(message.sender, peer, message.term, metadata)
             logger.info("sending member %x a snapshot of %d bytes: %s", peer, copy.size_bytes, metadata)
-            await self._send(message, copy, lambda offset, length: self._in_thread(partial(copy.read, offset, length)))
+            await self._send(message, copy, partial(self._read, copy))
         finally:
             # In the same thread as the reads, because one may be in progress.
             self._thread(copy.close, lambda error: None)
+
+    async def _read(self, copy: StoreCopy, offset: int, length: int) -> bytes:
+        while True:
+            try:
+                return await self._in_thread(partial(copy.read, offset, length))
+            except StoreDamaged:
+                if copy.missing is None:
+                    raise
+            # Send it at once. The receiver would give up on a sender that is silent while it borrows many values.
+            length = min(length, copy.supply(await self._borrow(copy.missing)))
 
 
 def receiver_beside(store: Store, message: InstallSnapshot) -> SnapshotReceiver:

@@ -19,6 +19,7 @@ from raftkv.replica.applier import Applier
 from raftkv.replica.authentication import Authenticator
 from raftkv.replica.availability import Availability
 from raftkv.replica.background import BackgroundJobs
+from raftkv.replica.borrowing import Borrower
 from raftkv.replica.compaction import CompactionTask
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.consensus import Consensus
@@ -57,6 +58,7 @@ from raftkv.replica.state_hashes import StateHashes
 from raftkv.replica.status import MemberStatus
 from raftkv.replica.ticker import Ticker
 from raftkv.replica.timings import SlowRequestLog, Timings
+from raftkv.replica.vote_exchange import VoteExchange
 from raftkv.replica.wakeup import Wakeup
 from raftkv.replica.watches import Watches
 from raftkv.storage import Backend
@@ -99,6 +101,7 @@ class Parts:
     scanner: Scanner
     comparisons: Comparisons
     repairs: Repairs
+    votes: VoteExchange
     ticker: Ticker
 
 
@@ -234,6 +237,7 @@ def connect(
         match_indexes=node.match_indexes,
         send=ports.send_snapshot,
         report=inbox.snapshot_sent,
+        borrow=Borrower(node, ports.call_peer).borrow,
         thread=ports.background_thread,
     )
     retention = LogRetention(node, snapshot_count=options.snapshot_count, catch_up_entries=options.catch_up_entries)
@@ -352,6 +356,7 @@ def connect(
         room=shortage.for_repair,
         hand_over=partial(availability.leave, leadership.hand_over, proposals),
         transfer_leadership=leadership.hand_over,
+        in_thread=maintenance.in_thread,
         fail=lifecycle.fail,
     )
 
@@ -426,5 +431,6 @@ def connect(
         scanner=scanner,
         comparisons=comparisons,
         repairs=repairs,
+        votes=VoteExchange(node, lifecycle, wakeup),
         ticker=ticker,
     )

@@ -48,7 +48,7 @@ from raftkv.member.volume import DataVolume
 from raftkv.mvcc import Store
 from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
-from raftkv.peer import SNAPSHOT
+from raftkv.peer import SNAPSHOT, PeerAuthenticator
 from raftkv.peer.connection import Metadata
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import Message, NodeId
@@ -56,7 +56,8 @@ from raftkv.replica.background import Done, Work, in_thread
 from raftkv.replica.failures import StateDiffers
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
-from raftkv.rpc import App, Context, Method
+from raftkv.replica.vote_exchange import PEER_VOTE
+from raftkv.rpc import App, Context, Method, Requests
 from raftkv.simulation.calls import Caller, Server
 from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.simulation.network import Network
@@ -658,6 +659,7 @@ class Process:
         self.server.apps["client"] = App(client_methods(config, replica.api))
         calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica.api)
         calls |= repair_methods(identity.cluster_id, identity.member_id, lambda: replica.parts.repairs)
+        calls[PEER_VOTE] = Method.client_stream(self._exchange_votes)
         calls[MEMBERS] = Method.unary(self._answer_members)
         if config.auto_rejoin:
             calls |= self._take_part_in_rejoins()
@@ -671,6 +673,10 @@ class Process:
         self._publishing = self.loop.create_task(publish(config, replica))
         if drawn.repairs:
             self._leaving = [self._run(work) for work in watch_for_damage(config, replica)][-1]
+
+    async def _exchange_votes(self, batches: Requests, context: Context) -> bytes:
+        voter = PeerAuthenticator(self.identity.cluster_id, self.identity.member_id).sender(context)
+        return await self.replica.parts.votes.exchange(voter, batches)
 
     async def _answer_members(self, request: bytes, context: Context) -> bytes:
         return self.known_members().SerializeToString()

@@ -106,7 +106,8 @@ class RepairChecks:
             raise Violation(f"I34: {member:x} has installed a store that no majority has")
         self._note(member, mark)
         old, new = before.hard_state[:2], Wal.open(disk.copy(data_dir.wal), data_dir.wal)[1].hard_state[:2]
-        if new != old and new[0] <= old[0]:
+        # A member that has not voted in its term may do so during the repair.
+        if new[0] < old[0] or (new[0] == old[0] and old[1] not in (0, new[1])):
             raise Violation(f"I34: the repair has changed term and vote of {member:x} from {old} to {new}")
         if len(differed := self._directories(disk, data_dir)) > 1:
             raise Violation(f"I34: {member:x} is repaired although it has differed again: {differed}")

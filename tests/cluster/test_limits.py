@@ -270,6 +270,8 @@ PEER_CALLS = [
     "LeaseTimeToLive",
     "HashState",
     "SendStore",
+    "ReadValue",
+    "Vote",
     "Messages",
     "Snapshot",
 ]
@@ -283,7 +285,7 @@ def test_ghsa_6vch_q96h_7gc3_the_size_of_a_body_on_the_peer_port_is_limited(name
         ask = channel.stream_unary(f"/raftkvpb.Peer/{name}")
         with pytest.raises(grpc.RpcError) as refusal:
             ask(iter([bytes(128 << 20)]), timeout=60)
-    stream = name in ("Messages", "Snapshot")
+    stream = name in ("Messages", "Snapshot", "Vote")
     assert refusal.value.code() is (
         grpc.StatusCode.FAILED_PRECONDITION if stream else grpc.StatusCode.RESOURCE_EXHAUSTED
     ), refusal.value

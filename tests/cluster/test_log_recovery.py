@@ -164,23 +164,22 @@ def test_a_write_on_two_members_survives_damage_to_one(cluster: Cluster, tmp_pat
         put(behind)
 
 
-def test_a_store_that_cannot_be_opened_waits_until_the_loss_of_another_member_is_accepted(
-    cluster: Cluster, tmp_path: Path
+@pytest.mark.parametrize("only_holder", [False, True])
+def test_a_member_whose_store_cannot_be_opened_votes_while_another_is_recovering(
+    cluster: Cluster, tmp_path: Path, only_holder: bool
 ) -> None:
+    """Its repair needs a leader, and the election its vote. Its log may also be the only one with the write."""
     holder = cluster.leader()
-    recovering, unopened = cluster.others(holder)
-    cluster.kill(unopened)
+    recovering, behind = cluster.others(holder)
+    cluster.kill(behind)
     lose_write(cluster, recovering, [holder], tmp_path / "store")
+    unopened = holder if only_holder else behind
     (unopened.data / "member/store/manifest").write_bytes(b"damaged")
     for member in cluster.members:
         member.start()
-    until(lambda: "`raftkv wal accept-loss DATA_DIR`" in recovering.log(), "they wait, and the log says why")
-    assert [metric(member, "etcd_server_has_leader") for member in (holder, recovering)] == [0, 0]
-    cluster.kill(recovering)
-    assert accept_loss(recovering).returncode == 0
-    recovering.start()
     assert [get(member) for member in cluster.members] == [VALUE] * 3
     assert "repaired the store" in unopened.log()
+    assert ("so that it can be elected" in unopened.log()) == only_holder
 
 
 def test_the_last_voter_leads_after_force_new_cluster_although_it_is_recovering(tmp_path: Path) -> None:

@@ -193,6 +193,28 @@ def test_two_damaged_members_are_repaired_one_after_the_other(tmp_path: Path) ->
         assert leader.status().raft_term == term
 
 
+def test_two_damaged_members_together_send_a_snapshot_to_the_third(tmp_path: Path) -> None:
+    """Each of the two has the value that is damaged on the other. Their repairs need the third."""
+    other = b"the value that is damaged on the follower"
+    with cluster(tmp_path, 3, *SCAN, *STABLE_LEADER, "--snapshot-count=1", "--snapshot-catchup-entries=0") as members:
+        leader = members.leader()
+        follower, behind = members.serving_members(leader)
+        behind.kill()
+        with leader.client() as client:
+            client.txn(then=[Put("bad", VALUE), Put("other", other)])
+            path = until(lambda: file_with_value(follower), "a flush")
+            flip_bit(path, path.read_bytes().index(other))
+            damage_value(leader)
+        for member in (leader, follower):
+            wait_log(member, "keeps serving its undamaged data")
+        behind.start()
+        wait_log(behind, "receiving a snapshot")
+        for member in (leader, follower):
+            check_returned(members, member)
+        with behind.client() as client:
+            assert [item.value for key in ("bad", "other") for item in client.range(prefix=key).items] == [VALUE, other]
+
+
 def test_the_client_reads_and_watches_elsewhere_if_a_value_is_damaged(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *STABLE_LEADER) as members:
         fill(members)

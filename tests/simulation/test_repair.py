@@ -1,7 +1,9 @@
 """Rules of a repair that random faults do not reach, in a simulated cluster of three."""
 
 import asyncio
+import contextlib
 import errno
+import inspect
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -11,9 +13,11 @@ import pytest
 
 from raftkv.checkers.violation import Violation
 from raftkv.member.kept import DIFFERED, Kept
+from raftkv.member.log_voter import LogVoter
 from raftkv.member.repair import StoreRepair
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.replica.alarms import CORRUPT
+from raftkv.replica.borrowing import Borrower
 from raftkv.replica.corruption import Comparisons
 from raftkv.replica.repairs import Repairs
 from raftkv.replica.scan import Scanner
@@ -26,11 +30,13 @@ from raftkv.simulation.repair_checks import MARK
 from raftkv.simulation.run import Simulation
 from raftkv.status import StatusError
 from raftkv.storage import MANIFEST, META
+from raftkv.wal import Wal
 from tests.simulation.calls import begin, call, get, put
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim
 
 VALUE = b"v" * 50_000
+LAST_VALUE = b"the last acknowledged value"
 replaces_methods = pytest.mark.plain_python("replaces methods")
 
 
@@ -369,13 +375,14 @@ def simulation() -> Iterator[Simulation]:
     cluster.close()
 
 
-def commit_without_member_2(cluster: SimulatedCluster, *, lose_tail: bool) -> None:
+def commit_last_value(cluster: SimulatedCluster, *, lose_tail: bool, stop_member_2: bool = True) -> None:
     """Let members 0 and 1 commit a write, and stop member 1 before it flushes. Its log may then lose the write."""
     machine = cluster.machines[1]
-    cluster.kill(2, power=False)
+    if stop_member_2:
+        cluster.kill(2, power=False)
     running(machine).hold_flushes(60.0)
     before = {path: data for path, data in machine.disk.synced_files(machine.data_dir.wal).items() if ".wal" in path}
-    put(cluster, 0, b"acknowledged", b"1")
+    put(cluster, 0, b"acknowledged", LAST_VALUE)
     cluster.run_for(3.0)
     # Otherwise the kill might complete the flush.
     running(machine)._threads[list(THREADS).index("flush")].jobs.clear()
@@ -385,47 +392,201 @@ def commit_without_member_2(cluster: SimulatedCluster, *, lose_tail: bool) -> No
             machine.disk.restore(path, image)
 
 
-def erase_value(machine: Machine) -> Callable[[], None]:
-    """Damage the store of a running member. Return a function that undoes this."""
+def erase_value(machine: Machine, value: bytes = VALUE) -> Callable[[], None]:
+    """Damage the store of a member. Return a function that undoes this."""
     files = machine.disk.synced_files(machine.data_dir.store)
-    (path,) = (path for path, image in files.items() if VALUE in image)
+    (path,) = (path for path, image in files.items() if value in image)
     machine.needs_repair = True
-    return machine.disk.damage(path, files[path].replace(VALUE, bytes(len(VALUE))))
+    return machine.disk.damage(path, files[path].replace(value, bytes(len(value))))
 
 
-def test_entries_that_only_a_damaged_store_holds_are_beyond_repair_and_are_not_lost(simulation: Simulation) -> None:
-    cluster, machine = simulation.cluster, simulation.cluster.machines[0]
-    commit_without_member_2(cluster, lose_tail=True)
-    undo = erase_value(machine)
+@pytest.fixture
+def mutant(request: pytest.FixtureRequest) -> Iterator[str | None]:
+    """Installs the mutant that the parameter names, if any. It must precede the cluster among the arguments."""
+    name = request.param
+    with restoring(LogVoter, Borrower, Repairs):
+        if name is not None:
+            MUTANTS[name]()
+        yield name
+
+
+@contextlib.contextmanager
+def restoring(*classes: type) -> Iterator[None]:
+    """Restore the methods of some classes at the end."""
+    with pytest.MonkeyPatch.context() as patch:
+        for one in classes:
+            for name, method in inspect.getmembers(one, inspect.isfunction):
+                patch.setattr(one, name, method)
+        yield
+
+
+def with_and_without(name: str) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("mutant", [None, pytest.param(name, marks=replaces_methods)], indirect=True)
+
+
+def check_heals(simulation: Simulation, mutant: str | None, repairs: int = 1) -> None:
+    """Check that the cluster repairs itself with all its writes, or with a mutant that it waits for ever."""
+    cluster = simulation.cluster
+    if mutant is not None:
+        cluster.run_for(40.0)
+        assert cluster.repair_checks.repairs == 0
+        return
+    await_repairs(cluster, repairs)
+    assert [get(cluster, number, b"acknowledged") for number in range(3)] == [LAST_VALUE] * 3
+    simulation.recover()
+    simulation._check()
+
+
+# A voter needs a snapshot from a damaged store
+
+
+@with_and_without("does-not-borrow-values")
+def test_entries_that_only_a_damaged_store_holds_reach_the_others(mutant: str | None, simulation: Simulation) -> None:
+    """No entry can be committed before member 0 has sent a snapshot, and its repair needs an entry."""
+    cluster = simulation.cluster
+    commit_last_value(cluster, lose_tail=True)
+    erase_value(cluster.machines[0])
+    cluster.start(1)
+    cluster.start(2)
+    check_heals(simulation, mutant)
+
+
+def test_a_write_without_any_intact_copy_is_beyond_repair_and_is_not_dropped(simulation: Simulation) -> None:
+    """No rule can bring the value back. One that let writes resume would have to lose an acknowledged write."""
+    cluster = simulation.cluster
+    commit_last_value(cluster, lose_tail=True)
+    undo = erase_value(cluster.machines[0], LAST_VALUE)
     cluster.start(1)
     cluster.start(2)
     with pytest.raises(BeyondRepair):
         simulation.recover()
     assert [process.replica.node.recovering for process in cluster.processes()] == [False, True, False]
     assert cluster.repair_checks.repairs == 0
+    for machine in cluster.machines:
+        assert not any(LAST_VALUE in image for image in machine.disk.synced_files(machine.data_dir.store).values())
+        logged = Wal.open(machine.disk.copy(machine.data_dir.wal), machine.data_dir.wal)[1].entries
+        assert not any(LAST_VALUE in data for *_, data in logged)
 
     # The operator puts the file back.
     cluster.kill(0, power=False)
     undo()
     cluster.start(0)
     cluster.run_for(10.0)
-    assert [get(cluster, number, b"acknowledged") for number in range(3)] == [b"1"] * 3
+    assert [get(cluster, number, b"acknowledged") for number in range(3)] == [LAST_VALUE] * 3
 
 
-def test_the_same_damage_is_repaired_if_another_log_holds_the_entries(simulation: Simulation) -> None:
-    """Member 2 needs a snapshot, which the damaged leader cannot send. So it transfers leadership."""
-    cluster, machine = simulation.cluster, simulation.cluster.machines[0]
-    commit_without_member_2(cluster, lose_tail=False)
-    erase_value(machine)
+@with_and_without("does-not-borrow-values")
+def test_a_damaged_leader_hands_over_to_an_intact_voter(mutant: str | None, simulation: Simulation) -> None:
+    """Member 2 needs a snapshot. The leader could borrow the damaged value, but does not depend on that."""
+    cluster = simulation.cluster
+    commit_last_value(cluster, lose_tail=False)
+    erase_value(cluster.machines[0])
     cluster.start(1)
     cluster.start(2)
     assert not excuse(cluster)
-    await_repairs(cluster, 1)
+    check_heals(simulation, None)
 
 
-def test_a_recovering_member_cannot_help_to_repair_a_stopped_one(simulation: Simulation) -> None:
+def leave_member_2_behind(cluster: SimulatedCluster) -> None:
+    """Let members 0 and 1 commit two writes, and drop them from their logs."""
+    machine = cluster.machines[1]
+    cluster.kill(1, power=False)
+    machine.config = replace(machine.config, snapshot_count=1, snapshot_catchup_entries=0)
+    cluster.start(1)
+    cluster.kill(2, power=False)
+    put(cluster, 0, b"other", b"another value")
+    put(cluster, 0, b"acknowledged", LAST_VALUE)
+    cluster.run_for(5.0)
+
+
+@with_and_without("does-not-borrow-values")
+def test_two_damaged_members_together_send_a_snapshot_to_the_third(mutant: str | None, simulation: Simulation) -> None:
+    """Member 2 has neither of the damaged values, and each of the others has one."""
     cluster = simulation.cluster
-    commit_without_member_2(cluster, lose_tail=True)
+    leave_member_2_behind(cluster)
+    erase_value(cluster.machines[0], LAST_VALUE)
+    erase_value(cluster.machines[1], b"another value")
+    for machine in cluster.machines[:2]:
+        scan(machine)
+    cluster.start(2)
+    check_heals(simulation, mutant, repairs=2)
+
+
+def scan(machine: Machine) -> None:
+    process = running(machine)
+    process.loop.create_task(process.replica.parts.scanner.run(interval_seconds=0.5, bytes_per_second=1e9))
+
+
+@with_and_without("damaged-leaders-take-turns")
+def test_two_members_with_the_same_damaged_value_keep_their_leader(mutant: str | None, simulation: Simulation) -> None:
+    """They keep serving. Member 2 gets its snapshot once a client has overwritten the value, and has compacted."""
+    cluster = simulation.cluster
+    leave_member_2_behind(cluster)
+    for machine in cluster.machines[:2]:
+        erase_value(machine, LAST_VALUE)
+        scan(machine)
+    cluster.start(2)
+    elections = cluster.invariants.elections
+    cluster.run_for(20.0)
+    assert (cluster.invariants.elections > elections) == (mutant is not None)
+    if mutant is None:
+        put(cluster, 0, b"acknowledged", b"new")
+        # A compaction keeps the previous values of its own revision.
+        request = rpc_pb2.CompactionRequest(revision=put(cluster, 0, b"later", b""))
+        call(cluster, 0, "/etcdserverpb.KV/Compact", request.SerializeToString())
+        assert cluster.run_until(lambda: cluster.machines[2].snapshots > 0, 90.0)
+        assert get(cluster, 2, b"acknowledged") == b"new"
+
+
+# An election needs the vote of the member in repair
+
+
+def tear_log(cluster: SimulatedCluster, *, only_on_member_0: bool) -> None:
+    """Commit a write. Restart member 0 without a store, and member 1 recovering and without that write."""
+    machine = cluster.machines[0]
+    cluster.kill(0, power=False)
+    machine.config = replace(machine.config, snapshot_count=10_000)
+    cluster.start(0)
+    put(cluster, 0, b"key", VALUE)
+    cluster.run_for(3.0)
+    commit_last_value(cluster, lose_tail=True, stop_member_2=only_on_member_0)
+    cluster.kill(2, power=True)
+    restart_damaged(cluster)
+    cluster.start(1)
+    cluster.start(2)
+    assert running(cluster.machines[1]).replica.node.recovering
+
+
+@with_and_without("members-in-repair-do-not-vote")
+def test_a_member_in_repair_votes(mutant: str | None, simulation: Simulation) -> None:
+    tear_log(simulation.cluster, only_on_member_0=False)
+    check_heals(simulation, mutant)
+
+
+@with_and_without("members-in-repair-keep-their-entries")
+def test_a_member_in_repair_gives_a_candidate_the_entries_that_only_its_log_holds(
+    mutant: str | None, simulation: Simulation
+) -> None:
+    tear_log(simulation.cluster, only_on_member_0=True)
+    check_heals(simulation, mutant)
+
+
+@with_and_without("members-in-repair-forget-votes")
+def test_a_vote_during_a_repair_is_durable_when_it_counts(mutant: str | None, simulation: Simulation) -> None:
+    cluster, machine = simulation.cluster, simulation.cluster.machines[0]
+    tear_log(cluster, only_on_member_0=False)
+    assert cluster.run_until(lambda: cluster.leader() is not None, 20.0, step=0.001)
+    cluster.kill(0, power=True)
+    leader = cluster.leader()
+    assert leader is not None
+    voted = Wal.open(machine.disk.copy(machine.data_dir.wal), machine.data_dir.wal)[1].hard_state[:2]
+    assert (voted == (leader.replica.node.term, leader.replica.node.id)) == (mutant is None)
+
+
+def test_a_member_in_repair_elects_nobody_who_lacks_entries_that_only_its_store_holds(simulation: Simulation) -> None:
+    """Its log no longer has the write, and its store cannot be opened. Any leader would lose that write."""
+    cluster = simulation.cluster
+    commit_last_value(cluster, lose_tail=True)
     files = restart_damaged(cluster)
     cluster.start(1)
     cluster.start(2)

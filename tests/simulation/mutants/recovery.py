@@ -1,17 +1,18 @@
 """Mutants of the ways in which a member recovers from lost or damaged data."""
 
 import asyncio
-from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
 from raftkv.member.kept import Kept
 from raftkv.member.known_peers import KnownPeers
+from raftkv.member.log_voter import LogVoter
 from raftkv.member.repair import StoreRepair
 from raftkv.pb import peer_pb2
 from raftkv.raft import InstallSnapshot
 from raftkv.raft.progress import Progress
 from raftkv.replica import applier, changes, replacement, state_hashes
+from raftkv.replica.borrowing import Borrower
 from raftkv.replica.member_changes import MemberChanges
 from raftkv.replica.membership import Membership
 from raftkv.replica.repairs import Repairs
@@ -109,7 +110,7 @@ def repairs_forget_votes(original: Any) -> Any:
     """A repair takes the term of the new store, without a vote."""
 
     def without_vote(self: Any, metadata: Any, loaded: Any) -> None:
-        self._contents = replace(self._contents, hard_state=(0, 0, 0))
+        self._voter._hard_state = (0, 0, 0)
         original(self, metadata, loaded)
 
     return without_vote
@@ -143,6 +144,40 @@ def remembers_read_errors(original: Any) -> Any:
 def applies_without_rereading(original: Any) -> Any:
     """A member stops for a repair when one read for an entry fails."""
     return ()
+
+
+@replaces(LogVoter, "serve")
+def members_in_repair_do_not_vote(original: Any) -> Any:
+    """A member in repair takes no part in elections."""
+    return lambda self, url, member: asyncio.sleep(0)
+
+
+@replaces(LogVoter, "_extension")
+def members_in_repair_keep_their_entries(original: Any) -> Any:
+    """A member in repair with the longest log only refuses its vote."""
+    return lambda self, node, request: None
+
+
+@replaces(LogVoter, "_record")
+def members_in_repair_forget_votes(original: Any) -> Any:
+    """A member in repair does not write its vote to its log."""
+    return lambda self, hard_state: None
+
+
+@replaces(Borrower, "borrow")
+def does_not_borrow_values(original: Any) -> Any:
+    """The transfer of a snapshot ends at a damaged value."""
+
+    async def borrow(self: Any, wanted: Any) -> bytes:
+        raise wanted.damage
+
+    return borrow
+
+
+@replaces(Repairs, "_intact_members")
+def damaged_leaders_take_turns(original: Any) -> Any:
+    """A damaged leader transfers leadership to any voter, also to a damaged one."""
+    return lambda self: asyncio.sleep(0, self._node.conf_state.voters)
 
 
 @replaces(changes, "_replicated_items")

@@ -173,7 +173,15 @@ def test_every_other_known_bug_is_found(mutant: str) -> None:
 def test_every_mutant_is_searched_for() -> None:
     """docs/explanations/guarantees.md says why the search cannot find these."""
     searched = {*(mutant for mutant, *_ in QUICKLY_FOUND), *OTHERS, "promoted-learners-do-not-vote"}
-    assert set(MUTANTS) - searched == {"accepts-concurrent-snapshots", "does-not-scan"}
+    assert set(MUTANTS) - searched == {
+        "accepts-concurrent-snapshots",
+        "damaged-leaders-take-turns",
+        "does-not-borrow-values",
+        "does-not-scan",
+        "members-in-repair-do-not-vote",
+        "members-in-repair-forget-votes",
+        "members-in-repair-keep-their-entries",
+    }
 
 
 def test_the_documentation_lists_every_mutant() -> None:

@@ -5,6 +5,8 @@ from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from pathlib import Path
 
+import pytest
+
 from raftkv.mvcc import Store
 from raftkv.raft import InstallSnapshot
 from raftkv.replica.snapshot_files import StoreCopy
@@ -34,6 +36,7 @@ class Sender:
             match_indexes=lambda: {} if self.matched is None else {PEER: self.matched},
             send=self._send,
             report=self.report_snapshot,
+            borrow=lambda wanted: pytest.fail("no value is damaged"),
             thread=Thread().run,
         )
 
