@@ -12,11 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.disk import OsDisk
 from raftkv.system import SIGCONT, SIGKILL
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
-from raftkv.wal import extent
+from tests.support.crashes import reboot
 from tests.support.zygote import raftctl
 
 VALUE = b"an acknowledged value"
@@ -37,14 +36,6 @@ def zero_from(member: MemberProcess, text: bytes) -> None:
     with segment(member).open("r+b") as file:
         file.seek(file.read(1 << 20).index(text))
         file.write(bytes(1 << 20))
-
-
-def reboot(member: MemberProcess) -> None:
-    """Make the log of a stopped member look as if the kernel had booted since it was written."""
-    directory = member.data / "member/wal"
-    known = extent.read(OsDisk(), str(directory))
-    assert known is not None
-    (directory / extent.NAME).write_bytes(extent.encode(known._replace(boot_id=b"an earlier boot.")))
 
 
 def cut_writes(cluster: Cluster) -> list[MemberProcess]:

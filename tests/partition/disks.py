@@ -1,9 +1,11 @@
 """Disk faults: a separate file system for each member."""
 
 import contextlib
+import fcntl
 import os
 import re
 import shutil
+import struct
 import subprocess
 import tempfile
 import time
@@ -13,6 +15,7 @@ from benchmarks.servers.syncs import NotPermitted
 
 IMAGE_MIB = 1024
 SMALL_MIB = 256
+_EXT4_IOC_SHUTDOWN, _NOLOGFLUSH = 0x8004587D, 2
 
 
 def _run(*command: str) -> None:
@@ -64,6 +67,21 @@ class Ext4:
         _run("umount", str(self.place))
         self._image.unlink()
         self._image = image
+        self._mount()
+
+    def shut_down(self) -> None:
+        """Stop the file system at once, even in the middle of a sync, without writing its cache or its journal."""
+        if not os.path.ismount(self.place):
+            raise RuntimeError(f"{self.place} is not mounted, so this would stop the file system that contains it")
+        fd = os.open(self.place, os.O_RDONLY)
+        try:
+            fcntl.ioctl(fd, _EXT4_IOC_SHUTDOWN, struct.pack("I", _NOLOGFLUSH))
+        finally:
+            os.close(fd)
+
+    def remount(self) -> None:
+        """Mount the file system again after `shut_down`. All writers must have exited."""
+        _run("umount", str(self.place))
         self._mount()
 
     def close(self) -> None:
