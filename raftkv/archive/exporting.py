@@ -1,12 +1,12 @@
 """Writing a moment of an archive as an ordinary snapshot file, which raftkv and etcd both restore."""
 
 import contextlib
-import hashlib
 import os
 import struct
 import tempfile
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -20,7 +20,7 @@ from raftkv.archive.replay import Progress, no_progress, restore
 from raftkv.archive.sealing import Opener
 from raftkv.archive.targets import Target
 from raftkv.backup.conversion import ALL_KEYS
-from raftkv.backup.etcd_writer import etcd_database
+from raftkv.backup.etcd_writer import write_snapshot
 from raftkv.disk import OsDisk
 from raftkv.storage import StoreDamaged, View
 
@@ -109,16 +109,6 @@ def export(bucket: Bucket, opener: Opener, target: Target, path: str, *, progres
 def _write_snapshot(view: View, path: str, progress: Progress) -> int:
     """Write a database and its SHA-256 durably, and return their size."""
     try:
-        size_bytes, pages = etcd_database(view)
+        return write_snapshot(view, path, partial(progress, "writing the snapshot"))
     except ValueError as error:
         raise ArchiveError(_INVALID_METADATA) from error
-    digest = hashlib.sha256()
-    with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        for data in pages:
-            file.write(data)
-            digest.update(data)
-            progress("writing the snapshot", file.tell(), size_bytes)
-        file.write(digest.digest())
-        file.flush()
-        system.sync(file.fileno())
-        return file.tell()

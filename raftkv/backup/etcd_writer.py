@@ -10,13 +10,17 @@ describes the buckets for keys, leases and authentication, and reads them. The o
     meta             consistent_index, term -> u64, big endian; confState -> JSON; storageVersion -> text
 """
 
+import hashlib
 import json
+import os
 from collections.abc import Iterable, Iterator, Sized
 from typing import Any
 
+from raftkv import system
 from raftkv.auth import stored_auth
 from raftkv.backup import bbolt
 from raftkv.backup.etcd_file import LEASE_ID, LEASE_REMAINING_TTL, LEASE_TTL
+from raftkv.backup.snapshot_file import Progress
 from raftkv.lease import stored_leases
 from raftkv.mvcc import etcd_history, etcd_history_sizes, stored_compaction
 from raftkv.pb import rpc_pb2
@@ -39,6 +43,26 @@ def etcd_database(view: View) -> tuple[int, Iterator[bytes]]:
     """
     layout = bbolt.measure(_buckets(view, etcd_history_sizes(view)))
     return layout.size_bytes, bbolt.encode(_buckets(view, etcd_history(view)), layout)
+
+
+def write_snapshot(view: View, path: str, progress: Progress) -> int:
+    """Write a store and its SHA-256 to a new file, durably, and return the size of both (bytes). Blocks.
+
+    Raises:
+        OSError: the file exists, or cannot be written.
+        StoreDamaged: a value cannot be read, or fails its checksum.
+    """
+    size_bytes, pages = etcd_database(view)
+    digest = hashlib.sha256()
+    with open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        for data in pages:
+            file.write(data)
+            digest.update(data)
+            progress(file.tell(), size_bytes)
+        file.write(digest.digest())
+        file.flush()
+        system.sync(file.fileno())
+        return file.tell()
 
 
 def _buckets(tables: Tables, history: Iterable[tuple[bytes, Sized]]) -> bbolt.Buckets:
