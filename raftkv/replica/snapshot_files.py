@@ -119,10 +119,15 @@ def open_backend(disk: Disk, directory: str, recorded_index: int) -> Backend:
     `recorded_index` is the last index before the start of the log. `Backend.tidy` then completes or undoes an
     interrupted installation.
     """
+    return Backend(directory, disk, manifest=current_manifest(disk, directory, recorded_index))
+
+
+def current_manifest(disk: Disk, directory: str, recorded_index: int) -> str:
+    """Return the name of the manifest that `open_backend` opens. Errors are those of `read_tables`."""
 
     def applied(name: str) -> int:
         return applied_position(read_tables(disk, os.path.join(directory, name)))[0]
 
     both = {MANIFEST, RECEIVED} <= set(disk.list(directory))
     recorded = both and applied(MANIFEST) < recorded_index == applied(RECEIVED)
-    return Backend(directory, disk, manifest=RECEIVED if recorded else MANIFEST)
+    return RECEIVED if recorded else MANIFEST
