@@ -1,4 +1,4 @@
-"""Errors that end a command, and exit statuses: those of etcdctl, and two for `doctor`."""
+"""Errors that end a command, and exit statuses: those of etcdctl, two for `doctor`, and one for a salvage."""
 
 ERROR = 1
 BAD_CONNECTION = 2
@@ -8,6 +8,7 @@ WATCH_CANCELED = 5
 NOT_SAVED = 5
 FOUND_WARNING = 6
 FOUND_CRITICAL = 7
+INCOMPLETE = 8
 BAD_ARGUMENTS = 128
 INTERRUPTED = 130
 

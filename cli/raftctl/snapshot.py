@@ -1,25 +1,29 @@
-"""snapshot save, status, restore, read-etcd, and the other commands that work on files: hashkv, defrag --data-dir."""
+"""snapshot save, status, restore, salvage, read-etcd, and the other commands for files: hashkv, defrag --data-dir."""
 
 import contextlib
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftctl import golang, kv
 from raftctl.client_errors import failing
-from raftctl.failure import BAD_ARGUMENTS, ERROR, NOT_SAVED, Failure
+from raftctl.failure import BAD_ARGUMENTS, ERROR, INCOMPLETE, NOT_SAVED, Failure
 from raftctl.flags import INT, UINT, Command, CommandGroup, lock_timeout, switch
 from raftctl.ranges import whole
 from raftctl.session import TABLE_FORMATS, session
+from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
 from raftkv.backup import EtcdFile, OfflineError, Summary, examine, range_of_file
 from raftkv.observe.progress_bars import progress_bars
 
+if TYPE_CHECKING:
+    from raftkv.salvage import Report
+
 snapshot = CommandGroup(
     "snapshot",
-    help="""Save, inspect and restore snapshots.
+    help="""Save, inspect, restore and salvage snapshots.
 
     \b
     Example:
@@ -181,6 +185,78 @@ def restore(
         print(f"Note: {note}", file=sys.stderr)
     member = f"member {done.member_id:x} of cluster {done.cluster_id:x}"
     print(f"Restored {done.keys} keys at revision {done.revision} to {done.data_dir}: {member}")
+
+
+@snapshot.command("salvage", arguments="DATA_DIR FILE")
+@switch("--assume-committed", help="Count every entry of the log as committed, as --force-new-cluster does.")
+@switch("--accept-loss", help="If log entries are lost, save the older state before them instead of refusing.")
+def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool) -> None:
+    """Save what is intact in the damaged data directory of a stopped member to FILE.
+
+    Use this if no other member can repair the damaged one. FILE has the keys of the store and of the committed log
+    entries, with leases, users and roles, and `raftctl snapshot restore` accepts it. DATA_DIR is only read. The
+    directory of FILE needs room for twice the size of the store.
+
+    A key whose latest value is unknown is left out, and never gets an older value. Such keys are listed, together with
+    the transactions whose outcome is unknown. FILE is still written then, but the exit status is 8. If users or roles
+    are damaged, or log entries are lost, no file is written and the exit status is 1.
+
+    \b
+    Examples:
+      raftctl snapshot salvage /var/lib/raftkv salvaged.db
+      raftctl snapshot salvage /mnt/read-only-copy salvaged.db -w json > missing.json
+    """
+    # Imported here because it is slow, and only this command needs it.
+    from raftkv.salvage import salvage
+
+    printer = session().printer("json", "simple", "table")
+    with _refusals(), unwinding_on_signals(), progress_bars() as bars:
+        report = salvage(
+            source,
+            path,
+            assume_committed=assume_committed,
+            accept_loss=accept_loss,
+            progress=lambda doing, done, total: bars.counter(doing, golang.humanize)(done, total),
+        )
+    printer.table(("FINDING", "SUBJECT", "DETAIL"), list(_findings(report)), _salvage_record(report))
+    sys.stdout.flush()
+    for note in report.notes:
+        print(f"Note: {note}", file=sys.stderr)
+    saved = f"{report.keys} keys at revision {report.revision} to {path}"
+    if not report.complete:
+        raise Failure(
+            f"salvaged {saved}, but not everything: check the listed findings before you restore it", INCOMPLETE
+        )
+    print(f"Salvaged {saved}. Nothing is missing.", file=sys.stderr)
+
+
+def _findings(report: "Report") -> Iterator[tuple[str, str, str]]:
+    for key, revision in report.recovered:
+        yield "recovered value", golang.quote(key), f"the log had an intact copy of revision {revision}"
+    for problem in report.lost:
+        yield "lost data", "unknown keys", problem
+    for key, reason in sorted(report.missing_keys.items()):
+        yield "missing key", golang.quote(key), reason
+    for key, revision in report.missing_versions:
+        yield "missing old value", golang.quote(key), f"its value of revision {revision} is damaged"
+    for one in report.undecided:
+        keys = f"; it may have changed {' '.join(map(golang.quote, one.keys))}" if one.keys else ""
+        yield f"undecided {one.operation}", f"entry {one.entry}", one.reason + keys
+
+
+def _salvage_record(report: "Report") -> dict[str, object]:
+    return {
+        "complete": report.complete,
+        "totalKey": report.keys,
+        "revision": report.revision,
+        "compactRevision": report.compacted_revision,
+        "lastEntry": report.entry,
+        "missingKeys": [{"key": key, "reason": reason} for key, reason in sorted(report.missing_keys.items())],
+        "missingOldValues": [one._asdict() for one in report.missing_versions],
+        "undecided": [one._asdict() for one in report.undecided],
+        "lost": report.lost,
+        "recovered": [one._asdict() for one in report.recovered],
+    }
 
 
 @click.command("hashkv", cls=Command, arguments="PATH")

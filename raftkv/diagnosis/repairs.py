@@ -68,9 +68,12 @@ def damaged_stores(facts: Facts) -> Iterator[Finding]:
         name, metrics = one.name, one.seen.after
         if metrics.total("raftkv_store_damaged"):
             evidence = ["A file cannot be read or fails its checksum. The member's log names it."]
-            advice = "It fetches a store as soon as a majority can confirm one. A sole member needs a backup instead."
+            advice = (
+                "It fetches a store as soon as a majority can confirm one. A sole member cannot: follow the advice in "
+                "its log, or stop it and salvage what is intact."
+            )
             summary = f"The store of {name} is damaged, and has not been repaired yet."
-            yield Finding("critical", "damaged", [name], summary, evidence, advice, ["raftctl snapshot restore --help"])
+            yield Finding("critical", "damaged", [name], summary, evidence, advice, ["raftctl snapshot salvage --help"])
         if count := metrics.total("raftkv_kept_directories", kind="differed"):
             summary = f"{name} once differed from the majority although its checksums were valid."
             evidence = [f"It keeps {plural(count, 'old store')} in member/kept, and stops if it differs again."]

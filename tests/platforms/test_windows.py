@@ -82,6 +82,7 @@ def test_raftctl_saves_and_reads_snapshots_but_makes_no_data_directory(flags: tu
     (tmp_path / "data/member/wal/0.wal").touch()
     for arguments in (
         ("snapshot", "restore", str(saved), "--data-dir", str(tmp_path / "restored")),
+        ("snapshot", "salvage", str(tmp_path / "data"), str(tmp_path / "salvaged.db")),
         ("defrag", "--data-dir", str(tmp_path / "data")),
     ):
         result = run_on("win32", *flags, *arguments)
