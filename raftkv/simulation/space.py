@@ -10,12 +10,14 @@ import random
 from collections.abc import Callable
 
 from raftkv.checkers.violation import Violation
+from raftkv.member.kept import Kept
 from raftkv.pb import rpc_pb2
 from raftkv.replica.alarm_owners import ABSENT_ELECTIONS
 from raftkv.replica.alarms import NOSPACE
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.machine import Machine
 from raftkv.simulation.stalls import PATIENCE_SECONDS, PUT, QUIET_SECONDS, Probe, StallTrial
+from raftkv.storage.files import generations
 
 STORE_RESERVES = 8
 """Size of the values that the trial adds to the store, in reserves."""
@@ -49,6 +51,8 @@ class SpaceTrial(StallTrial):
             lambda: not any(one.replica.state.store.backend.pending_bytes for one in cluster.serving()),
             "the members do not flush",
         )
+        # Each case decides how much room there is, so files of earlier faults must not make more.
+        Kept(machine.disk, machine.data_dir.path).make_room(machine.disk.free_bytes(machine.data_dir.path) + 1)
         cases = [self._fall_behind, self._die_with_alarm, *[self._rejoin] * 2 * machine.config.auto_rejoin]
         rng.choice(cases)(rng, machine)
         machine.disk.size_bytes = None
@@ -61,6 +65,8 @@ class SpaceTrial(StallTrial):
 
     def _fall_behind(self, rng: random.Random, machine: Machine) -> None:
         cluster, disk = self._cluster, machine.disk
+        assert machine.process is not None
+        own = machine.process.replica.state.store.backend.files.generation
         self._stop_until_compacted(machine)
         disk.leave_free(rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes)))
         cluster.start(machine.number)
@@ -69,16 +75,14 @@ class SpaceTrial(StallTrial):
             return machine.process is not None and bool(machine.process.replica.parts.shortage.for_snapshot.problem)
 
         self._without_alarm(reports, f"member {machine.number} does not report that its snapshot does not fit")
-        if any(failure.errno == errno.ENOSPC and failure.filename.endswith(".seg") for failure in disk.failures):
+        # Its own flushes may fail.
+        refused = [os.path.basename(failure.filename) for failure in disk.failures if failure.errno == errno.ENOSPC]
+        if generations(refused) - {own}:
             raise Violation(f"I43 small disks: a snapshot has filled the disk of member {machine.number}")
 
     def _die_with_alarm(self, rng: random.Random, machine: Machine) -> None:
-        # Kept files would be deleted instead.
-        for _ in range(3):
-            machine.disk.leave_free(self._reserve_bytes // 2)
-            if self._cluster.run_until(self._alarmed, QUIET_SECONDS):
-                break
-        else:
+        machine.disk.leave_free(self._reserve_bytes // 2)
+        if not self._cluster.run_until(self._alarmed, QUIET_SECONDS):
             raise Violation(f"I43 small disks: member {machine.number} raises no alarm although its disk is full")
         self._cluster.kill(machine.number, power=rng.random() < 0.5)
         if not self._cluster.run_until(lambda: not self._alarmed(), (ABSENT_ELECTIONS + 2) * self._election):
