@@ -17,7 +17,7 @@ from raftkv.pb import log_pb2, peer_pb2
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import Entry, EntryKind, HardState, RaftNode, Role
 from raftkv.replica.headers import HeaderEncoder
-from raftkv.replica.membership import Membership
+from raftkv.replica.membership import Membership, added_voter
 from raftkv.replica.ports import Ports, ReplicaOptions
 from raftkv.replica.replacement import Refused, has_healthy_majority
 from raftkv.replica.replica import Replica
@@ -81,6 +81,7 @@ def assemble(
         snapshot_index=snapshot_index,
         snapshot_term=snapshot_term,
         applied=applied_position(store.backend)[0],
+        added_voter=added_voter,
     )
     for index, conf_state in membership.points:
         if index > snapshot_index:

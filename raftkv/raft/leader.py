@@ -39,6 +39,7 @@ class Leader:
     1. The log is only appended to. Only entries of this term are committed by counting copies.
     2. `_uncommitted_bytes` is the size of the entries above the commit index.
     3. Reads are answered only after an entry of this term has been committed.
+    4. No entry after a configuration change is committed before that change has been applied.
     """
 
     def __init__(self, config: Config, term: int, log: RaftLog, members: ConfigurationHistory, out: Outbox) -> None:
@@ -57,6 +58,9 @@ class Leader:
         self._transfer_ticks = self._heartbeat_ticks = self._quorum_ticks = 0
         """Ticks since the transfer was requested, since the last heartbeat, and since the quorum was checked."""
         self._uncommitted_bytes = _data_bytes(log.slice(log.commit + 1, log.last_index + 1))
+        changes = _changes(log.slice(log.applied + 1, log.commit + 1))
+        self._unapplied_change = changes[-1] if changes else 0
+        """Index of a configuration change that is committed, but not applied yet; 0: none."""
         self._track_members(active=False)
         # Committing this empty entry commits everything before it (sections 3.6.2 and 6.4). Inherited entries may
         # contain a configuration change, so no new one is proposed before this entry is applied (section 4.1 and its
@@ -122,8 +126,14 @@ class Leader:
             self._transferee = NOBODY
         # Treat a new member as active, so that CheckQuorum does not depose us. It may need a snapshot immediately.
         self._track_members(active=True)
-        self._maybe_commit()
         self._broadcast_append()
+
+    def applied(self) -> None:
+        """Commit the entries that have waited for a configuration change, if it has been applied now."""
+        if 0 < self._unapplied_change <= self._log.applied:
+            self._unapplied_change = 0
+            if self._maybe_commit():
+                self._broadcast_append()
 
     def _track_members(self, *, active: bool) -> None:
         self._confirmers = ()
@@ -342,7 +352,7 @@ class Leader:
     def commit_recorded(self, index: int) -> None:
         """Commit the membership change that `_maybe_commit` delayed: the commit index `index` is durable here."""
         self._commit(index)
-        self._maybe_commit()
+        self._unapplied_change = index
         self._broadcast_append()
 
     def _maybe_commit(self) -> bool:
@@ -352,17 +362,19 @@ class Leader:
         removal is committed, we might need that member's vote to commit it again: of two members, the survivor could
         never lead. So a membership change is committed only after its commit index is durable here. Until then we
         behave as if the last acknowledgement had not arrived yet, and heartbeats and appends continue.
+
+        Later entries wait until the change is applied, and need a majority of the new voters. Otherwise a removed
+        member could be one of only two that hold an entry, and a single lost tail would leave no voter with a copy.
         """
         log = self._log
-        if log.decided > log.commit or log.commit == log.last_index:
+        if log.decided > log.commit or self._unapplied_change or log.commit == log.last_index:
             return False
         index = self._members.current.committed_index(lambda voter: self._progress[voter].match)
         if index <= log.commit or log.term(index) != self._term:
             return False
-        for entry in log.slice(log.commit + 1, index + 1):
-            if entry.kind is EntryKind.CONF_CHANGE:
-                log.decided = entry.index
-                return False
+        if changes := _changes(log.slice(log.commit + 1, index + 1)):
+            log.decided = changes[0]
+            return False
         self._commit(index)
         return True
 
@@ -424,6 +436,11 @@ class Leader:
             self._out.read_states.append(ReadState(read.context, read.index))
         else:
             self._out.messages.append(ReadIndexResponse(self._id, read.requester, self._term, read.context, read.index))
+
+
+def _changes(entries: list[Entry]) -> list[int]:
+    """Return the indexes of the configuration changes among entries."""
+    return [entry.index for entry in entries if entry.kind is EntryKind.CONF_CHANGE]
 
 
 def _data_bytes(entries: list[Entry]) -> int:

@@ -74,6 +74,10 @@ def _guarded(method: Method) -> Method:
     return cast(Method, guarded)
 
 
+def _nobody(data: bytes) -> NodeId:
+    return NOBODY
+
+
 class RaftNode:
     """The Raft state of one member.
 
@@ -97,8 +101,13 @@ class RaftNode:
         snapshot_index: int = 0,
         snapshot_term: int = 0,
         applied: int = 0,
+        added_voter: Callable[[bytes], NodeId] = _nobody,
     ) -> None:
-        """Restart from durable state. A state machine ahead of `hard_state.commit` proves that more was committed."""
+        """Restart from durable state. A state machine ahead of `hard_state.commit` proves that more was committed.
+
+        `added_voter` returns the member that the data of a configuration change makes a voter, or `NOBODY`. Every
+        driver that changes the members must provide it, because elections depend on it (`electorate`).
+        """
         self.config = config
         self.id = config.id
         commit = max(hard_state.commit, applied, snapshot_index)
@@ -117,6 +126,7 @@ class RaftNode:
         self.disk = DiskStatus()
         """State of this node's disk, as last reported by `report_disk`."""
         self._members = ConfigurationHistory(conf_state, snapshot_index)
+        self._added_voter = added_voter
         self._poison: InvariantViolation | None = None
         self._durable_vote = (self.term, self.voted_for)
         self._handed_state = self._hard_state()
@@ -308,6 +318,8 @@ class RaftNode:
     def applied_to(self, index: int) -> None:
         """Report that the state machine has applied all entries up to `index`."""
         self.log.applied_to(index)
+        if self._leading is not None:
+            self._leading.applied()
 
     @_guarded
     def compact(self, index: int) -> None:
@@ -420,6 +432,17 @@ class RaftNode:
     def conf_state(self) -> ConfState:
         """The current configuration."""
         return self._members.current
+
+    def electorate(self) -> tuple[NodeId, ...]:
+        """Return the members that take part in our elections: the voters, and one that an unapplied entry adds.
+
+        That entry may be committed although nobody who answers remembers it. Later entries may then have been committed
+        with the new voter, which may hold their last copy.
+        """
+        log, voters = self.log, self.conf_state.voters
+        unapplied = log.slice(log.applied + 1, log.last_index + 1)
+        added = {self._added_voter(entry.data) for entry in unapplied if entry.kind is EntryKind.CONF_CHANGE}
+        return (*voters, *sorted(added.difference((NOBODY, *voters))))
 
     @property
     def installing(self) -> bool:
@@ -547,16 +570,20 @@ class RaftNode:
         return self._randomized_timeout + min(2 * max(0, self.disk.ticks - 1), limit)
 
     def _promotable(self) -> bool:
-        """Whether we may start an election: we are a voter, with no snapshot to install and no configuration to
-        apply."""
-        if self.installing or self.id not in self.conf_state.voters:
+        """Whether we may start an election: we take part in it, with no snapshot to install and no configuration to
+        apply.
+
+        A member need not know that its promotion is committed. If an election needs its vote and its log is the most
+        recent, nobody else can win.
+        """
+        if self.installing or self.id not in self.electorate():
             return False
         log = self.log
         return all(entry.kind is not EntryKind.CONF_CHANGE for entry in log.slice(log.applied + 1, log.decided + 1))
 
     def _request_votes(self, term: int, *, pre_vote: bool, transfer: bool) -> None:
         out = self._out.messages if pre_vote else self._out.messages_after_persist
-        for peer in self.conf_state.voters:
+        for peer in self.electorate():
             if peer != self.id:
                 out.append(self._vote_request(peer, term, pre_vote=pre_vote, transfer=transfer))
 
@@ -587,19 +614,18 @@ class RaftNode:
                 self._become_leader()
             elif self._succession is None or not self._succession.awaits(self.conf_state.voters, votes):
                 self._become_candidate(transfer=False)
-        elif not self._elects({peer for peer in self.conf_state.voters if votes.get(peer, True)}):
+        elif not self._elects({peer for peer in self.electorate() if votes.get(peer, True)}):
             # Too many have refused.
             self._become_follower(self.term, NOBODY)
 
     def _elects(self, granting: set[NodeId]) -> bool:
         """Whether the votes of these members elect us.
 
-        A recovering voter may grant its vote although we lack an entry that it has helped to commit. Any other voter
-        may be the last one that holds that entry, so all of them must agree.
+        A recovering voter may grant its vote although we lack an entry that it has helped to commit. Any other member
+        of the electorate may be the last one that holds that entry, so all of them must agree.
         """
-        conf_state = self.conf_state
         doubtful = self._recovering_voters.intersection(self._votes)
-        return conf_state.has_quorum(granting - doubtful) or granting.issuperset(conf_state.voters)
+        return self.conf_state.has_quorum(granting - doubtful) or granting.issuperset(self.electorate())
 
     def _tick_succession(self, succession: Succession) -> None:
         succession.ticks += 1
@@ -661,7 +687,7 @@ class RaftNode:
         """Adopt a candidate's commit index if that commits a membership change in our log.
 
         If an election needs our vote and our log is the most recent, only we can win. Without a leader, nobody else
-        would tell us that we have been promoted, or that a voter whose vote we wait for has been removed.
+        would tell us that a voter whose vote we wait for has been removed.
         """
         log = self.log
         waiting = self.role is Role.FOLLOWER or self.role is Role.PRE_CANDIDATE
@@ -674,7 +700,10 @@ class RaftNode:
         self._learn_of_conf_change(message)
         free = self.voted_for == message.sender or (self.voted_for == NOBODY and self.leader == NOBODY)
         may_vote = free or (message.pre_vote and message.term > self.term)
-        granted = may_vote and self.log.is_up_to_date(message.last_log_index, message.last_log_term)
+        # A learner that does not hold its promotion has helped to commit nothing. It cannot campaign either, so its
+        # refusal could block an election for ever.
+        indifferent = self.id in self.conf_state.learners and self.id not in self.electorate()
+        granted = may_vote and (indifferent or self.log.is_up_to_date(message.last_log_index, message.last_log_term))
         if message.pre_vote and not self._gives_way(message):
             granted = False
         # A granted pre-vote names the requested term; all other responses name our own.

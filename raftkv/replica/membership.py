@@ -35,6 +35,12 @@ def decode_conf_state(encoded: bytes) -> ConfState:
     return _decode_conf_state(log_pb2.ConfState.FromString(encoded))
 
 
+def added_voter(data: bytes) -> NodeId:
+    """Return the member that the data of a membership change adds as a voter or promotes; 0 if there is none."""
+    change = log_pb2.ConfChange.FromString(data)
+    return change.promote or (0 if change.add.isLearner else change.add.ID)
+
+
 def stored_conf_state(tables: Tables) -> ConfState:
     """Return the configuration that a store holds."""
     return decode_conf_state(tables.get(META, _CONF_STATE) or b"")
@@ -165,13 +171,16 @@ class Membership:
 
         The URLs of an unapplied update count in addition to the applied ones. The update may be committed, and its
         member moved, although no running member knows that. Without the new URLs, no leader could be elected to find
-        out.
+        out. An election may also need the vote of a member that an unapplied entry adds (`RaftNode.electorate`).
         """
         urls = {member: tuple(listed) for member, listed in self.peers.items()}
         as_of = self.changed_at
         for entry in unapplied:
             if entry.kind is EntryKind.CONF_CHANGE and entry.index > self.changed_at:
-                update = log_pb2.ConfChange.FromString(entry.data).update
+                change = log_pb2.ConfChange.FromString(entry.data)
+                if change.add.ID and not change.add.isLearner:
+                    urls.setdefault(change.add.ID, tuple(change.add.peerURLs))
+                update = change.update
                 if update.ID in urls:
                     urls[update.ID] = tuple(dict.fromkeys([*urls[update.ID], *update.peerURLs]))
                     if own == update.ID:

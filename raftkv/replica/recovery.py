@@ -20,7 +20,7 @@ class RecoveryLog:
         self._node = node
         self._recovering = node.recovering
         self._leaderless_ticks = 0
-        if node.recovering and node.conf_state.voters == (node.id,):
+        if node.recovering and node.electorate() == (node.id,):
             logger.warning(
                 "member %x may have lost acknowledged writes after entry %d. It is the only voter, so it continues "
                 "without them. After a power failure, this is normally a write that was never acknowledged",
@@ -53,6 +53,6 @@ class RecoveryLog:
                 "good, stop this member, run `raftkv wal accept-loss DATA_DIR`, and start it again. Acknowledged "
                 "writes after entry %d are then lost, unless the new leader holds them",
                 node.id,
-                ", ".join(f"{voter:x}" for voter in node.conf_state.voters),
+                ", ".join(f"{voter:x}" for voter in node.electorate()),
                 node.log.last_index,
             )

@@ -8,13 +8,18 @@ import sys
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from raftkv.disk import OsDisk
+from raftkv.raft import EntryKind
 from raftkv.system import SIGCONT, SIGKILL
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
+from raftkv.wal import format as fmt
+from raftkv.wal.reader import Reader
 from tests.support.crashes import reboot
 from tests.support.zygote import raftctl
 
@@ -171,6 +176,50 @@ def test_a_member_whose_store_cannot_be_opened_votes_while_another_is_recovering
     assert [get(member) for member in cluster.members] == [VALUE] * 3
     assert "repaired the store" in unopened.log()
     assert ("so that it can be elected" in unopened.log()) == only_holder
+
+
+def zero_after_last_change(member: MemberProcess) -> None:
+    """Zero the log of a stopped member after the group with its last membership change, as a stale block would."""
+    path = str(segment(member))
+    with closing(OsDisk().open(path, writable=False)) as file:
+        reader = Reader(file)
+        header, start = fmt.decode_header(path, reader)
+        records = list(fmt.read_records(reader, start, header.chain))
+    entries = (one for one in records if one.type is fmt.RecordType.ENTRY)
+    change = max(one.end for one in entries if fmt.ENTRY.unpack(one.fields)[2] == EntryKind.CONF_CHANGE)
+    with segment(member).open("r+b") as log:
+        log.seek(min(one.end for one in records if one.type is fmt.RecordType.MARKER and one.end > change))
+        log.write(bytes(1 << 20))
+
+
+def test_an_election_waits_for_a_promoted_member_that_holds_the_last_copy(tmp_path: Path) -> None:
+    with Cluster(2) as cluster:
+        promoted = cluster.add_member(learner=True)
+        damaged = cluster.leader()
+        (behind,) = (member for member in cluster.others(damaged) if member is not promoted)
+        store = damaged.data / "member/store"
+        damaged.pause()
+        shutil.copytree(store, tmp_path / "store")
+        damaged.signal(SIGCONT)
+        cluster.promote(promoted)
+        cluster.kill(behind)
+        put(damaged)
+        cluster.kill(damaged)
+        cluster.kill(promoted)
+        # Without a flush since the promotion, only the lost tail has recorded that the promotion is committed.
+        shutil.rmtree(store)
+        shutil.copytree(tmp_path / "store", store)
+        zero_after_last_change(damaged)
+        # If this member campaigned, its requests could reveal that too.
+        behind.set_flag("--election-timeout", "50000")
+        behind.start()
+        behind.wait_listening()
+        damaged.start()
+        until(lambda: "start all voters" in damaged.log() or "has recovered" in damaged.log(), "there is an outcome")
+        assert f"{promoted.id:x}" in damaged.log().partition("start all voters")[2]
+        promoted.start()
+        assert [get(member) for member in cluster.members] == [VALUE] * 3
+        wait_recovered(damaged)
 
 
 def test_the_last_voter_leads_after_force_new_cluster_although_it_is_recovering(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.peer.addresses import AddressBook, Announcement
 from raftkv.raft import Entry, EntryKind
-from raftkv.replica.membership import Membership
+from raftkv.replica.membership import Membership, added_voter
 from raftkv.storage import Backend
 
 A, B, C, MOVED = (f"http://{host}:2380" for host in ("a", "b", "c", "moved"))
@@ -55,6 +55,13 @@ def test_an_unapplied_update_adds_an_address() -> None:
     log = [Entry(1, 9, EntryKind.CONF_CHANGE, move(2).SerializeToString())]
     assert membership.address_book(1, log) == AddressBook({1: (A,), 2: (B, MOVED)}, 0, Announcement((A,), 0))
     assert membership.address_book(2, log).own == Announcement((B, MOVED), 9)
+
+
+@pytest.mark.parametrize("learner", [False, True])
+def test_a_voter_that_an_unapplied_entry_adds_can_be_asked_for_its_vote(learner: bool) -> None:
+    data = log_pb2.ConfChange(add=rpc_pb2.Member(ID=3, peerURLs=[C], isLearner=learner)).SerializeToString()
+    book = founded(Store(Backend())).address_book(1, [Entry(1, 9, EntryKind.CONF_CHANGE, data)])
+    assert (added_voter(data), book.urls.get(3)) == ((0, None) if learner else (3, (C,)))
 
 
 def test_a_new_member_prefers_the_addresses_it_was_given_to_those_of_the_founders() -> None:

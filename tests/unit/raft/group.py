@@ -100,6 +100,7 @@ class Group:
             snapshot_index=index,
             snapshot_term=disk.entries[index - 1].term if index else 0,
             applied=index,
+            added_voter=lambda data: int(data[1:]) if data[:1] == b"+" else 0,
         )
 
     def conf_at(self, index: int) -> ConfState:

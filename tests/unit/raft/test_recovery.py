@@ -14,6 +14,7 @@ from raftkv.raft import (
     Role,
 )
 from tests.unit.raft.group import Group
+from tests.unit.raft.losses import accept_loss, campaign, lose
 
 
 def written(size: int = 3, *, without: int = 0) -> Group:
@@ -24,22 +25,6 @@ def written(size: int = 3, *, without: int = 0) -> Group:
     group.take(1)
     group.settle(lambda message: message.to == without)
     return group
-
-
-def lose(group: Group, node: int, kept: int = 1) -> None:
-    disk = group.disks[node]
-    state = disk.hard_state
-    disk.entries = disk.entries[:kept]
-    disk.hard_state = replace(state, commit=min(state.commit, kept), losses=state.losses + 1, recovering=True)
-    group.acknowledged = {key: entries for key, entries in group.acknowledged.items() if key[0] != node}
-    group.crash(node)
-
-
-def campaign(group: Group, node: int, *, absent: int = 0) -> Role:
-    group.nodes[node].campaign()
-    group.take(node)
-    group.settle(lambda message: absent in (message.to, message.sender))
-    return group.nodes[node].role
 
 
 @pytest.mark.parametrize("candidate", [2, 3])
@@ -62,11 +47,6 @@ def test_all_voters_elect_a_leader_although_all_are_recovering() -> None:
     assert campaign(group, 1) is Role.FOLLOWER
     assert campaign(group, 3) is Role.LEADER
     assert [disk.hard_state.recovering for disk in group.disks.values()] == [False] * 3
-
-
-def accept_loss(group: Group, node: int) -> None:
-    group.disks[node].hard_state = replace(group.disks[node].hard_state, recovering=False)
-    group.crash(node)
 
 
 @pytest.mark.parametrize("removed", [False, True])
