@@ -9,11 +9,12 @@ from raftkv.config import Config
 from raftkv.member.identity import DataLost, member_id
 from raftkv.member.repair import calls_for_repair
 from raftkv.pb import peer_pb2
-from raftkv.raft import ConfState, Message, NodeId, Role
+from raftkv.raft import ConfState, Message, NodeId, RaftNode, Role
 from raftkv.replica.changes import EntryChanges
 from raftkv.replica.failures import StateDiffers
 from raftkv.simulation.archivers import Archivers
 from raftkv.simulation.calls import Caller, Server
+from raftkv.simulation.copies import lost_change
 from raftkv.simulation.invariants import VOTES, Invariants
 from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.network import Network
@@ -56,6 +57,10 @@ class SimulatedCluster:
         self._dead: list[Process] = []
         self.lost_tails = 0
         """Number of times that a fault has damaged the end of a log."""
+        self.lost_change = 0
+        """Index of a membership change that all its voters have lost, and a leader was elected without; 0: none."""
+        self._judged: set[tuple[int, NodeId]] = set()
+        """Term and ID of the leaders that were examined for that."""
         self.stops = 0
         """Number of members that stopped by themselves, as they must when their disk fails."""
         self.client_loop = ProcessLoop(
@@ -129,6 +134,10 @@ class SimulatedCluster:
         """Return the peer URLs of the machines in service."""
         return [self.machines[number].url for number in self.in_service]
 
+    def machine_of(self, member: NodeId) -> Machine | None:
+        """Return the machine of a member, if it has one."""
+        return self.machines[self.members[member]] if member in self.members else None
+
     def process(self, number: int) -> Process | None:
         """Return the process that runs a replica on a machine."""
         return self.machines[number].process
@@ -189,7 +198,8 @@ class SimulatedCluster:
 
     def start(self, number: int) -> None:
         """Start a process on a machine that has none. It is ready when this returns, unless it refuses to start."""
-        self.machines[number].start()
+        if not self.lost_change:
+            self.machines[number].start()
 
     def kill(self, number: int, *, power: bool) -> None:
         """Kill the process on a machine, if there is one, or cut the power of the machine. Jobs in progress may be
@@ -306,6 +316,11 @@ class SimulatedCluster:
 
     def after_iteration(self, process: Process) -> None:
         """Check a process after an iteration of its event loop."""
+        if self.lost_tails and self._has_lost_change(process.replica.node):
+            # Nothing is promised from here on. Without members, the run ends with the checks of what came before.
+            for machine in self.machines:
+                self.scheduler.after(0.0, partial(self.kill, machine.number, power=False))
+            return
         try:
             if process.replacements is not None:
                 process.replacements.check()
@@ -320,6 +335,12 @@ class SimulatedCluster:
         if process.replica.state.applying:
             self.paused_entries += 1
             self.on_paused_entry.fire(process)
+
+    def _has_lost_change(self, node: RaftNode) -> bool:
+        if not self.lost_change and node.role is Role.LEADER and (node.term, node.id) not in self._judged:
+            self._judged.add((node.term, node.id))
+            self.lost_change = lost_change(node, self.invariants, self.machine_of)
+        return bool(self.lost_change)
 
     def message_sent(self, message: Message) -> None:
         """Check a Raft message, and pass it to faults and to the trace."""

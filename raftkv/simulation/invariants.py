@@ -11,6 +11,7 @@ from raftkv.raft import (
     AppendEntries,
     AppendEntriesResponse,
     Entry,
+    EntryKind,
     Heartbeat,
     HeartbeatResponse,
     Message,
@@ -64,6 +65,8 @@ class Invariants:
         """All entries that any member has committed, starting at index 1."""
         self.committed_at: list[int] = []
         """Time (ns) when each entry was first known to be committed."""
+        self.committed_by: dict[int, tuple[NodeId, ...]] = {}
+        """Voters that have committed each membership change, by its index."""
         self._committed_in: list[int] = []
         """Term in which each entry was first known to be committed."""
         self._acknowledged: dict[NodeId, tuple[int, int]] = {}
@@ -124,10 +127,6 @@ class Invariants:
                 f"I6 vote durability: {sender:x} votes for {vote:x} in term {term}, "
                 f"after voting for {self._votes[sender, term]:x}"
             )
-
-    def entries(self) -> list[Entry]:
-        """Return every entry that any member has held."""
-        return [entry for entry, _ in self._entries.values()]
 
     def died(self, member: NodeId) -> None:
         """Forget a member whose process has died, until it is restarted."""
@@ -285,6 +284,9 @@ class Invariants:
             if entry.index != len(committed) + 1:
                 raise Violation(f"entry {entry.index} is committed, but {len(committed) + 1} is unknown")
             committed.append(entry)
+            if entry.kind is EntryKind.CONF_CHANGE:
+                before = [conf_state for index, conf_state in replica.state.membership.points if index < entry.index]
+                self.committed_by[entry.index] = before[-1].voters
             self._committed_in.append(replica.node.term)
             self.committed_at.append(self._scheduler.now)
         if new:

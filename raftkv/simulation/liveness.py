@@ -21,13 +21,16 @@ def excuse(cluster: SimulatedCluster) -> str:
     In two cases, a cluster must recover even without the majority of the rule: if recovering members are its only
     trouble, and if damaged stores are, while one intact store is up to date.
     """
+    if cluster.lost_change:
+        return f"all voters that committed the membership change in entry {cluster.lost_change} have lost it"
     if cluster.repair_checks.corrupt:
         return "CORRUPT is raised, and no majority agrees"
     nodes = {process.replica.node.id: process.replica.node for process in cluster.serving()}
     recovering = {member for member, node in nodes.items() if node.recovering}
     fit = _fit(cluster)
-    for conf_state in cluster.configurations():
-        voters = {*conf_state.voters}
+    # After a lost tail, nobody can tell whether an entry that adds a voter was committed.
+    pending = [{*node.electorate()} for node in nodes.values() if recovering and node.id in cluster.invariants.voters]
+    for voters in [{*conf_state.voters} for conf_state in cluster.configurations()] + pending:
         if voters <= fit or 2 * len((voters & fit) - recovering) > len(voters):
             continue
         if voters & recovering or not _can_repair_in_turn(cluster, voters, fit):

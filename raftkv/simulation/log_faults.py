@@ -1,16 +1,16 @@
 """Writes that are cut short, and damage that looks like one although it was acknowledged (docs/decisions/0027).
 
-No protocol survives the loss of every copy. So a tail is damaged only if another voter holds its entries, and only if
-the member does not forget a change of the configuration with it.
+No protocol survives the loss of every copy. So a tail is damaged only if another voter holds its entries.
 """
 
 import contextlib
 import os
 import random
 
-from raftkv.raft import AppendEntriesResponse, EntryKind, HeartbeatResponse, Message
+from raftkv.raft import AppendEntriesResponse, HeartbeatResponse, Message, NodeId, Role
+from raftkv.simulation.copies import holds, read_log
 from raftkv.simulation.disk import POWER_CUT, SECTOR_BYTES, FaultyDisk, Outage, PowerCut
-from raftkv.simulation.machine import Machine
+from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.staged import fault
 from raftkv.simulation.store_faults import StoreFaults
@@ -87,6 +87,56 @@ class LogFaults(StoreFaults):
         return victim
 
     @fault
+    def forgotten_change(self, rng: random.Random, seconds: float) -> int:
+        """Let a bare majority commit entries just after the voters have changed, and cut the power of all members.
+
+        The earlier voters in that majority lose these entries, the record that the change is committed, and sometimes
+        the change itself. A new voter returns last.
+        """
+        cluster, before = self._cluster, self._cluster.invariants.voters
+
+        def sent(message: Message) -> None:
+            process = cluster.process(cluster.members[message.sender])
+            if process is None or process.replica.node.role is not Role.LEADER:
+                return
+            points = process.replica.state.membership.points
+            if len(points) > 1 and points[-2][1].voters == before != points[-1][1].voters:
+                end()
+                self._forget_change(rng, process, before)
+
+        def end() -> None:
+            if cluster.on_message.is_armed_with(sent):
+                cluster.on_message.disarm()
+
+        cluster.on_message.arm(sent)
+        self._later(max(seconds, 20 * self._election), end)
+        return -1
+
+    def _forget_change(self, rng: random.Random, leader: Process, before: tuple[NodeId, ...]) -> None:
+        cluster, (index, after) = self._cluster, leader.replica.state.membership.points[-1]
+        earlier = [cluster.members[voter] for voter in before if voter in cluster.members]
+        others = [number for number in earlier if number != leader.number]
+        behind, apart = rng.sample(others, min(len(others), (len(after.voters) - 1) // 2)), rng.choice((0.3, 0.6))
+
+        def fail() -> None:
+            for number in list(cluster.in_service):
+                cluster.kill(number, power=True)
+                self._later(0.02 if number in earlier else 6 * self._election, cluster.start, number)
+            for number in earlier:
+                if number not in behind:
+                    self._damage_tail(rng, number, keep=index - (rng.random() < 0.2))
+
+        for process in cluster.processes():
+            # A store that has applied the change would remember it.
+            process.hold_flushes(2 * apart)
+        for number in behind:
+            self._cut(self._links(number), apart + 2 * self._max_latency)
+        for added in after.voters:
+            if added not in cluster.members:
+                cluster.join(added, leader.known_members())
+        self._later(apart, fail)
+
+    @fault
     def late_acknowledgement(self, rng: random.Random, seconds: float) -> int:
         """Delay the acknowledgements of a follower until it has lost those entries, and has told the leader so."""
         cluster, leader = self._cluster, self._leader()
@@ -126,19 +176,19 @@ class LogFaults(StoreFaults):
         self._cluster.start(number)
         machine.disk.outage = outage
 
-    def _damage_tail(self, rng: random.Random, number: int) -> None:
-        """Damage the last groups of a stopped member, if the cluster must survive that."""
+    def _damage_tail(self, rng: random.Random, number: int, keep: int = 0) -> None:
+        """Damage the last groups of a stopped member, if another voter holds their entries. With `keep`, these are all
+        groups after that of the entry with this index."""
         machine = self._cluster.machines[number]
         directory = machine.data_dir.wal
         copy = machine.disk.copy(directory)
-        before = _read(copy, directory)
+        before = read_log(copy, directory)
         if before is None or machine.flipped is not None or not self._held_elsewhere(machine, before):
             return
         path = max(path for path in copy.synced_files(directory) if path.endswith(".wal"))
-        image = _without_tail(rng, copy, path)
+        image = _without_tail(rng, copy, path, keep)
         copy.restore(path, image)
-        after = _read(copy, directory)
-        if after is not None and self._last_change() <= max(after.hard_state[2], after.snapshot[0]):
+        if read_log(copy, directory) is not None:
             machine.disk.restore(path, image)
             if (hint := f"{directory}/{extent.NAME}") in copy.synced_files(directory):
                 machine.disk.restore(hint, copy.read(hint))
@@ -148,39 +198,24 @@ class LogFaults(StoreFaults):
         """Whether the log of another voter durably holds all entries of this one."""
         cluster = self._cluster
         term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.snapshot[0])
-        for member in cluster.invariants.voters:
-            other = cluster.machines[cluster.members[member]] if member in cluster.members else machine
-            if other is not machine and other.flipped is None:
-                found = _read(other.disk.copy(other.data_dir.wal, durable=True), other.data_dir.wal)
-                if found and (index <= found.snapshot[0] or any(one[:2] == (term, index) for one in found.entries)):
-                    return True
-        return False
-
-    def _last_change(self) -> int:
-        """Return the highest index at which any member has ever held a change of the configuration."""
-        return max(
-            (entry.index for entry in self._cluster.invariants.entries() if entry.kind is EntryKind.CONF_CHANGE),
-            default=0,
-        )
+        others = filter(None, map(cluster.machine_of, cluster.invariants.voters))
+        return any(other is not machine and other.flipped is None and holds(other, index, term) for other in others)
 
 
-def _read(disk: FaultyDisk, directory: str) -> WalContents | None:
-    try:
-        return Wal.open(disk, directory)[1]
-    except (RefusedLog, FileNotFoundError):
-        return None
-
-
-def _without_tail(rng: random.Random, disk: FaultyDisk, path: str) -> bytes:
+def _without_tail(rng: random.Random, disk: FaultyDisk, path: str, keep: int) -> bytes:
     """Return a last segment with a flipped bit in its last marker, a lost sector, or without its last groups."""
     data, reader = bytearray(disk.read(path)), Reader(disk.open(path))
     header, start = fmt.decode_header(path, reader)
-    records = fmt.read_records(reader, start, header.chain)
+    records = list(fmt.read_records(reader, start, header.chain))
     edges = [start, *(record.end for record in records if record.type is fmt.RecordType.MARKER)]
     if len(edges) < 2:
         return bytes(data)
     end, which = edges[-1], rng.random()
     cut = edges[max(0, len(edges) - 1 - rng.choice((1, 1, 2, 4, 12)))]
+    if keep:
+        entries = (record for record in records if record.type is fmt.RecordType.ENTRY)
+        kept = max((record.end for record in entries if fmt.ENTRY.unpack(record.fields)[1] <= keep), default=start)
+        cut, which = min(edges[-2], next((edge for edge in edges if edge >= kept), end)), max(which, 0.3)
     if which < 0.15:
         data[end - fmt.MARKER_BYTES + fmt.HEADER_BYTES + rng.randrange(20)] ^= 1 << rng.randrange(8)
     elif which < 0.3:

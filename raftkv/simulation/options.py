@@ -20,6 +20,8 @@ MEMBER_CHANGES = "member-changes"
 """Fault type: an operator changes the members during the whole run."""
 PARTITIONED_CHANGE = "partitioned-change"
 """Fault type that needs an operator too, to start and remove the members it leaves behind."""
+FORGOTTEN_CHANGE = "forgotten-change"
+"""Fault type that waits for a change by the operator."""
 ADDRESS_CHANGES = "address-changes"
 """Fault type: the operator also moves members to other peer URLs."""
 REJOINS = frozenset({"lost-volume", "second-process"})
@@ -150,6 +152,7 @@ CHOICES: dict[str, tuple[Any, ...]] = {
 PROBABILITIES = {
     MEMBER_CHANGES: 0.25,
     PARTITIONED_CHANGE: 0.08,
+    FORGOTTEN_CHANGE: 0.08,
     ADDRESS_CHANGES: 0.12,
     OVERLOAD: 0.15,
     LONG_STALL: 0.15,
@@ -193,7 +196,7 @@ def draw(
             faults -= {BACKUP, FAILING_ARCHIVE}
     if FAILING_ARCHIVE in faults:
         faults |= {BACKUP}
-    if faults & {PARTITIONED_CHANGE, ADDRESS_CHANGES}:
+    if faults & {PARTITIONED_CHANGE, FORGOTTEN_CHANGE, ADDRESS_CHANGES}:
         faults |= {MEMBER_CHANGES}
     if nodes is None:
         # A cluster that grows from one member sometimes has two, and then both are needed for a quorum.

@@ -145,6 +145,12 @@ def recovering_members_never_vote(original: Any) -> Any:
     )
 
 
+@replaces(RaftNode, "electorate")
+def elects_without_added_voters(original: Any) -> Any:
+    """The votes of all voters elect a leader, although an unapplied entry adds another one."""
+    return lambda self: self.conf_state.voters
+
+
 @replaces(Progress, "lost_entries")
 def keeps_match_index(original: Any) -> Any:
     """The leader still relies on the acknowledgements of a follower that has reported a loss."""

@@ -20,6 +20,7 @@ QUICKLY_FOUND = [
     ("keeps-one-copy-of-votes", 20, "vote-damage", ("I6", "I24")),
     ("counts-recovering-votes", 20, "lost-copy", ("I4",)),
     ("counts-own-recovering-vote", 20, "lost-copy", ("I4",)),
+    ("elects-without-added-voters", 30, "forgotten-change", ("I4",)),
     ("recovering-members-never-vote", 20, "lost-tail", ("I23",)),
     ("keeps-match-index", 40, "lost-tail", ("I23", "I24", "I32")),
     ("accepts-acknowledgements-of-lost-entries", 20, "late-acknowledgement", ("I23", "I24", "I32")),

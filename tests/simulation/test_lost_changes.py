@@ -1,0 +1,60 @@
+"""Lost tails just after a membership change, and the one case in which the simulation excuses a lost write."""
+
+import random
+from collections.abc import Iterator
+
+import pytest
+
+from raftkv.checkers.history import History
+from raftkv.pb import rpc_pb2
+from raftkv.simulation.clients import Clients
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.copies import holds
+from raftkv.simulation.liveness import excuse
+from raftkv.simulation.log_faults import LogFaults
+from raftkv.simulation.options import MEMBER_CHANGES, Options
+from tests.simulation.calls import call, get, put
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    """A sole voter has added a second one, and both have acknowledged a write. Then their power has failed."""
+    cluster = SimulatedCluster(Options(seed=1, nodes=1, faults=frozenset({MEMBER_CHANGES})))
+    cluster.start(0)
+    put(cluster, 0, b"key", b"old")
+    (first,) = cluster.processes()
+    first.hold_flushes(60.0)
+    request = rpc_pb2.MemberAddRequest(peerURLs=["http://m1:2380"])
+    response = call(cluster, 0, "/etcdserverpb.Cluster/MemberAdd", request.SerializeToString())
+    cluster.join(rpc_pb2.MemberAddResponse.FromString(response).member.ID, first.known_members())
+    put(cluster, 0, b"key", b"new")
+    cluster.run_for(1.0)
+    for number in (0, 1):
+        cluster.kill(number, power=True)
+    yield cluster
+    cluster.close()
+
+
+def lose_entries(cluster: SimulatedCluster, after: int) -> None:
+    LogFaults(cluster, Clients(cluster, History()))._damage_tail(random.Random(1), 0, keep=after)
+
+
+def test_a_write_survives_if_only_the_commitment_of_the_change_is_lost(cluster: SimulatedCluster) -> None:
+    (change,) = cluster.invariants.committed_by
+    lose_entries(cluster, after=change)
+    assert not holds(cluster.machines[0], change + 1, 1)
+    cluster.start(0)
+    assert not cluster.run_until(lambda: cluster.leader() is not None, 10.0)
+    cluster.start(1)
+    assert cluster.run_until(lambda: cluster.leader() is not None, 10.0)
+    assert (get(cluster, 0, b"key"), excuse(cluster)) == (b"new", "")
+
+
+def test_a_run_is_excused_if_all_voters_of_a_change_have_lost_it(cluster: SimulatedCluster) -> None:
+    (change,) = cluster.invariants.committed_by
+    lose_entries(cluster, after=change - 1)
+    for number in (0, 1):
+        cluster.start(number)
+    cluster.run_for(5.0)
+    assert f"membership change in entry {change} have lost it" in excuse(cluster)
+    assert cluster.processes() == []
