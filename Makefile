@@ -14,7 +14,7 @@ SOURCES := pyproject.toml setup.py scripts/compile.py $(shell find raftkv cli/ra
 WHEEL := $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir dist .
 CORE_TESTS := $(addprefix tests/unit/,raft wal mvcc lease watch auth replica config)
 # What `make test` leaves out, unless ARGS names it. These tests take long, or need Go, Docker, a browser, PyPI or etcd.
-SLOW_TESTS := $(addprefix tests/,benchmarks cli client cluster compiled damage deploy installation interop platforms robustness simulation/search ui upgrade)
+SLOW_TESTS := $(addprefix tests/,benchmarks cli client cluster compiled damage deploy installation interop model platforms robustness simulation/search ui upgrade)
 # Two workers. The tests of a file run in order on the same one.
 PYTEST := $(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 --no-annotate --no-header
