@@ -195,7 +195,7 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
 
     Use this if no other member can repair the damaged one. FILE has the keys of the store and of the committed log
     entries, with leases, users and roles, and `raftctl snapshot restore` accepts it. DATA_DIR is only read. The
-    directory of FILE needs room for twice the size of the store.
+    directory of FILE needs room for three times the size of the store.
 
     A key whose latest value is unknown is left out, and never gets an older value. Such keys are listed, together with
     the transactions whose outcome is unknown. FILE is still written then, but the exit status is 8. If users or roles

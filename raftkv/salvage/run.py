@@ -45,7 +45,7 @@ def salvage(
 ) -> Report:
     """Write what is intact in the data directory `source` to a new snapshot file. Blocks.
 
-    The directory of `path` needs room for the file and for a temporary store of the same size. With `assume_committed`,
+    The directory of `path` needs room for the file and for a temporary copy of the store. With `assume_committed`,
     every entry of the log counts as committed. With `accept_loss`, a log that lacks entries gives the state before
     them.
 
@@ -78,7 +78,7 @@ def salvage(
         reason = (error.strerror or str(error)).lower()
         if isinstance(error.filename, str) and error.filename.startswith(data_dir.path + os.sep):
             raise OfflineError(f"cannot read {error.filename}: {reason}") from error
-        raise OfflineError(f"cannot write in {parent}: {reason}: choose a FILE with room for two stores") from error
+        raise OfflineError(f"cannot write in {parent}: {reason}: choose another FILE") from error
 
 
 def _check_paths(data_dir: DataDir, path: str) -> None:

@@ -135,6 +135,47 @@ def test_doubt_spreads_to_what_depends_on_it_and_no_further(source: Source) -> N
     assert values(store) == {b"good": b"intact", **new}
 
 
+def test_revisions_that_may_have_been_used_are_skipped_and_decide_nothing(source: Source) -> None:
+    source.add(lease_grant=pb.LeaseGrantRequest(ID=7, TTL=60))
+    source.add(txn=when(value_is(b"bad", b"DAMAGED"), put(b"leased", lease=7)))
+    source.add(lease_revoke=pb.LeaseRevokeRequest(ID=7))
+    read = pb.RequestOp(request_range=pb.RangeRequest(key=b"good", revision=5))
+    source.add(txn=pb.TxnRequest(success=[read, put(b"unless too early")]))
+    source.put(b"last", b"new")
+    source.close()
+    source.damage(b"DAMAGED")
+    _, store = saved(source)
+    assert {key: kv.mod_revision for key, kv in keys_at(store).items()} == {b"good": 3, b"last": 7}
+
+
+def test_doubt_spreads_through_permissions_for_the_keys_of_a_lease(source: Source) -> None:
+    permission = auth_pb2.Permission(permType="READWRITE", key=b"m/", range_end=b"m0")
+    source.add(user_add=pb.AuthUserAddRequest(name="root", options=USER.options))
+    source.add(user_grant_role=pb.AuthUserGrantRoleRequest(user="root", role="root"))
+    source.add(user_add=USER)
+    source.add(role_add=pb.AuthRoleAddRequest(name="m"))
+    source.add(role_grant_permission=pb.AuthRoleGrantPermissionRequest(name="m", perm=permission))
+    source.add(user_grant_role=pb.AuthUserGrantRoleRequest(user=USER.name, role="m"))
+    source.add(lease_grant=pb.LeaseGrantRequest(ID=7, TTL=60))
+    source.put(b"m/leased", b"old", lease=7)
+    source.add(auth_enable=pb.AuthEnableRequest())
+    source.flush()
+    root, mallory = (log_pb2.Caller(user=user, revision=source.state.auth.revision) for user in ("root", USER.name))
+    source.add(caller=root, txn=when(value_is(b"bad", b"DAMAGED"), put(b"forbidden", lease=7)))
+    source.add(caller=mallory, lease_revoke=pb.LeaseRevokeRequest(ID=7))
+    # Whether the first grant succeeds decides the number of the second, and so whether the expiry applies to it.
+    for lease in (7, 8):
+        source.add(caller=root, lease_grant=pb.LeaseGrantRequest(ID=lease, TTL=60))
+    source.add(caller=root, put=pb.PutRequest(key=b"expiring", lease=8))
+    source.add(lease_expiry=log_pb2.LeaseExpiry(term=1, grants=2, ids=[8]))
+    source.add(caller=mallory, put=pb.PutRequest(key=b"m/plain", value=b"new"))
+    source.close()
+    source.damage(b"DAMAGED")
+    report, store = saved(source)
+    assert sorted(report.missing_keys) == [b"bad", b"expiring", b"forbidden", b"m/leased"]
+    assert values(store) == {b"good": b"intact", b"m/plain": b"new"}
+
+
 def test_a_transaction_that_is_refused_anyway_puts_nothing_in_doubt(source: Source) -> None:
     source.add(alarm=pb.AlarmRequest(action="ACTIVATE", memberID=1, alarm="NOSPACE"))
     source.add(txn=when(value_is(b"bad", b"DAMAGED"), put(b"good")))
