@@ -3,6 +3,9 @@
 Writes must resume without a command if a majority of every configuration that may be in force is intact, not
 recovering, connected and has space, and no valid alarm stands. The rule knows nothing of how members elect a leader or
 repair each other, so a deadlock in those mechanisms cannot excuse itself.
+
+When the faults end, all links work again and all disks have room. So neither a partition nor NOSPACE is ever an excuse
+here. `raftkv.simulation.space` checks the rule while a disk stays small.
 """
 
 from raftkv.raft import NodeId

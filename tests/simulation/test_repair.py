@@ -13,6 +13,7 @@ import pytest
 
 from raftkv.checkers.violation import Violation
 from raftkv.member.kept import DIFFERED, Kept
+from raftkv.member.known_peers import KnownPeers, note_heard
 from raftkv.member.log_voter import LogVoter
 from raftkv.member.repair import StoreRepair
 from raftkv.pb import peer_pb2, rpc_pb2
@@ -451,6 +452,27 @@ def test_entries_that_only_a_damaged_store_holds_reach_the_others(mutant: str | 
     check_heals(simulation, mutant)
 
 
+@replaces_methods
+def test_a_borrowed_value_without_the_right_checksum_is_not_sent(
+    simulation: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster, read_value = simulation.cluster, Repairs.read_value
+
+    async def other_value(self: Repairs, to: int, wanted: peer_pb2.ValueRequest) -> peer_pb2.StoredValue:
+        return peer_pb2.StoredValue(value=(await read_value(self, to, wanted)).value[:-1] + b"?")
+
+    monkeypatch.setattr(Repairs, "read_value", other_value)
+    commit_last_value(cluster, lose_tail=True)
+    erase_value(cluster.machines[0])
+    cluster.start(1)
+    cluster.start(2)
+    before = [machine.snapshots for machine in cluster.machines]
+    cluster.run_for(10.0)
+    assert [machine.snapshots for machine in cluster.machines] == before
+    monkeypatch.undo()
+    check_heals(simulation, None)
+
+
 def test_a_write_without_any_intact_copy_is_beyond_repair_and_is_not_dropped(simulation: Simulation) -> None:
     """No rule can bring the value back. One that let writes resume would have to lose an acknowledged write."""
     cluster = simulation.cluster
@@ -581,6 +603,20 @@ def test_a_vote_during_a_repair_is_durable_when_it_counts(mutant: str | None, si
     assert leader is not None
     voted = Wal.open(machine.disk.copy(machine.data_dir.wal), machine.data_dir.wal)[1].hard_state[:2]
     assert (voted == (leader.replica.node.term, leader.replica.node.id)) == (mutant is None)
+
+
+@pytest.mark.parametrize("damaged", [False, True])
+def test_a_member_in_repair_records_the_candidate_as_heard(simulation: Simulation, damaged: bool) -> None:
+    """A damaged list must stay damaged, so that the next start replaces it with all members."""
+    cluster, machine = simulation.cluster, simulation.cluster.machines[0]
+    tear_log(cluster, only_on_member_0=False)
+    note_heard(machine.disk, machine.data_dir.path, ())
+    if damaged:
+        machine.disk.damage(f"{machine.data_dir.path}/heard", b"damaged")
+    assert cluster.run_until(lambda: cluster.leader() is not None, 20.0, step=0.001)
+    leader = cluster.leader()
+    assert leader is not None
+    assert (leader.replica.node.id in KnownPeers(machine.disk, machine.data_dir.path)) != damaged
 
 
 def test_a_member_in_repair_elects_nobody_who_lacks_entries_that_only_its_store_holds(simulation: Simulation) -> None:
