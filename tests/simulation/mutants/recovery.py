@@ -136,7 +136,7 @@ def leaves_without_majority(original: Any) -> Any:
 @replaces(SegmentFile, "passed_scan")
 def remembers_read_errors(original: Any) -> Any:
     """A file counts as damaged for good after one failed read."""
-    Scanner.lasting_damage = lambda self: asyncio.sleep(0, self._store.backend.damage)  # type: ignore[method-assign]
+    Scanner.lasting_damage = lambda self: asyncio.sleep(0, self._store.backend.damage)
     return lambda self: None
 
 
