@@ -158,7 +158,8 @@ class OsDisk:
         failpoints.inject(f"{self._purpose}-create")
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
-            system.allocate(fd, size)
+            if size:
+                system.allocate(fd, size)
             if self._owned_like is not None:
                 system.copy_owner(self._owned_like, path)
         except BaseException:

@@ -116,7 +116,7 @@ groups:
           runbook: docs/guides/runbook.md#damaged-store
 
       - alert: RaftkvRepairStuck
-        expr: raftkv_repair_in_progress{job=~".*raftkv.*"} == 1 or raftkv_store_damaged{job=~".*raftkv.*"} == 1
+        expr: sum without (state) (raftkv_member_state{job=~".*raftkv.*", state=~"repairing|rejoining"}) == 1 or raftkv_store_damaged{job=~".*raftkv.*"} == 1
         for: 15m
         labels: {severity: critical}
         annotations:

@@ -206,7 +206,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
-      - {series: 'raftkv_repair_in_progress{job="raftkv", instance="a"}', values: 0 1 1 0x80}
+      - {series: 'raftkv_member_state{job="raftkv", instance="a", state="repairing"}', values: 0 1 1 0x80}
       - {series: 'raftkv_store_repairs_total{job="raftkv", instance="a"}', values: 0 0 0 1x80}
     promql_expr_test:
       - expr: *firing
@@ -224,8 +224,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="raftkv", instance="a"}', values: 1x90}
-      - {series: 'raftkv_repair_in_progress{job="raftkv", instance="a"}', values: 1x20}
-      - {series: 'raftkv_repair_in_progress{job="raftkv", instance="b"}', values: 0x20}
+      - {series: 'raftkv_member_state{job="raftkv", instance="a", state="repairing"}', values: 1x20}
+      - {series: 'raftkv_member_state{job="raftkv", instance="b", state="repairing"}', values: 0x20}
       - {series: 'raftkv_store_damaged{job="raftkv", instance="b"}', values: 1x20}
     promql_expr_test:
       - expr: *firing

@@ -74,8 +74,8 @@ def served_when_cut_off(path: str, headers: Headers) -> bool | Callable[[bytes],
     return is_leader_stream(path, headers) or is_local(path)
 
 
-def served_without_replica(path: str, headers: Headers) -> bool:
-    """Return `CallScreen.serves` for a member under repair. Status is about this member, so its error is the answer."""
+def served_without_data(path: str, headers: Headers) -> bool:
+    """Return `CallScreen.serves` for a member without its data. Status is about this member, so no other can answer."""
     return path == STATUS
 
 

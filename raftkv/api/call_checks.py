@@ -1,7 +1,7 @@
-"""The interceptor that checks every call before its handler runs: access rules, limitations of learners, and whether
-there is a leader for callers that require one."""
+"""The interceptor that checks every call before its handler runs: whether the member has its data, access rules,
+limitations of learners, and whether there is a leader for callers that require one."""
 
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -9,9 +9,16 @@ from google.protobuf.message import DecodeError
 
 from raftkv import errors
 from raftkv.api.access import RULES, Rule, authorize, call_authorized
+from raftkv.api.away import STATUS
 from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
 from raftkv.rpc import Context, FramedMessages, Kind, Method, Response, respond_after
+from raftkv.status import Code, StatusError
+
+
+def unavailable(absence: str) -> StatusError:
+    """Return the error of a member that serves no data. etcd's clients try another member after UNAVAILABLE."""
+    return StatusError(Code.UNAVAILABLE, f"raftkv: {absence}")
 
 
 def requires_leader(context: Context) -> bool:
@@ -40,20 +47,24 @@ def check_learner_support(path: str, request: bytes = b"") -> None:
         raise errors.NotSupportedForLearner
 
 
-def with_call_checks(replica: ReplicaApi, path: str, method: Method) -> Method:
+def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Callable[[], str] = str) -> Method:
     """Return the method with an interceptor that runs the checks common to all calls.
+
+    `absence` returns why the member serves no data, or an empty string. Without its data, it answers only Status.
 
     Raises:
         RuntimeError: the access rule cannot be enforced for this kind of method.
     """
     handler = method.handler
     status, auth = replica.status, replica.state.auth
-    rule = RULES[path]
+    rule, needs_data = RULES[path], path != STATUS
     # The handlers of methods with the rule EACH_REQUEST check every request themselves.
     restricted = rule not in (Rule.ANYONE, Rule.EACH_REQUEST)
 
     def unary(request: bytes, context: Context) -> Awaitable[Response]:
         # Not a coroutine, because that would add a frame to every call.
+        if needs_data and (reason := absence()):
+            raise unavailable(reason)
         if status.learner:
             check_learner_support(path, request)
         if not status.leader and requires_leader(context):
@@ -64,6 +75,8 @@ def with_call_checks(replica: ReplicaApi, path: str, method: Method) -> Method:
         return response
 
     def stream(request: Any, context: Context) -> AsyncIterator[bytes | FramedMessages]:
+        if reason := absence():
+            raise unavailable(reason)
         if status.learner:
             check_learner_support(path)
         if method.kind is Kind.BIDI:

@@ -28,9 +28,16 @@ from raftkv.rpc.timing import with_timing
 
 
 def client_methods(
-    config: Config, replica: ReplicaApi, *, audit: AuditLog | None = None, clock: Callable[[], float] = time.monotonic
+    config: Config,
+    replica: ReplicaApi,
+    *,
+    absence: Callable[[], str] = str,
+    audit: AuditLog | None = None,
+    clock: Callable[[], float] = time.monotonic,
 ) -> dict[str, Method]:
     """Return the methods by path, with all interceptors that the settings ask for.
+
+    `absence` returns why the member serves no data, or an empty string. By default it always does.
 
     Raises:
         RuntimeError: a method cannot be served safely, for example because it has no access rule.
@@ -47,13 +54,13 @@ def client_methods(
         "etcdserverpb.Auth": AuthService(replica, limits),
     }
     methods = {path: one for name, service in services.items() for path, one in _methods(name, service).items()}
-    public = health.methods(lambda: not replica.status.failed)
+    public = health.methods(lambda: not replica.status.failed and not absence())
     public |= reflection.methods({path.split("/")[1] for path in (*methods, *public)})
     check_access_rules((*methods, *public))
     if config.rate_limit:
         rates = RateLimiter(config.rate_limit, clock, EXCLUDED_FROM_TOTAL)
         methods = {path: with_rate_limit(replica, path, method, rates) for path, method in methods.items()}
-    methods = {path: with_call_checks(replica, path, method) for path, method in methods.items()} | public
+    methods = {path: with_call_checks(replica, path, method, absence) for path, method in methods.items()} | public
     if audit is not None:
         methods = {
             path: with_audit(path, method, audit, lambda: replica.state.store.revision)

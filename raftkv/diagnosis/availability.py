@@ -122,7 +122,7 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
         name, seen = one.name, one.seen
         if not seen.responds or seen.absent or works(facts, one) or not has_quorum(facts):
             continue
-        if seen.knows_leader and (one.member.is_learner or seen.stalled or seen.waits_for_space):
+        if seen.knows_leader and (one.member.is_learner or seen.joining or seen.stalled or seen.waits_for_space):
             continue
         failure = [f"A linearizable read failed: {read.error}." for read in seen.reads[-1:] if read.error]
         failure += seen.sends_away
@@ -148,7 +148,7 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
 def membership(facts: Facts) -> Iterator[Finding]:
     """Report learners, mixed versions, and endpoints that belong to no member."""
     for one in facts.members:
-        follows = one.seen.knows_leader and not one.seen.waits_for_space
+        follows = one.seen.knows_leader and not one.seen.waits_for_space and not one.seen.joining
         if one.member.is_learner and one.seen.responds and not one.seen.absent and follows:
             summary = f"{one.name} is a learner: it does not vote, and serves no linearizable reads."
             commands = [f"raftctl member promote {one.member.id:x}"]

@@ -78,7 +78,12 @@ class Observation:
     @property
     def absent(self) -> bool:
         """Whether a member of raftkv ran without its data at the end. Its metrics then lack its ID."""
-        return "raftkv_repair_in_progress" in self.after and "etcd_server_id" not in self.after
+        return "raftkv_member_state" in self.after and "etcd_server_id" not in self.after
+
+    @property
+    def joining(self) -> bool:
+        """Whether a member of raftkv takes part in its cluster, but serves no data because it has never caught up."""
+        return bool(self.after.total("raftkv_member_state", state="joining"))
 
     @property
     def recovering(self) -> bool:

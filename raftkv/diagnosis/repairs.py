@@ -9,16 +9,18 @@ from raftkv.diagnosis.wording import listed, plural
 
 
 def absent_members(facts: Facts) -> Iterator[Finding]:
-    """Report members that run without their data, because they start, are repaired or rejoin."""
+    """Report members that run without their data, because they start, join, are repaired or rejoin."""
     severity: Severity = "warning" if has_quorum(facts) else "critical"
     for one in facts.members:
         name, seen = one.name, one.seen
-        if not seen.absent or seen.waits_for_space:
+        if not (seen.absent or (seen.joining and seen.knows_leader)) or seen.waits_for_space:
             continue
         code, summary, advice = "starting", f"{name} is still starting.", "Its log shows the progress."
-        if any("this member is rejoining" in reason for reason in seen.unready):
+        if seen.joining:
+            code, summary = "joining", f"{name} is catching up for the first time, and serves no data until then."
+        elif seen.after.total("raftkv_member_state", state="rejoining"):
             code, summary = "rejoining", f"{name} has lost its data, and is rejoining with a new ID."
-        elif seen.after.total("raftkv_repair_in_progress"):
+        elif seen.after.total("raftkv_member_state", state="repairing"):
             code, summary = "repairing", f"{name} is replacing its store with that of another member."
         if code != "starting":
             advice = (

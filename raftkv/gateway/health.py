@@ -32,7 +32,7 @@ class HealthChecks:
         replica: Callable[[], ReplicaApi | None],
         absence: Callable[[], str] = lambda: "this member has not started yet",
     ) -> None:
-        """`replica` returns None while the member starts or is repaired, and `absence` then says why.
+        """`replica` returns None while the member serves no data, and `absence` then says why.
 
         The member is then alive, because a restart would not help, but not ready.
         """

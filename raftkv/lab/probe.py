@@ -15,6 +15,7 @@ from raftkv import system
 from raftkv.config import StartError
 from raftkv.config.flags import parse
 from raftkv.member import Member
+from raftkv.member.states import State
 from raftkv.observe.enum_names import enum_name
 from raftkv.observe.logs import set_up
 from raftkv.pb.rpc_pb2 import AlarmType
@@ -25,6 +26,7 @@ SOCKET_NAME = "reports"
 SAMPLE_SECONDS = 0.02
 """Time between two looks at the node. A role lasts longer, because it ends with a timeout or after a round trip."""
 REPORTED_ENTRIES = 32
+_WITHOUT_REPLICA = (State.REPAIRING, State.REJOINING)
 _TIMED_ROLES = ("follower", "pre-candidate", "candidate")
 
 
@@ -36,7 +38,7 @@ def _role(node: RaftNode) -> str:
 
 
 def _state(member: Member) -> dict[str, object]:
-    if member.repairing:
+    if member.state in _WITHOUT_REPLICA:
         return {"pid": os.getpid(), "role": "repairing", "damaged": True}
     node = member.replica.node
     log, alarms = node.log, member.replica.state.alarms.get()
@@ -77,7 +79,7 @@ async def _run() -> None:
     with socket.socket(system.unix_family(), socket.SOCK_DGRAM) as lab:
         lab.setblocking(False)
         while not failed.done():
-            if (started or member.repairing) and (state := _state(member)) != reported:
+            if (started or member.state in _WITHOUT_REPLICA) and (state := _state(member)) != reported:
                 try:
                     lab.sendto(json.dumps(state).encode(), target)
                     reported = state

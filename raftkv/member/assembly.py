@@ -150,10 +150,7 @@ def watch_for_damage(
 
 
 async def publish(config: Config, replica: Replica, version: str = "") -> None:
-    """Publish this member's name, client URLs, version and protocol level: retry until they have been applied.
-
-    The simulation gives no version, because its length would change the runs of all seeds.
-    """
+    """Publish this member's name, client URLs, version and protocol level: retry until they have been applied."""
     attributes = log_pb2.MemberAttributes(
         member_id=replica.node.id,
         name=config.name,

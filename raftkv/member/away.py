@@ -49,10 +49,15 @@ class ClientDiversion:
         serves: Serves,
         refusal: Callable[[], StatusError] | None = None,
         refuses: Refuses = lambda *_: None,
+        *,
+        level: int = logging.WARNING,
     ) -> None:
-        """Send clients away, except for the calls that `serves` selects. `refusal` is for raftkv's own client."""
+        """Send clients away, except for the calls that `serves` selects. `refusal` is for raftkv's own client.
+
+        The beginning is logged at `level`.
+        """
         if not self._active:
-            logger.warning("sending clients to the other members, because %s", reason)
+            logger.log(level, "sending clients to the other members, because %s", reason)
         self._active = True
         text = f"{SENT_AWAY}, because {reason}"
         screen = CallScreen(serves, refusal or (lambda: StatusError(Code.UNAVAILABLE, text)), self._count)

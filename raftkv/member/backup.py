@@ -2,12 +2,14 @@
 
 import random
 import time
+from collections.abc import Callable
 
 from raftkv.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, Sealer, open_bucket
 from raftkv.archive.names import MICROSECONDS
 from raftkv.config import Config, StartError
 from raftkv.gateway.metrics import counter, gauge
 from raftkv.member.run import Run
+from raftkv.replica.background import Blocking
 from raftkv.replica.replica import Replica
 
 
@@ -31,14 +33,14 @@ class Backup:
         except ArchiveError as error:
             raise StartError(f"{flag}: {error}") from error
 
-    def attach(self, replica: Replica) -> None:
-        """Archive the changes of a replica that has not started, until the end of the run."""
+    def attach(self, replica: Replica, thread: Callable[[str], Blocking]) -> None:
+        """Archive the changes of a replica that has not started, until the end of the run. `thread` starts one."""
         if self._bucket is None:
             return
         ports = ArchivePorts(
-            upload_thread=self._run.thread("backup-upload"),
-            upkeep_thread=self._run.thread("backup-upkeep"),
-            store_thread=self._run.thread("backup-store"),
+            upload_thread=thread("backup-upload"),
+            upkeep_thread=thread("backup-upkeep"),
+            store_thread=thread("backup-store"),
             now_us=lambda: time.time_ns() // 1000,
             rng=random.SystemRandom(),
         )

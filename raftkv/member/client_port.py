@@ -1,10 +1,13 @@
-"""What a member serves to its clients, with a replica and without one."""
+"""What a member serves to its clients, in each of its states. docs/explanations/lifecycle.md has the table."""
 
+import asyncio
+import logging
 from collections.abc import Callable
 from functools import partial
 
 from raftkv.api.audit_log import AuditLog
-from raftkv.api.away import served_without_replica
+from raftkv.api.away import served_without_data
+from raftkv.api.call_checks import unavailable
 from raftkv.api.rate_limits import URGENT
 from raftkv.api.services import client_methods
 from raftkv.config import Config
@@ -28,17 +31,20 @@ from raftkv.member.assembly import (
 from raftkv.member.away import ClientDiversion
 from raftkv.member.backup import Backup
 from raftkv.member.listeners import Listeners
-from raftkv.member.repair import calls_for_repair
 from raftkv.member.repair_status import RepairStatus
 from raftkv.member.run import Run, completed
+from raftkv.member.states import CurrentState, State
 from raftkv.observe.histogram import Histogram
 from raftkv.peer import PeerTransport
 from raftkv.replica.api import ReplicaApi
 from raftkv.replica.replica import Replica
 from raftkv.rpc import App, ClientVersionCounter, Multiplexer
+from raftkv.rpc.app import is_grpc
 from raftkv.rpc.responses import send_status
-from raftkv.status import Code, StatusError
 
+START_WAIT_SECONDS = 3.0
+"""Time for which connections wait for a member that starts. Most starts are shorter, so a script may start a member and
+call it at once. After this time, the member tells its clients to try another one."""
 METRICS_INFLIGHT_BYTES = 64 << 20
 """Limit on the bytes in flight on the metrics port: large HTTP/2 headers, and responses that wait."""
 METRICS_STREAMS = 1024
@@ -46,35 +52,61 @@ METRICS_STREAMS = 1024
 
 
 class ClientPort:
-    """The client port, and the health checks and metrics, which outlive a replica."""
+    """The client port, and the health checks and metrics. What they answer follows the member's state."""
 
     def __init__(
         self,
         config: Config,
         listeners: Listeners,
         run: Run,
+        current: CurrentState,
         repairs: RepairStatus,
         backup: Backup,
         *,
+        audit: AuditLog | None,
         clock: Callable[[], float],
     ) -> None:
-        """`repairs` and `backup` are only read."""
+        """`current`, `repairs` and `backup` are only read."""
         self._config = config
         self._listeners = listeners
         self._run = run
+        self._current = current
         self._repairs = repairs
         self._backup = backup
+        self._audit = audit
         self._clock = clock
         self._diversion = ClientDiversion(listeners.send_away)
-        self._serving: ReplicaApi | None = None
-        self._without_replica = False
+        self._serving: tuple[Replica, App] | None = None
+        self._refusing: asyncio.Task[None] | None = None
+        """Starts the server that answers without a replica."""
+        self._waiting: asyncio.TimerHandle | None = None
+        """Ends the time for which connections wait at a start."""
         self._replica_metrics: Callable[[], bytes] = starting_metrics
-        self._checks = HealthChecks(lambda: self._serving, repairs.absence)
+        self._checks = HealthChecks(self._replica_with_data, lambda: current.absence or "this member is not listening")
+        current.subscribe(self._follow_state)
 
-    async def serve_monitoring(self, listeners: Listeners) -> None:
-        """Serve the pages of --listen-metrics-urls. The caller stops `listeners`."""
+    async def start(self, monitors: Listeners) -> None:
+        """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop_refusing`."""
+        self._waiting = asyncio.get_running_loop().call_later(START_WAIT_SECONDS, self._begin_refusing)
         load = ServerLoad(METRICS_INFLIGHT_BYTES, max_streams=METRICS_STREAMS)
-        await listeners.serve(_limited(Router(metrics_pages(self._checks, self._render_metrics)), load), load)
+        pages = Router(metrics_pages(self._checks, self._render_metrics))
+        await monitors.serve(partial(App({}, load=load).pass_on, pages), load)
+
+    def _replica_with_data(self) -> ReplicaApi | None:
+        return None if self._serving is None or self._current.absence else self._serving[0].api
+
+    def _follow_state(self) -> None:
+        state = self._current.state
+        if state is State.SERVING:
+            self._diversion.end()
+        elif state is State.DRAINING:
+            if self._serving is not None:
+                replica, app = self._serving
+                self._diversion.follow(app, replica.api.leadership, replica.parts.availability.outage)
+        elif state is not State.STOPPED:
+            # Every new member passes through these two.
+            level = logging.INFO if state in (State.STARTING, State.JOINING) else logging.WARNING
+            self._diversion.begin(self._current.absence, served_without_data, level=level)
 
     def _new_load(self) -> ServerLoad:
         config = self._config
@@ -83,83 +115,77 @@ class ClientPort:
         )
 
     def _render_metrics(self) -> bytes:
-        return self._replica_metrics() + self._repairs.render() + self._diversion.render() + self._backup.render()
+        parts = (self._current, self._repairs, self._diversion, self._backup)
+        return self._replica_metrics() + b"".join(part.render() for part in parts)
 
-    def forget_replica(self) -> None:
-        """Let health checks and metrics report that there is no replica."""
-        self._serving, self._replica_metrics = None, starting_metrics
+    def _router(self, grpc: ASGIApp, load: ServerLoad, replica: Replica | None) -> Router:
+        """Return the pages, and the JSON gateway to a gRPC application."""
+        config = self._config
+        max_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
+        pages = client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
+        if replica is not None:
+            pages["/debug/vars"] = partial(variables_page, replica.api)
+        return Router(
+            pages,
+            gateway=Gateway(grpc, max_receive_bytes=max_bytes, load=load) if config.enable_grpc_gateway else None,
+            origins=config.cors,
+            auth_enabled=lambda: replica is not None and replica.state.auth.enabled,
+        )
+
+    # With a replica
 
     async def serve(
-        self,
-        replica: Replica,
-        transport: PeerTransport,
-        audit: AuditLog | None,
-        log_times: DiskTimes,
-        flush_seconds: Histogram,
+        self, replica: Replica, transport: PeerTransport, log_times: DiskTimes, flush_seconds: Histogram
     ) -> None:
         """Serve a replica until the end of the run. Its metrics include the times of the log and of flushes."""
-        config = self._config
-        methods = client_methods(config, replica.api, audit=audit, clock=self._clock)
-        checks = self._checks
-        self._serving = replica.api
+        config, current, checks, load = self._config, self._current, self._checks, self._new_load()
+        methods = client_methods(
+            config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
+        )
         versions = ClientVersionCounter(b"client-api-version")
-        load = self._new_load()
         metrics = Metrics(config, replica.parts, transport, checks, methods, versions, log_times, flush_seconds, load)
-        self._replica_metrics = metrics.render
-        self._run.closing.callback(self.forget_replica)
         max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
         urgent = {*URGENT, *gateway_paths(URGENT)}
         app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)
-        gateway = Gateway(app, max_receive_bytes=max_receive_bytes, load=load) if config.enable_grpc_gateway else None
-        pages = client_pages(checks, self._render_metrics, debug=config.enable_pprof)
-        http = Router(
-            pages | {"/debug/vars": partial(variables_page, replica.api)},
-            gateway=gateway,
-            origins=config.cors,
-            auth_enabled=lambda: replica.state.auth.enabled,
-        )
+        self._serving, self._replica_metrics = (replica, app), metrics.render
         self._run.closing.push_async_callback(self._listeners.stop)
-        await self._listeners.serve(Multiplexer(app, http), load, ping_seconds=config.grpc_keepalive_min_time_seconds)
-        self._diversion.end()
-        replica.parts.availability.subscribe(partial(self._diversion.follow, app, replica.api.leadership))
-        replica.lifecycle.subscribe(partial(self._leave_for_repair, replica))
+        self._run.closing.callback(self._forget_replica)
+        both = Multiplexer(app, self._router(app, load, replica))
+        await self._listeners.serve(both, load, ping_seconds=config.grpc_keepalive_min_time_seconds)
 
-    def _leave_for_repair(self, replica: Replica) -> None:
-        """Send clients away before a replica that has just failed refuses their next call."""
-        error = replica.lifecycle.failed.result()
-        if calls_for_repair(error, replica.state.membership):
-            replica.parts.availability.damaged()
+    def _forget_replica(self) -> None:
+        self._serving, self._replica_metrics = None, starting_metrics
 
-    async def serve_without_replica(self) -> None:
-        """Serve health checks and metrics on the client port, and send gRPC clients to the other members.
+    # Without a replica
 
-        This lasts until `stop`, because a repair or a rejoin takes several runs. Safe to call twice.
-        """
-        load = self._new_load()
-        pages = _limited(
-            Router(client_pages(self._checks, self._render_metrics, debug=self._config.enable_pprof)), load
-        )
+    async def refuse(self) -> None:
+        """Answer probes, and refuse all calls with UNAVAILABLE, until `stop_refusing`. Safe to call twice."""
+        await asyncio.shield(self._begin_refusing())
 
-        async def app(scope: Scope, receive: Receive, send: Send) -> None:
-            if dict(scope["headers"]).get(b"content-type", b"").startswith(b"application/grpc"):
-                await send_status(
-                    send, StatusError(Code.UNAVAILABLE, f"raftkv: {self._repairs.absence()}"), started=False
-                )
-            else:
-                await pages(scope, receive, send)
+    def _begin_refusing(self) -> "asyncio.Task[None]":
+        if self._refusing is None:
+            load = self._new_load()
+            pages = partial(App({}, load=load).pass_on, self._router(self._refuse_call, load, None))
 
-        if not self._without_replica:
-            self._without_replica = True
-            await self._listeners.serve(app, load)
-        self._diversion.begin(self._repairs.absence(), served_without_replica)
+            async def app(scope: Scope, receive: Receive, send: Send) -> None:
+                grpc = is_grpc(dict(scope["headers"]).get(b"content-type", b""))
+                await (self._refuse_call if grpc else pages)(scope, receive, send)
 
-    async def stop(self) -> None:
-        """End `serve_without_replica`, if it was called. New connections then wait for `serve`."""
-        if self._without_replica:
-            self._without_replica = False
-            await completed(self._listeners.stop())
+            self._follow_state()
+            self._refusing = asyncio.ensure_future(self._listeners.serve(app, load))
+        return self._refusing
 
+    async def _refuse_call(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await send_status(send, unavailable(self._current.absence), started=False)
 
-def _limited(pages: Router, load: ServerLoad) -> ASGIApp:
-    """Return `pages` with the limit of `load` on incomplete requests, for a port without gRPC methods."""
-    return partial(App({}, load=load).pass_on, pages)
+    async def stop_refusing(self) -> None:
+        """End `refuse`, or the wait for it. New connections then wait for `serve`."""
+        if self._waiting is not None:
+            self._waiting.cancel()
+        refusing, self._refusing = self._refusing, None
+        if refusing is not None:
+            await completed(self._stop_after(refusing))
+
+    async def _stop_after(self, starting: "asyncio.Task[None]") -> None:
+        await asyncio.wait([starting])
+        await self._listeners.stop()

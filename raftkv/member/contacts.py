@@ -6,11 +6,11 @@ from typing import Protocol
 
 from google.protobuf.message import DecodeError
 
-from raftkv.member.join import MEMBERS
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.peer.authentication import PeerAuthenticator, announcement
 from raftkv.peer.connection import Metadata
 from raftkv.raft import NodeId
+from raftkv.replica.member_changes import PEER_MEMBERS
 from raftkv.rpc import Context
 from raftkv.status import StatusError
 
@@ -62,7 +62,7 @@ class Contacts:
 
     async def _ask(self, url: str) -> peer_pb2.KnownMembers:
         try:
-            known = peer_pb2.KnownMembers.FromString(await self._call(url, MEMBERS, b"", timeout=ASK_SECONDS))
+            known = peer_pb2.KnownMembers.FromString(await self._call(url, PEER_MEMBERS, b"", timeout=ASK_SECONDS))
         except (StatusError, OSError, DecodeError):
             return peer_pb2.KnownMembers()
         return known if known.cluster_id == self._cluster_id else peer_pb2.KnownMembers()

@@ -6,7 +6,7 @@ they are compared with, and leave URLs without a counterpart unchanged.
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit
 
@@ -19,22 +19,25 @@ RESOLVE_SECONDS = 30.0
 """Time to wait for a name that does not resolve yet, as in etcd. The name of a pod appears after its start."""
 PAUSE_SECONDS = 1.0
 
+LookUp = Callable[[str], Awaitable[list[str]]]
+"""Returns the addresses of a host name, as `raftkv.peer.resolver.look_up` does."""
 
-async def with_listed_urls(config: Config) -> Config:
+
+async def with_listed_urls(config: Config, resolve: LookUp = look_up) -> Config:
     """Spell --initial-advertise-peer-urls like this member's URLs in --initial-cluster."""
     listed = dict(config.initial_cluster).get(config.name, ())
-    return _respelled(config, await _counterparts(config.initial_advertise_peer_urls, listed, RESOLVE_SECONDS))
+    return _respelled(config, await _counterparts(config.initial_advertise_peer_urls, listed, RESOLVE_SECONDS, resolve))
 
 
-async def with_known_urls(config: Config, known: Iterable[str], seconds: float) -> Config:
+async def with_known_urls(config: Config, known: Iterable[str], seconds: float, resolve: LookUp = look_up) -> Config:
     """Spell all peer URLs like those that the cluster knows. Wait up to `seconds` for names to resolve."""
     listed = [url for _, urls in config.initial_cluster for url in urls]
-    return _respelled(config, await _counterparts(listed, known, seconds))
+    return _respelled(config, await _counterparts(listed, known, seconds, resolve))
 
 
-async def spelled_like(urls: Sequence[str], known: Sequence[str]) -> Sequence[str]:
+async def spelled_like(urls: Sequence[str], known: Sequence[str], resolve: LookUp = look_up) -> Sequence[str]:
     """Spell the URLs of one member like those that the cluster knows, without waiting for names to resolve."""
-    spelling = await _counterparts(urls, known, 0)
+    spelling = await _counterparts(urls, known, 0, resolve)
     return [spelling.get(url, url) for url in urls]
 
 
@@ -49,7 +52,7 @@ def _respelled(config: Config, spelling: Mapping[str, str]) -> Config:
     )
 
 
-async def _counterparts(given: Iterable[str], known: Iterable[str], seconds: float) -> dict[str, str]:
+async def _counterparts(given: Iterable[str], known: Iterable[str], seconds: float, resolve: LookUp) -> dict[str, str]:
     """Return the known URL with the same scheme, address and port for each given URL that is not known as it is."""
     first, second = set(given), set(known)
     ours, theirs = sorted(first - second), sorted(second - first)
@@ -58,7 +61,8 @@ async def _counterparts(given: Iterable[str], known: Iterable[str], seconds: flo
     clock = asyncio.get_running_loop().time
     deadline = clock() + seconds
     while True:
-        found = dict(zip(ours + theirs, await asyncio.gather(*map(_addresses, ours + theirs)), strict=True))
+        addresses = await asyncio.gather(*(_addresses(url, resolve) for url in ours + theirs))
+        found = dict(zip(ours + theirs, addresses, strict=True))
         pairs = {
             url: other
             for url in ours
@@ -77,8 +81,8 @@ def _without_host(url: str) -> tuple[str, int]:
     return parts.scheme, parts.port or 0
 
 
-async def _addresses(url: str) -> set[str]:
+async def _addresses(url: str, resolve: LookUp) -> set[str]:
     try:
-        return set(await look_up(urlsplit(url).hostname or ""))
+        return set(await resolve(urlsplit(url).hostname or ""))
     except (OSError, UnicodeError):
         return set()

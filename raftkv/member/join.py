@@ -11,11 +11,10 @@ from google.protobuf.message import DecodeError
 from raftkv import levels
 from raftkv.config.settings import Config, StartError, check_first_start
 from raftkv.member.assembly import replica_options
-from raftkv.member.host_names import RESOLVE_SECONDS, with_known_urls
+from raftkv.member.contacts import CallUrl
+from raftkv.member.host_names import RESOLVE_SECONDS, LookUp, with_known_urls
 from raftkv.member.identity import DataLost, Identity
 from raftkv.pb import peer_pb2
-from raftkv.peer.connection import Dialer
-from raftkv.peer.unary import ConnectionPool
 from raftkv.replica.member_changes import PEER_MEMBERS
 from raftkv.replica.membership import Membership
 from raftkv.status import StatusError
@@ -24,12 +23,15 @@ logger = logging.getLogger(__name__)
 
 ASK_SECONDS = 10.0
 """How long a new member looks for others that know it, in addition to two election timeouts."""
-MEMBERS = PEER_MEMBERS
 PAUSE_SECONDS = 0.2
 FORGOTTEN = (
     "it has forgotten its votes and must not vote again. Restore its --data-dir, or remove the member and add it as a "
     "new one"
 )
+
+
+class JoinRefused(StartError):
+    """No member responds, or its list of members differs from --initial-cluster."""
 
 
 def fits(config: Config, known: peer_pb2.KnownMembers) -> bool:
@@ -54,7 +56,7 @@ def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
     if not fits(config, known):
         listed = ", ".join(",".join(sorted(member.peerURLs)) for member in known.members)
         count = " member count is unequal," if len(known.members) != len(config.initial_cluster) else ""
-        raise StartError(
+        raise JoinRefused(
             f"error validating peerURLs:{count} the members of cluster {known.cluster_id:x} are at {listed}: run "
             "`raftctl member add` first, and use the --initial-cluster it prints"
         )
@@ -79,7 +81,7 @@ def check_not_removed(config: Config, membership: Membership, identity: Identity
         raise StartError(refusal)
 
 
-async def ask_members(config: Config, dial: Dialer) -> tuple[Config, peer_pb2.KnownMembers]:
+async def ask_members(config: Config, call: CallUrl, resolve: LookUp) -> tuple[Config, peer_pb2.KnownMembers]:
     """Ask the members of --initial-cluster for the member list, until a response matches the settings or time is up.
 
     Return the settings with their URLs spelled as in the response, and the response. A member that lags may not know of
@@ -97,7 +99,6 @@ async def ask_members(config: Config, dial: Dialer) -> tuple[Config, peer_pb2.Kn
         )
     options = replica_options(config)
     request = peer_pb2.MembersRequest().SerializeToString()
-    connections = ConnectionPool(dial)
     last: peer_pb2.KnownMembers | None = None
     problems = dict.fromkeys(urls, "no response")
 
@@ -105,12 +106,12 @@ async def ask_members(config: Config, dial: Dialer) -> tuple[Config, peer_pb2.Kn
         nonlocal last
         while True:
             try:
-                answer = await connections.call(url, MEMBERS, request, timeout=options.request_seconds)
+                answer = await call(url, PEER_MEMBERS, request, timeout=options.request_seconds)
                 known = last = peer_pb2.KnownMembers.FromString(answer)
             except (StatusError, OSError, DecodeError) as error:
                 problem = str(error) or type(error).__name__
             else:
-                spelled = await with_known_urls(config, _urls(known), 0)
+                spelled = await with_known_urls(config, _urls(known), 0, resolve)
                 if fits(spelled, known):
                     return spelled, known
                 problem = "its members differ from --initial-cluster"
@@ -127,16 +128,15 @@ async def ask_members(config: Config, dial: Dialer) -> tuple[Config, peer_pb2.Kn
     finally:
         for task in asking:
             task.cancel()
-        connections.close()
     if done:
-        return done.pop().result()
+        return next(task for task in asking if task in done).result()
     if last is None:
         reasons = "; ".join(f"{url}: {problem}" for url, problem in problems.items())
-        raise StartError(
+        raise JoinRefused(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs "
             f"({reasons}): start a member there, or correct --initial-cluster"
         )
-    return await with_known_urls(config, _urls(last), RESOLVE_SECONDS), last
+    return await with_known_urls(config, _urls(last), RESOLVE_SECONDS, resolve), last
 
 
 def _urls(known: peer_pb2.KnownMembers) -> list[str]:

@@ -47,6 +47,7 @@ class Listeners:
         self._urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
         self._sockets: list[socket.socket] = []
         self._servers: list[HttpServer] = []
+        self._away: Away | None = None
         closing.callback(self.unbind)
         for url in self._urls:
             self._sockets.append(self._bind(flag, url))
@@ -78,11 +79,13 @@ class Listeners:
                 ping_seconds=ping_seconds,
             )
             self._servers.append(server)
+            server.send_away(self._away)
             await server.start()
         self.addresses = tuple(server.address for server in self._servers)
 
     def send_away(self, away: Away | None) -> None:
-        """Send the clients of every socket that is served to other members; None: serve them again."""
+        """Send the clients of every socket to other members, also after the next `serve`; None: serve them again."""
+        self._away = away
         for server in self._servers:
             server.send_away(away)
 

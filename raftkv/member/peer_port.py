@@ -10,20 +10,21 @@ from raftkv.gateway import (
     peer_pages,
 )
 from raftkv.http import ServerLoad
-from raftkv.member import join, rejoin_check
+from raftkv.member import rejoin_check
 from raftkv.member.assembly import (
     REJOIN,
     answer_rejoin,
     known_members,
 )
+from raftkv.member.host import Listening, Network
 from raftkv.member.identity import Identity
 from raftkv.member.known_peers import KnownPeers
-from raftkv.member.listeners import Listeners
 from raftkv.member.run import Run
 from raftkv.pb import peer_pb2
-from raftkv.peer import MESSAGES, SNAPSHOT, PeerAuthenticator, PeerTransport
+from raftkv.peer import MESSAGES, SNAPSHOT, PeerAuthenticator
 from raftkv.peer import snapshot as peer_snapshot
 from raftkv.peer.authentication import announcement
+from raftkv.replica.member_changes import PEER_MEMBERS
 from raftkv.replica.replica import Replica
 from raftkv.replica.vote_exchange import PEER_VOTE
 from raftkv.rpc import App, Context, Method, Multiplexer, Requests
@@ -43,22 +44,22 @@ MAX_ANNOUNCED_URLS = 64
 class PeerPort:
     """The peer port. Each `serve` lasts until the end of the run."""
 
-    def __init__(self, listeners: Listeners, run: Run) -> None:
+    def __init__(self, listeners: Listening, run: Run) -> None:
         self._listeners = listeners
         self._run = run
         self._replica: Replica | None = None
-        self._transport: PeerTransport | None = None
+        self._network: Network | None = None
         self.announced: set[str] = set()
-        """Peer URLs that other members have announced while this one had no ID."""
+        """Peer URLs that other members have announced while this one had no replica."""
 
-    def attach(self, replica: Replica, transport: PeerTransport) -> None:
+    def attach(self, replica: Replica, network: Network) -> None:
         """Let a replica answer from now on, and stop serving before anything that the run has opened so far closes."""
-        self._replica, self._transport = replica, transport
+        self._replica, self._network = replica, network
         self._run.closing.callback(self._detach)
         self._run.closing.push_async_callback(self._listeners.stop)
 
     def _detach(self) -> None:
-        self._replica = self._transport = None
+        self._replica = self._network = None
 
     async def serve(
         self, identity: Identity, heard: KnownPeers | None, instead: Mapping[str, Method] | None = None
@@ -69,7 +70,7 @@ class PeerPort:
         authenticator = PeerAuthenticator(cluster_id, member_id)
         methods = {
             rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, heard)),
-            join.MEMBERS: Method.unary(partial(self._answer_members, identity)),
+            PEER_MEMBERS: Method.unary(partial(self._answer_members, identity)),
             REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
             MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
             PEER_VOTE: Method.client_stream(self._exchange_votes, PEER_MESSAGE_BYTES, limited=False),
@@ -85,8 +86,7 @@ class PeerPort:
         """Refuse other members, and note the URLs that they announce."""
 
         async def refuse(batches: Requests, context: Context) -> bytes:
-            if len(self.announced) < MAX_ANNOUNCED_URLS:
-                self.announced.update(announcement(context).urls)
+            self._note_urls(context)
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no data")
 
         await self._serve({MESSAGES: Method.client_stream(refuse)}, Router({}))
@@ -96,21 +96,27 @@ class PeerPort:
         self._run.closing.push_async_callback(self._listeners.stop)
         await self._listeners.serve(Multiplexer(App(methods, load=load, urgent=methods), pages), load)
 
-    def _started(self) -> tuple[Replica, PeerTransport]:
-        if self._replica is None or self._transport is None:
+    def _note_urls(self, context: Context) -> None:
+        if len(self.announced) < MAX_ANNOUNCED_URLS:
+            self.announced.update(announcement(context).urls)
+
+    def _started(self) -> tuple[Replica, Network]:
+        if self._replica is None or self._network is None:
             raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not started yet")
-        return self._replica, self._transport
+        return self._replica, self._network
 
     async def _receive(self, batches: Requests, context: Context) -> bytes:
+        if self._replica is None:
+            self._note_urls(context)
         return await self._started()[1].receive(batches, context)
 
     async def _exchange_votes(self, batches: Requests, context: Context) -> bytes:
-        replica, transport = self._started()
-        return await replica.parts.votes.exchange(await transport.admit(context), batches)
+        replica, network = self._started()
+        return await replica.parts.votes.exchange(await network.admit(context), batches)
 
     async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
-        replica, transport = self._started()
-        sender = await transport.admit(context)
+        replica, network = self._started()
+        sender = await network.admit(context)
         return await peer_snapshot.receive_snapshot(parts, sender, replica.node.id, replica.parts.incoming.begin)
 
     async def _answer_members(self, identity: Identity, request: bytes, context: Context) -> bytes:

@@ -3,8 +3,7 @@
 1. `Rejoiner.replace` asks until the leader has committed the replacement. It does not touch the disk.
 2. `start_anew` moves the old files aside, and creates the data of the new member.
 
-After a crash before the new log exists, the data is still lost, and both steps begin again. The simulation runs the
-same code with its own `CallUrl` and `Disk`.
+After a crash before the new log exists, the data is still lost, and both steps begin again.
 """
 
 import asyncio
@@ -20,14 +19,16 @@ from raftkv.member import known_peers
 from raftkv.member.assembly import REJOIN, replica_options
 from raftkv.member.contacts import CallUrl
 from raftkv.member.data_dir import DataDir
-from raftkv.member.first_start import bootstrap, open_store
+from raftkv.member.first_start import bootstrap, has_log, open_store
 from raftkv.member.identity import DataLost, Identity
-from raftkv.member.join import MEMBERS, check_level
+from raftkv.member.join import check_level
 from raftkv.member.kept import LOST, Kept
 from raftkv.observe.failpoints import failpoint
+from raftkv.pb.log_pb2 import Lineage
 from raftkv.pb.peer_pb2 import KnownMembers, MembersRequest, RejoinRequest, RejoinResponse
 from raftkv.peer.authentication import LogThrottle
-from raftkv.replica.membership import stored_members
+from raftkv.replica.member_changes import PEER_MEMBERS
+from raftkv.replica.membership import Membership, stored_members
 from raftkv.replica.replacement import listed_at
 from raftkv.status import StatusError
 from raftkv.storage import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables
@@ -56,6 +57,10 @@ class StaysOut(StartError):
 
 async def _as_given(urls: Sequence[str], known: Sequence[str]) -> Sequence[str]:
     return urls
+
+
+def _has_successor(member: int, lineages: Iterable[Lineage]) -> bool:
+    return any(member in lineage.predecessors for lineage in lineages)
 
 
 class Rejoiner:
@@ -105,10 +110,22 @@ class Rejoiner:
             self._waiting(f"no member responds at {', '.join(self._peers())}. {_NO_MAJORITY}")
             await asyncio.sleep(self._options.election_seconds / 2)
 
-    async def was_replaced(self, former: Identity) -> bool:
-        """Return whether a member that responds now knows that a removed ID was replaced."""
-        answers = await self._ask(self._options.request_seconds, former)
-        return any(former.member_id in one.predecessors for known in answers.values() for one in known.lineages)
+    async def was_replaced(self, former: Identity, membership: Membership) -> bool:
+        """Return whether a member that has learned of its removal was replaced, rather than removed by an operator.
+
+        Unless its own `membership` has the change, this asks until another member knows, however long that takes.
+        """
+        member = former.member_id
+        if membership.is_removed(member):
+            return _has_successor(member, membership.lineages.values())
+        while True:
+            answers = (await self._ask(self._options.request_seconds, former)).values()
+            if any(_has_successor(member, known.lineages) for known in answers):
+                return True
+            # The list of any other member may be too old to contain this one.
+            if any(known.leading and all(member != one.ID for one in known.members) for known in answers):
+                return False
+            await asyncio.sleep(self._options.election_seconds / 2)
 
     async def wait_until_replaced(self, former: Identity, has_leader: Callable[[], bool]) -> None:
         """Return when a running member turns out to have been replaced.
@@ -118,7 +135,8 @@ class Rejoiner:
         """
         while True:
             await asyncio.sleep(self._options.request_seconds)
-            if not has_leader() and await self.was_replaced(former):
+            answers = {} if has_leader() else await self._ask(self._options.request_seconds, former)
+            if any(_has_successor(former.member_id, known.lineages) for known in answers.values()):
                 return
 
     async def replace(self, lost: DataLost) -> tuple[Identity, KnownMembers]:
@@ -219,7 +237,7 @@ class Rejoiner:
         async def ask(url: str) -> None:
             try:
                 known = KnownMembers.FromString(
-                    await self._call(url, MEMBERS, MembersRequest().SerializeToString(), timeout=timeout)
+                    await self._call(url, PEER_MEMBERS, MembersRequest().SerializeToString(), timeout=timeout)
                 )
                 if former is None or former.cluster_id == known.cluster_id:
                     answers[url] = known
@@ -252,8 +270,7 @@ def stored_urls(disk: Disk, data_dir: DataDir) -> list[str]:
 def check_not_interrupted(disk: Disk, data_dir: DataDir) -> None:
     """Raise DataLost if a crash has interrupted `start_anew`. The remaining old files must not be used."""
     kept = Kept(disk, data_dir.path)
-    has_log = any(name.endswith(".wal") for name in disk.list(data_dir.wal))
-    if kept.unfinished(LOST) or (kept.directories(LOST) and not has_log):
+    if kept.unfinished(LOST) or (kept.directories(LOST) and not has_log(disk, data_dir)):
         problem = f"{data_dir.path} has no usable log, and this member has rejoined before"
         raise DataLost(problem, f"{problem}: remove the member and add it as a new one, with an empty --data-dir")
 

@@ -19,13 +19,12 @@ from google.protobuf.message import DecodeError
 
 from raftkv.config import Config
 from raftkv.member.assembly import replica_options
+from raftkv.member.contacts import CallUrl
 from raftkv.member.identity import DataLost, Identity
 from raftkv.member.join import FORGOTTEN
 from raftkv.pb.peer_pb2 import Acquaintance, Introduction
 from raftkv.pb.rpc_pb2 import Member
 from raftkv.peer.authentication import call_metadata
-from raftkv.peer.connection import Dialer
-from raftkv.peer.unary import ConnectionPool
 from raftkv.raft import NodeId
 from raftkv.status import StatusError
 
@@ -64,12 +63,13 @@ async def check_rejoin(
     config: Config,
     identity: Identity,
     voters: Sequence[Member],
-    dial: Dialer,
+    call: CallUrl,
     also_check: Callable[[], Awaitable[None]] | None = None,
-) -> None:
+) -> bool:
     """Ask the other voters until this member, which has no data, may take part, however long it takes.
 
-    `also_check` is called in each round, and may raise.
+    Return whether all answers were `blank`, so that the cluster is new. `also_check` is called in each round, and may
+    raise.
 
     Raises:
         DataLost: this member has taken part before.
@@ -77,7 +77,6 @@ async def check_rejoin(
     cluster_id, member_id = identity.cluster_id, identity.member_id
     peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
     timeout = replica_options(config).request_seconds
-    connections = ConnectionPool(dial)
     # Where members replace themselves, no operator looks at an empty directory before the member starts.
     cautious = config.auto_rejoin and config.initial_cluster_state == "new"
     enough = may_found if cautious else may_start
@@ -89,7 +88,7 @@ async def check_rejoin(
         problems = []
         for url in peers[peer]:
             try:
-                answer = await connections.call(url, INTRODUCE, request, metadata, timeout=timeout)
+                answer = await call(url, INTRODUCE, request, metadata, timeout=timeout)
                 return Acquaintance.FromString(answer)
             except (StatusError, OSError, DecodeError) as error:
                 problems.append(f"{peer:x} at {url}: {str(error) or type(error).__name__}")
@@ -98,29 +97,26 @@ async def check_rejoin(
     clock = asyncio.get_running_loop().time
     pause, longest = PAUSE_SECONDS
     log_at = clock() + LOG_SECONDS[0]
-    try:
-        while True:
-            # Wait for all members: a quick `blank` must not overtake a slow `took_part`.
-            outcomes = dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))
-            answers = {peer: answer for peer, answer in outcomes.items() if isinstance(answer, Acquaintance)}
-            for peer, answer in sorted(answers.items()):
-                if answer.took_part:
-                    problem = (
-                        f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
-                        "knows that it took part in this cluster"
-                    )
-                    raise DataLost(problem, f"{problem}: {FORGOTTEN}")
-            if also_check is not None:
-                await also_check()
-            if enough(len(peers) + 1, answers.values()):
-                return
-            if clock() >= log_at:
-                log_at = clock() + LOG_SECONDS[1]
-                missing = "; ".join(problem for problem in outcomes.values() if isinstance(problem, str))
-                reason = f"no answer yet from {missing}" if missing else "only some of them have data"
-                advice = ". With --auto-rejoin, a new cluster needs all initial members" if cautious else ""
-                logger.warning("waiting for other members before the first start: %s%s", reason, advice)
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, longest)
-    finally:
-        connections.close()
+    while True:
+        # Wait for all members: a quick `blank` must not overtake a slow `took_part`.
+        outcomes = dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))
+        answers = {peer: answer for peer, answer in outcomes.items() if isinstance(answer, Acquaintance)}
+        for peer, answer in sorted(answers.items()):
+            if answer.took_part:
+                problem = (
+                    f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
+                    "knows that it took part in this cluster"
+                )
+                raise DataLost(problem, f"{problem}: {FORGOTTEN}")
+        if also_check is not None:
+            await also_check()
+        if enough(len(peers) + 1, answers.values()):
+            return all(answer.blank for answer in answers.values())
+        if clock() >= log_at:
+            log_at = clock() + LOG_SECONDS[1]
+            missing = "; ".join(problem for problem in outcomes.values() if isinstance(problem, str))
+            reason = f"no answer yet from {missing}" if missing else "only some of them have data"
+            advice = ". With --auto-rejoin, a new cluster needs all initial members" if cautious else ""
+            logger.warning("waiting for other members before the first start: %s%s", reason, advice)
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, longest)

@@ -37,8 +37,8 @@ from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId
 from raftkv.replica.background import Blocking, in_thread
 from raftkv.replica.changes import hash_state
 from raftkv.replica.corruption import CALL_SECONDS
-from raftkv.replica.failures import StateDiffers, explain, replacement
-from raftkv.replica.membership import Membership, decode_conf_state, encode_conf_state, stored_members
+from raftkv.replica.failures import explain, replacement
+from raftkv.replica.membership import decode_conf_state, encode_conf_state, stored_members
 from raftkv.replica.protocols import Volume
 from raftkv.replica.repairs import PEER_SEND_STORE
 from raftkv.replica.room import Room
@@ -55,11 +55,6 @@ PATIENCE_SECONDS = 15.0
 """Time after which no further member is asked. The caller may then serve the undamaged part of the old store."""
 PAUSE_SECONDS = (0.1, 2.0)
 """Shortest and longest pause after all members have been asked."""
-
-
-def calls_for_repair(error: BaseException | None, membership: Membership) -> bool:
-    """Return whether a member whose replica has stopped with an error should fetch a store from the others."""
-    return isinstance(error, StoreDamaged | StateDiffers) and len(membership.peers) > 1
 
 
 def keep_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:

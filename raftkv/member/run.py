@@ -6,17 +6,10 @@ between two replicas.
 
 import asyncio
 import contextlib
-import itertools
-import time
-from collections.abc import Awaitable, Callable, Coroutine
-from functools import partial
+from collections.abc import Awaitable, Coroutine
 from typing import Any, TypeVar
 
-from raftkv.member.contacts import CallUrl
-from raftkv.observe.histogram import Histogram
-from raftkv.peer.connection import Dialer
-from raftkv.peer.unary import ConnectionPool
-from raftkv.replica.background import Blocking, WorkerThread, in_thread
+from raftkv import errors
 
 T = TypeVar("T")
 
@@ -24,8 +17,7 @@ T = TypeVar("T")
 class Run:
     """What the current run has opened. After `end`, the same object collects what the next one opens."""
 
-    def __init__(self, dial: Dialer) -> None:
-        self.dial = dial
+    def __init__(self) -> None:
         self.closing = contextlib.AsyncExitStack()
         """Ends the run, in the reverse order of its beginning."""
 
@@ -34,38 +26,16 @@ class Run:
         await completed(self.closing.aclose())
 
     def task(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a task until the end of the run."""
-        self.closing.callback(asyncio.get_running_loop().create_task(work).cancel)
+        """Run a task until the end of the run. If it fails, the event loop reports the error at once."""
+        task = asyncio.get_running_loop().create_task(work)
+        task.add_done_callback(_raise_failure)
+        self.closing.callback(task.cancel)
 
-    def caller(self) -> CallUrl:
-        """Return a function that calls other members by their URL."""
-        connections = ConnectionPool(self.dial)
-        self.closing.callback(connections.close)
-        return connections.call
 
-    async def blocking(self, work: Callable[[], T]) -> T:
-        """Do one long piece of work in a thread, so that health checks are answered meanwhile.
-
-        A cancellation waits for the work. It may therefore add what it opens to `closing`.
-        """
-        worker = WorkerThread("open")
-        try:
-            return await completed(in_thread(worker.run, work))
-        finally:
-            worker.stop()
-
-    def thread(self, name: str, seconds: Histogram | None = None) -> Blocking:
-        """Start a thread for one kind of blocking work; `seconds` observes how long each job takes."""
-        worker = WorkerThread(name)
-        self.closing.callback(worker.stop)
-        if seconds is None:
-            return worker.run
-        return lambda work, done: worker.run(partial(_timed, work, seconds), done)
-
-    def threads(self, name: str, count: int) -> Blocking:
-        """Start several threads that take jobs in rotation."""
-        threads = itertools.cycle([self.thread(f"{name}-{number}") for number in range(count)])
-        return lambda work, done: next(threads)(work, done)
+def _raise_failure(task: "asyncio.Task[None]") -> None:
+    # A replica stops before its run ends.
+    with contextlib.suppress(asyncio.CancelledError, errors.Stopped):
+        task.result()
 
 
 async def completed(work: Awaitable[T]) -> T:
@@ -73,11 +43,6 @@ async def completed(work: Awaitable[T]) -> T:
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)
-    finally:
+    except asyncio.CancelledError:
         await asyncio.wait([task])
-
-
-def _timed(work: Callable[[], None], seconds: Histogram) -> None:
-    started = time.perf_counter()
-    work()
-    seconds.observe(time.perf_counter() - started)
+        raise

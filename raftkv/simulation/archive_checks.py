@@ -95,7 +95,7 @@ class ArchiveChecks:
     def _has_caught_up(self, index: int) -> bool:
         """Whether an entry or a later one can be restored, and all members report that."""
         archivers = self._archivers
-        if any(archivers.archivers[process].age_seconds for process in self._cluster.serving()):
+        if any(archivers.archivers[process.replica].age_seconds for process in self._cluster.serving()):
             return False
         return max(restorable(archivers.bucket.contents.list()), default=0) >= index
 
@@ -104,7 +104,7 @@ class ArchiveChecks:
         archivers = self._archivers
         if archivers.bucket.has_failed or archivers.options.backlog_bytes < AMPLE_BYTES:
             return []
-        applied = [archivers.applied.get(process, range(0)) for process in self._cluster.serving()]
+        applied = [archivers.applied.get(process.replica, range(0)) for process in self._cluster.serving()]
         kept_from = min((indexes.start for indexes in applied if end in indexes), default=end + 1)
         missing: set[int] = set()
         for timeline in Catalog(dict.fromkeys(archivers.bucket.stored, 0)).timelines.values():

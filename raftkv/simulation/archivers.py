@@ -8,6 +8,7 @@ from raftkv.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver,
 from raftkv.archive.names import MICROSECONDS
 from raftkv.archive.status import ArchiveStatus
 from raftkv.replica.changes import EntryChanges
+from raftkv.replica.replica import Replica
 from raftkv.simulation.bucket import BucketThread, FaultyBucket
 from raftkv.simulation.machine import Process, SimulatedThread
 from raftkv.simulation.options import generator
@@ -70,17 +71,18 @@ class Archivers:
         self._rng = generator(seed, "archive")
         self._skew_seconds = self._rng.choice(SKEW_SECONDS)
         self.bucket = FaultyBucket(scheduler, self._rng, self._check_deletion)
-        self.archivers: dict[Process, Archiver] = {}
-        """Those of dead processes too."""
-        self.applied: dict[Process, range] = {}
-        """Indexes of the entries that each process has applied since it started, or last installed a snapshot."""
+        self.archivers: dict[Replica, Archiver] = {}
+        """Those of earlier replicas too."""
+        self.applied: dict[Replica, range] = {}
+        """Indexes of the entries that each replica has applied since it started, or last installed a snapshot."""
         self._scheduler = scheduler
         self._committed_at = committed_at
         self._fail = fail
+        self._closers: list[Callable[[], None]] = []
         self._stopped = False
 
     def attach(self, process: Process) -> None:
-        """Start the archiver of a process that has not applied anything yet. Runs in its event loop."""
+        """Start the archiver of a process whose replica has not applied anything yet. Runs in its event loop."""
         if self._stopped:
             return
         start_us = EPOCH_US + int(self._rng.uniform(-1, 1) * self._skew_seconds * MICROSECONDS)
@@ -91,21 +93,23 @@ class Archivers:
             now_us=lambda: start_us + self._scheduler.now // 1000,
             rng=self._rng,
         )
-        feed = process.replica.parts.feed
-        archiver = self.archivers[process] = Archiver(feed, self.bucket, Sealer(), self.options, ports)
+        replica, feed = process.replica, process.replica.parts.feed
+        archiver = self.archivers[replica] = Archiver(feed, self.bucket, Sealer(), self.options, ports)
         archiver.status = _ObservedStatus(self._fail)
         archiver.start()
-        feed.subscribe(partial(self._note_entry, process))
+        feed.subscribe(partial(self._note_entry, replica))
+        self._closers.append(partial(process.loop.run_in, _close, process, archiver))
+        replica.lifecycle.subscribe(partial(_close, process, archiver))
 
     def stop(self) -> None:
         """End the backup for good, so that it adds no more entries."""
         self._stopped = True
-        for process, archiver in self.archivers.items():
-            process.loop.run_in(partial(_close, process, archiver))
+        for close in self._closers:
+            close()
 
-    def _note_entry(self, process: Process, changes: EntryChanges) -> None:
-        index, before = changes.applied_index, self.applied.get(process, range(0))
-        self.applied[process] = range(before.start if before.stop == index else index, index + 1)
+    def _note_entry(self, replica: Replica, changes: EntryChanges) -> None:
+        index, before = changes.applied_index, self.applied.get(replica, range(0))
+        self.applied[replica] = range(before.start if before.stop == index else index, index + 1)
 
     def _check_deletion(self, before: dict[str, int]) -> None:
         """Check that every state which can no longer be restored had ended before the retention period (I39)."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, MutableMapping, Sequence
 from typing import Any
 from urllib.parse import unquote
 
+from raftkv.http import ServerLoad
 from raftkv.http.asgi import ASGIApp
 from raftkv.rpc.framing import Deframer
 from raftkv.simulation.network import Channel, Network
@@ -48,7 +49,7 @@ class Exchange:
         """Call the process on machine number `target`."""
         self._caller = caller
         self._target = target
-        self._port = port
+        self.port = port
         self._path = path
         self._metadata = metadata
         self._on_message = on_message
@@ -61,6 +62,7 @@ class Exchange:
         self._read = 0
         self._window_open = asyncio.Event()
         self._held: list[bytes] | None = None
+        self._task: asyncio.Task[None] | None = None
         self._over = False
         """Whether the client no longer waits for responses."""
         self._gone = False
@@ -129,7 +131,7 @@ class Exchange:
 
     def _open(self) -> None:
         server = self._caller.find_server(self._target)
-        app = None if server is None else server.apps.get(self._port)
+        app = None if server is None else server.apps.get(self.port)
         if server is None or app is None:
             self._gone = True
             self._to_caller(self._end, None, "connection refused")
@@ -143,6 +145,8 @@ class Exchange:
             self._server.loop.run_in(callback, *args)
 
     def _start(self, app: ASGIApp) -> None:
+        if self._gone:
+            return
         headers = [(b"content-type", b"application/grpc"), *((k.encode(), v.encode()) for k, v in self._metadata)]
         scope = {"type": "http", "method": "POST", "path": self._path, "headers": headers, "extensions": _TRAILERS}
         self._task = self._server.loop.create_task(app(scope, self._inbox.get, self._send))
@@ -153,6 +157,13 @@ class Exchange:
         self._gone = True
         if not task.cancelled() and task.exception() is not None:
             self._server.loop.call_exception_handler({"message": self._path, "exception": task.exception()})
+
+    def abort(self) -> "asyncio.Task[None] | None":
+        """End the call because its port is no longer served. Return its handler, which is being cancelled."""
+        self.broken(0.0)
+        if self._task is not None:
+            self._task.cancel()
+        return self._task
 
     def _increase_window(self, size: int) -> None:
         self._unread -= size
@@ -189,6 +200,30 @@ class Server:
         for exchange in self.exchanges:
             exchange.broken(seconds)
         self.exchanges.clear()
+
+
+class Port:
+    """One port of a process: the `Listening` of `raftkv.member.host`."""
+
+    def __init__(self, server: Server, name: str) -> None:
+        self._server = server
+        self._name = name
+
+    async def serve(self, app: ASGIApp, load: ServerLoad | None = None) -> None:
+        """Answer new calls with an application."""
+        self._server.apps[self._name] = app
+
+    async def stop(self) -> None:
+        """Refuse new calls, and end those in progress."""
+        server = self._server
+        server.apps.pop(self._name, None)
+        handlers = []
+        for exchange in [one for one in server.exchanges if one.port == self._name]:
+            del server.exchanges[exchange]
+            if (handler := exchange.abort()) is not None:
+                handlers.append(handler)
+        if handlers:
+            await asyncio.wait(handlers)
 
 
 class Caller:

@@ -2,12 +2,14 @@
 
 import random
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 
 from raftkv.checkers.violation import Violation
 from raftkv.config import Config
+from raftkv.member import known_peers
 from raftkv.member.identity import DataLost, member_id
-from raftkv.member.repair import calls_for_repair
+from raftkv.member.states import State
 from raftkv.pb import peer_pb2
 from raftkv.raft import ConfState, Message, NodeId, RaftNode, Role
 from raftkv.replica.changes import EntryChanges
@@ -74,13 +76,18 @@ class SimulatedCluster:
             for number, config in enumerate(configs)
         }
         """Machine number of each member."""
+        self._listed: tuple[int, dict[NodeId, tuple[str, ...]]] = (
+            0,
+            {member: configs[number].initial_advertise_peer_urls for member, number in self.members.items()},
+        )
+        """The newest member list that any member has applied: its log index, and the URLs of each member."""
         self.replaced: set[NodeId] = set()
         """Members that have been replaced. The new member has the same machine."""
         self.in_service = list(range(options.nodes))
         """Numbers of the machines whose members are not known to be removed."""
 
-    def _machine(self, number: int, config: Config, known: peer_pb2.KnownMembers | None = None) -> Machine:
-        return Machine(number, config, self.options, self.scheduler, self.network, self, known)
+    def _machine(self, number: int, config: Config) -> Machine:
+        return Machine(number, config, self.options, self.scheduler, self.network, self)
 
     def _config(
         self, number: int, urls: Sequence[str], cluster: Sequence[tuple[str, Sequence[str]]], state: str = "new"
@@ -96,8 +103,9 @@ class SimulatedCluster:
             heartbeat_interval_ms=options.heartbeat_ms,
             election_timeout_ms=options.heartbeat_ms * options.election_ticks,
             auto_rejoin=bool(REJOINS & options.faults),
-            corrupt_check_time_seconds=options.check_seconds,
-            scan_interval_seconds=options.scan_seconds,
+            initial_corrupt_check=options.repairs,
+            corrupt_check_time_seconds=options.check_seconds if options.repairs else 0.0,
+            scan_interval_seconds=options.scan_seconds if options.repairs else 0.0,
             snapshot_count=options.snapshot_count,
             snapshot_catchup_entries=options.catch_up_entries,
         )
@@ -105,15 +113,33 @@ class SimulatedCluster:
     def join(self, member: NodeId, known: peer_pb2.KnownMembers) -> int:
         """Start a new machine for an added member and return its number. An existing member provides `known`."""
         number = len(self.machines)
-        urls = {one.ID: one.peerURLs for one in known.members}
-        cluster = [(f"m{self.members.get(one, number)}", urls[one]) for one in urls]
-        config = self._config(number, urls[member], cluster, "existing")
-        self.machines.append(self._machine(number, config, known))
+        urls = next(one.peerURLs for one in known.members if member == one.ID)
+        config = self._config(number, urls, [(f"m{number}", urls)], "existing")
+        self.machines.append(self._machine(number, config))
         self.members[member] = number
         self.in_service.append(number)
         # As an event of its own: the caller may be in the middle of an iteration.
         self.scheduler.after(0.0, self.start, number)
         return number
+
+    def flags(self, machine: Machine) -> Config:
+        """Return the settings of a machine as a careful operator keeps them, with the current members.
+
+        The flags of a founder stay as they were for as long as that is safe (docs/decisions/0001).
+        """
+        config = machine.config
+        if config.initial_cluster_state == "new":
+            others = [other for other in self.machines if other is not machine]
+            remembered = any(other.heard and other.unmounted is None for other in others)
+            if not machine.starts or not self.invariants.elections or (remembered and not self._listed[0]):
+                return config
+        listed = {f"m{self.members.get(one, one)}": urls for one, urls in self._listed[1].items()}
+        return replace(
+            config,
+            initial_advertise_peer_urls=(machine.url,),
+            initial_cluster=tuple((listed | {config.name: (machine.url,)}).items()),
+            initial_cluster_state="existing",
+        )
 
     # Parts
 
@@ -160,13 +186,18 @@ class SimulatedCluster:
         return Caller(self.network, self._server, endpoint, loop or self.client_loop)
 
     def _server(self, number: int) -> Server | None:
-        process = self.process(number) or self.machines[number].rejoining
+        process = self.machines[number].running
         return None if process is None else process.server
 
     def repairing(self, number: int) -> bool:
         """Return whether the process on a machine is repairing its store."""
-        process = self.machines[number].rejoining
-        return process is not None and "peer" in process.server.apps
+        process = self.machines[number].running
+        return process is not None and process.state is State.REPAIRING
+
+    def without_replica(self, number: int) -> bool:
+        """Return whether a process runs on a machine, but has no replica."""
+        machine = self.machines[number]
+        return machine.process is None and machine.running is not None
 
     def unsound(self) -> list[int]:
         """Return the numbers of the machines in service whose store is damaged for good, or has a mark."""
@@ -197,21 +228,20 @@ class SimulatedCluster:
     # Life
 
     def start(self, number: int) -> None:
-        """Start a process on a machine that has none. It is ready when this returns, unless it refuses to start."""
+        """Start a process on a machine that has none, as `Machine.start` does."""
         if not self.lost_change:
             self.machines[number].start()
 
     def kill(self, number: int, *, power: bool) -> None:
         """Kill the process on a machine, if there is one, or cut the power of the machine. Jobs in progress may be
         interrupted halfway."""
-        process = self.process(number)
-        if process is not None:
+        machine = self.machines[number]
+        if machine.running is not None:
             # Kept alive, because freeing its coroutines would run their `finally` blocks.
-            self._dead.append(process)
-            self.invariants.died(process.replica.node.id)
-        if (rejoining := self.machines[number].rejoining) is not None:
-            self._dead.append(rejoining)
-        self.machines[number].kill(power=power)
+            self._dead.append(machine.running)
+        if machine.process is not None:
+            self.invariants.died(machine.process.replica.node.id)
+        machine.kill(power=power)
 
     def kill_and_restart(self, number: int, seconds: float) -> None:
         self.kill(number, power=True)
@@ -233,6 +263,35 @@ class SimulatedCluster:
         except Violation as violation:
             self.fail(str(violation))
 
+    def member_left(self, process: Process, state: State, cause: BaseException) -> None:
+        """Record that a member begins to repair its store or to rejoin, which only a fault may cause."""
+        machine, checks, had_replica = process.machine, self.repair_checks, process is process.machine.process
+        try:
+            if had_replica:
+                self.after_iteration(process)
+                node = process.replica.node
+                self.invariants.died(node.id)
+                self.stops += 1
+                if isinstance(cause, StateDiffers):
+                    checks.differs(node.id)
+                elif process.has_chosen_to_leave:
+                    checks.leaves(node.id, node.conf_state)
+            # A member may have been replaced before its first start, or while it was cut off.
+            replaced = isinstance(cause, DataLost) and (not machine.starts or self._was_removed(cause))
+            if not (replaced or isinstance(cause, StateDiffers) or machine.explains(cause)):
+                raise Violation(f"I24: member {machine.number} is {state.value} without a reason: {cause}")
+        except Violation as violation:
+            self.fail(str(violation))
+        if state is State.REPAIRING:
+            # A crash in the middle of a repair leaves a store that cannot be opened.
+            machine.needs_repair = True
+        else:
+            machine.rejoining = True
+            machine.repair_store()
+
+    def _was_removed(self, lost: DataLost) -> bool:
+        return lost.former is not None and lost.former.member_id in self.invariants.removed
+
     def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
         """Record that a member has stopped by itself, which only a removal or a failed disk may cause."""
         machine = self.machines[number]
@@ -242,40 +301,29 @@ class SimulatedCluster:
         if any(self.members.get(member) == number for member in self.invariants.removed - self.replaced):
             if number in self.in_service:
                 self.in_service.remove(number)
-        elif error is None and machine.process is not None and machine.process.identity.member_id in self.replaced:
-            self.scheduler.after(0.0, machine.start, DataLost("it was replaced", former=machine.process.identity))
-        elif self._begins_repair(machine, error):
-            pass
-        elif not machine.explains(error):
+        elif isinstance(error, DataLost) and not machine.starts and self._has_lost_a_heard_file():
+            # It has never started, but must count as heard. The operator takes the hint in the error.
+            machine.config = replace(machine.config, auto_rejoin=True)
+            self.scheduler.after(RESTART_SECONDS, self.start, number)
+        elif not machine.explains(error) and not self._allows_another_repair(machine, error):
             self.fail(f"I24: member {number} stopped by itself: {reason}")
-        elif machine.process is not None or machine.rejoining is not None:
+        elif machine.running is not None and not (machine.running.booting and machine.explains(error)):
+            # After a refusal at once, the end of the fault starts it again.
             self.scheduler.after(RESTART_SECONDS, self.start, number)
         self.stops += 1
         self.kill(number, power=False)
 
-    def _begins_repair(self, machine: Machine, error: BaseException | None) -> bool:
-        """Start a repair after a stop, if the member would. Return whether it does."""
-        process, checks = machine.process, self.repair_checks
+    def _has_lost_a_heard_file(self) -> bool:
+        return any(f"{one.data_dir.path}/{known_peers.FILE}" in one.disk.damaged for one in self.machines)
+
+    def _allows_another_repair(self, machine: Machine, error: BaseException | None) -> bool:
+        """Act as the operator of a member that has stopped because it has differed twice. Return whether it has."""
         try:
-            if process is None:
-                differed = "differed from a majority again" in str(error)
-                if not differed or not checks.clear_differed(machine.disk, machine.data_dir):
-                    return False
-                self.scheduler.after(RESTART_SECONDS, self.start, machine.number)
-                return True
-            node = process.replica.node
-            if isinstance(error, StateDiffers):
-                checks.differs(node.id)
-            elif not machine.explains(error):
-                return False
-            if not self.options.repairs or not calls_for_repair(error, process.replica.state.membership):
-                return False
-            if process.has_chosen_to_leave():
-                checks.leaves(node.id, node.conf_state)
+            differed = "differed from a majority again" in str(error)
+            return differed and self.repair_checks.clear_differed(machine.disk, machine.data_dir)
         except Violation as violation:
             self.fail(str(violation))
-        self.scheduler.after(0.0, machine.start, error)
-        return True
+            return True
 
     def run_for(self, seconds: float) -> None:
         """Let virtual time pass.
@@ -303,8 +351,8 @@ class SimulatedCluster:
     def close(self) -> None:
         """Kill everything."""
         for machine in self.machines:
-            for process in filter(None, (machine.process, machine.rejoining)):
-                process.kill()
+            if machine.running is not None:
+                machine.running.kill()
         self.client_loop.kill()
 
     # Checks
@@ -316,17 +364,23 @@ class SimulatedCluster:
 
     def after_iteration(self, process: Process) -> None:
         """Check a process after an iteration of its event loop."""
+        if process.machine.rolled_back:
+            # It has forgotten things, but nobody hears of it.
+            return
         if self.lost_tails and self._has_lost_change(process.replica.node):
             # Nothing is promised from here on. Without members, the run ends with the checks of what came before.
             for machine in self.machines:
                 self.scheduler.after(0.0, partial(self.kill, machine.number, power=False))
             return
+        membership = process.replica.state.membership
+        if membership.changed_at > self._listed[0]:
+            self._listed = membership.changed_at, {one.ID: tuple(one.peerURLs) for one in membership.members}
         try:
             if process.replacements is not None:
                 process.replacements.check()
-                for heir in process.replica.state.membership.lineages.values():
-                    self.members.setdefault(heir.member, self.members[heir.predecessors[0]])
-                    self.replaced.update(heir.predecessors)
+            for heir in membership.lineages.values():
+                self.members.setdefault(heir.member, self.members[heir.predecessors[0]])
+                self.replaced.update(heir.predecessors)
             self.invariants.check(process)
             self.repair_checks.observe(process.replica, self._too_few_agree)
         except Violation as violation:

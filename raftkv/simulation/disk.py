@@ -60,6 +60,12 @@ class Inode:
             span = slice(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES)
             self.durable[span] = self.cached[span]
 
+    def flip(self, offset: int, bit: int) -> None:
+        """Flip one bit on disk and in the page cache."""
+        for image in (self.cached, self.durable):
+            if offset < len(image):
+                image[offset] ^= 1 << bit
+
     def replace(self, image: bytes) -> None:
         """Replace the contents durably."""
         self.dirty.clear()
@@ -256,20 +262,19 @@ class FaultyDisk:
     def flip(self, path: str, offset: int, bit: int) -> None:
         """Flip one bit on disk and in the page cache. Doing it twice restores the file."""
         self.mishaps += 1
-        for image in (self._cached[path].cached, self._cached[path].durable):
-            if offset < len(image):
-                image[offset] ^= 1 << bit
+        self._cached[path].flip(offset, bit)
 
-    def flip_somewhere(self, rng: random.Random, directory: str) -> tuple[str, int, int]:
-        """Flip a bit in the first half of a file's data, and return the arguments for `flip` to undo it.
+    def flip_somewhere(self, rng: random.Random, directory: str) -> Callable[[], None]:
+        """Flip a bit in the first half of a file's data, and return a function that flips it back.
 
         A flipped bit in the marker of the last group is indistinguishable from a torn write in any format.
         """
         path = os.path.join(directory, rng.choice(self.list(directory)))
         used = len(bytes(self._cached[path].cached).rstrip(b"\0"))
-        position = path, rng.randrange(max(1, used // 2)), rng.randrange(8)
-        self.flip(*position)
-        return position
+        flip = partial(self._cached[path].flip, rng.randrange(max(1, used // 2)), rng.randrange(8))
+        flip()
+        self.mishaps += 1
+        return flip
 
     def restore(self, path: str, image: bytes) -> None:
         """Replace the contents of a file durably, as from a backup."""
@@ -291,6 +296,14 @@ class FaultyDisk:
                 disk.restore(path, bytes(inode.durable if durable else inode.cached))
         return disk
 
+    def image(self, seed: str) -> "FaultyDisk":
+        """Return a copy of everything that is synced, as a snapshot of the volume would."""
+        disk = FaultyDisk(seed)
+        for path, inode in self._durable.items():
+            disk._cached[path] = disk._durable[path] = Inode(0)
+            disk.restore(path, bytes(inode.durable))
+        return disk
+
     def damage(self, path: str, image: bytes) -> Callable[[], None]:
         """Replace the contents of a file that is never written again. Return a function that repairs it."""
         inode = self._cached[path]
@@ -306,7 +319,9 @@ class FaultyDisk:
         self.damaged.add(path)
 
         def put_back() -> None:
-            self._cached[path] = self._durable[path] = inode
+            # A repair may have brought a new file of that name.
+            if path not in self._cached:
+                self._cached[path] = self._durable[path] = inode
 
         return put_back
 

@@ -107,9 +107,9 @@ class Nemesis(RepairFaults):
             machine.calm()
             if machine.flipped is not None:
                 self._flip_back(machine.number)
-            if machine.process is not None:
-                machine.process.hold_flushes(0.0)
-                machine.process.loop.resume()
+            if machine.running is not None:
+                machine.running.hold_flushes(0.0)
+                machine.running.loop.resume()
             cluster.start(machine.number)
 
     def _happen(self, planned: Fault) -> None:
@@ -371,7 +371,11 @@ class Nemesis(RepairFaults):
         return number
 
     def _flip_back(self, number: int) -> None:
-        self._cluster.machines[number].restore_bit()
+        machine = self._cluster.machines[number]
+        if machine.flipped is not None and machine.rejoining:
+            # It may be waiting for a majority that needs it.
+            self._cluster.kill(number, power=False)
+        machine.restore_bit()
         self._cluster.start(number)
 
     # Requests

@@ -46,7 +46,9 @@ def excuse(cluster: SimulatedCluster) -> str:
 
 def _fit(cluster: SimulatedCluster) -> set[NodeId]:
     """Return the members that are intact and connected. A member that could run counts even if it does not."""
-    numbers = {*cluster.in_service} - {*cluster.unsound()}
+    # These were refused at their first start, so they have no data, and no volume with data to go back to.
+    refused = {machine.number for machine in cluster.machines if machine.rejoining and not machine.starts}
+    numbers = {*cluster.in_service} - {*cluster.unsound()} - refused
     return {member for member, number in cluster.members.items() if number in numbers} - cluster.replaced
 
 

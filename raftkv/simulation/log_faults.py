@@ -198,7 +198,8 @@ class LogFaults(StoreFaults):
         """Whether the log of another voter durably holds all entries of this one."""
         cluster = self._cluster
         term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.snapshot[0])
-        others = filter(None, map(cluster.machine_of, cluster.invariants.voters))
+        # What a volume holds that will be put away again does not count.
+        others = [one for one in map(cluster.machine_of, cluster.invariants.voters) if one and one.unmounted is None]
         return any(other is not machine and other.flipped is None and holds(other, index, term) for other in others)
 
 

@@ -1,7 +1,8 @@
 """One member in the simulation: a machine with a disk, and the processes that run on it one after another.
 
-A process is assembled exactly as `raftkv` assembles it (`raftkv.member.assembly`), with simulated ports. Work that
-belongs in a thread is an event that takes some time, and the process may die in the middle of it.
+A process runs the lifecycle of a real member (`raftkv.member.lifecycle`), and is its `Host`. Work that belongs in a
+thread is an event that takes some time, and the process may die in the middle of it. Opening the data takes no time,
+but a power failure may interrupt it too.
 
 The log and the store are on the simulated disk, which loses unsynced data.
 """
@@ -11,54 +12,53 @@ import errno
 import os
 import random
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Protocol
+from typing import Protocol, TypeVar
 
-from raftkv.api.peer_calls import peer_methods, repair_methods
 from raftkv.api.services import client_methods
 from raftkv.checkers.violation import Violation
-from raftkv.config import Config, StartError
+from raftkv.config import Config
+from raftkv.disk import Disk
+from raftkv.http.asgi import Receive, Scope, Send
+from raftkv.member import marks
 from raftkv.member.assembly import (
-    REJOIN,
-    answer_rejoin,
     assemble,
     known_members,
-    publish,
     replica_options,
-    watch_for_damage,
 )
 from raftkv.member.contacts import CallUrl
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import (
     DamagedStore,
-    bootstrap,
-    check_store_follows,
-    continue_from_store,
-    open_log,
-    open_store,
 )
-from raftkv.member.identity import DataLost, Identity, first_members
-from raftkv.member.join import MEMBERS, check_not_removed, joined_identity
+from raftkv.member.host import Listening, Remember
+from raftkv.member.host import Network as PeerNetwork
+from raftkv.member.identity import DataLost, Identity
+from raftkv.member.join import JoinRefused
+from raftkv.member.kept import DIFFERED, Kept
 from raftkv.member.known_peers import KnownPeers
-from raftkv.member.rejoin import Rejoiner, StaysOut, check_not_interrupted, start_anew
-from raftkv.member.repair import StoreRepair, keep_differing_store, other_urls
+from raftkv.member.lifecycle import MemberLifecycle
+from raftkv.member.rejoin import Rejoiner, StaysOut
+from raftkv.member.repair_status import RepairStatus
+from raftkv.member.run import Run
+from raftkv.member.states import CurrentState, State
 from raftkv.member.volume import DataVolume
 from raftkv.mvcc import Store
 from raftkv.observe import failpoints
 from raftkv.pb import peer_pb2
-from raftkv.peer import SNAPSHOT, PeerAuthenticator
 from raftkv.peer.connection import Metadata
 from raftkv.raft import Config as RaftConfig
-from raftkv.raft import Message, NodeId
-from raftkv.replica.background import Done, Work, in_thread
-from raftkv.replica.failures import StateDiffers
+from raftkv.raft import LostEntries, Message, NodeId
+from raftkv.replica.availability import Outage
+from raftkv.replica.background import Blocking, Done, Work, in_thread
 from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
-from raftkv.replica.vote_exchange import PEER_VOTE
-from raftkv.rpc import App, Context, Method, Requests
-from raftkv.simulation.calls import Caller, Server
+from raftkv.replica.protocols import Volume
+from raftkv.replica.replica import Replica
+from raftkv.rpc import App
+from raftkv.simulation.calls import Caller, Port, Server
 from raftkv.simulation.disk import FaultyDisk, PowerCut
 from raftkv.simulation.network import Network
 from raftkv.simulation.observed_wal import ObservedWal
@@ -70,7 +70,9 @@ from raftkv.simulation.transport import Peers, Transport
 from raftkv.simulation.trigger import Trigger
 from raftkv.steps import SLICE_ITEMS
 from raftkv.storage import StoreDamaged
-from raftkv.wal import RefusedLog, Wal, WalContents, WalError
+from raftkv.wal import Wal, WalContents, WalError
+
+T = TypeVar("T")
 
 SYNC_SECONDS = 0.0008
 HELD_SECONDS = 0.02
@@ -96,6 +98,9 @@ class Supervisor(Peers, Protocol):
     def urls(self) -> list[str]:
         """Return the peer URLs of the machines in service."""
 
+    def flags(self, machine: "Machine") -> Config:
+        """Return the settings with which the next process of a machine starts."""
+
     def caller(self, endpoint: int, loop: ProcessLoop) -> Caller:
         """Return access to the network for calls from `loop`."""
 
@@ -103,7 +108,10 @@ class Supervisor(Peers, Protocol):
         """Cut the power of a machine, and start it again after a delay."""
 
     def member_started(self, process: "Process") -> None:
-        """Begin to observe a process, which has not applied anything yet."""
+        """Begin to observe the replica of a process, which has not applied anything yet."""
+
+    def member_left(self, process: "Process", state: State, cause: BaseException) -> None:
+        """Record that a member begins to repair its store, or to rejoin."""
 
     def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
         """Record that a member has stopped by itself, or has refused to start."""
@@ -169,7 +177,6 @@ class Machine:
         scheduler: Scheduler,
         network: Network,
         supervisor: Supervisor,
-        known: peer_pb2.KnownMembers | None = None,
     ) -> None:
         self.number = number
         self.config = config
@@ -185,9 +192,16 @@ class Machine:
         self.disk.cold = self.rng.choice((0.0, 0.3, 1.0))
         self._damaged_before: set[str] = set()
         """Paths that faults have damaged on this machine's earlier volumes."""
+        self.running: Process | None = None
+        """The process, in whatever state."""
         self.process: Process | None = None
-        self.rejoining: Process | None = None
-        """Instead of `process`: one that has no replica, and asks for a new ID or a new store."""
+        """The same process while it has a replica."""
+        self.rejoining = False
+        """Whether the member has to rejoin or has begun to, and has not run a replica since."""
+        self.rolled_back: NodeId = 0
+        """If the volume is an older copy, and the member has not noticed that: the ID in it. Its messages are lost."""
+        self.condemned: set[tuple[FaultyDisk, NodeId]] = set()
+        """The older copies that the member has noticed, each with the ID in it."""
         self.unmounted: FaultyDisk | None = None
         """The volume with the member's current data, while the machine has another one."""
         self.iteration_ns = ITERATION_NS
@@ -196,7 +210,7 @@ class Machine:
         self.lives = 0
         """Number of processes started so far."""
         self.starts = 0
-        """Number of those that did not refuse to start."""
+        """Number of replicas started so far."""
         self.jobs: Counter[str] = Counter()
         """Number of jobs, by the name of their thread."""
         self.on_store_job: Trigger[Process] = Trigger()
@@ -213,35 +227,35 @@ class Machine:
         """Number of snapshots received completely."""
         self.on_snapshot_received: Trigger[Process] = Trigger()
         """Fires when a snapshot is complete and about to be installed."""
-        self.flipped: tuple[str, int, int] | None = None
-        """Position of a flipped bit in the log, as for `FaultyDisk.flip`."""
-        self.known = known
-        """For a member that joins a running cluster: the members as an existing one describes them."""
+        self.flipped: Callable[[], None] | None = None
+        """Restores a flipped bit in the log."""
 
-    def start(self, cause: BaseException | None = None) -> None:
-        """Start a process, unless one runs. It is ready when this returns, unless it refuses to start, rejoins or
-        repairs its store. It does one of the latter if the previous process has stopped for a `cause`."""
-        if self.process is None and self.rejoining is None:
+    def start(self) -> None:
+        """Start a process, unless one runs. It has a replica when this returns, unless it has refused to start, or
+        needs the other members: for a first start, a repair or a rejoin."""
+        if self.running is None:
             self.lives += 1
-            process = Process(self)
-            if cause is None:
-                process.loop.run_in(self._boot, process)
-            else:
-                process.loop.run_in(process.rejoin if isinstance(cause, DataLost) else process.repair, cause)
+            self.running = Process(self)
+            self.running.start()
 
-    def _boot(self, process: "Process") -> None:
-        if process.start():
-            self.flipped = None
-            self.starts += 1
-            self.process = process
-            self.is_sound()
-            if process.identity.member_id not in self.supervisor.replaced:
-                self.unmounted = None
+    def replica_started(self, process: "Process") -> None:
+        """Record that the process has opened its data."""
+        self.flipped, self.rejoining = None, False
+        self.starts += 1
+        self.process = process
+        self.is_sound()
+        member = process.identity.member_id
+        if (self.disk, member) in self.condemned:
+            self.supervisor.fail(f"I45: {member:x} runs again, although it has noticed that its data was rolled back")
+        if member != self.rolled_back:
+            self.rolled_back = 0
+        if member not in self.supervisor.replaced and not self.rolled_back:
+            self.unmounted = None
 
     def kill(self, *, power: bool) -> None:
         """Kill the process, if there is one, or cut the power. Jobs in progress may be interrupted halfway."""
         had_replica = self.process is not None
-        process, self.process, self.rejoining = self.process or self.rejoining, None, None
+        process, self.process, self.running = self.running, None, None
         if process is not None:
             process.kill(self._interrupt)
             process.server.break_calls(5.0 if power else 0.0)
@@ -251,11 +265,6 @@ class Machine:
             self.disk.crash()
         else:
             self.disk.kill()
-
-    def expect_repair(self) -> None:
-        """Record that the store is unusable until a repair has ended."""
-        self.needs_repair = True
-        self.repair_store()
 
     def is_sound(self) -> bool:
         """Return whether the store is free of lasting damage, and end `needs_repair` if it is."""
@@ -287,7 +296,7 @@ class Machine:
 
     def remount(self) -> None:
         """Undo `mount`."""
-        self.disk, self.unmounted = self.unmounted or self.disk, None
+        self.disk, self.unmounted, self.rolled_back = self.unmounted or self.disk, None, 0
 
     def rejoiner(self, caller: Caller) -> Rejoiner:
         """Return the member's side of a rejoin, with this machine's flags. Its calls come from `caller`."""
@@ -319,7 +328,7 @@ class Machine:
         """Undo `flip_bit`, unless a process has started despite it."""
         flipped, self.flipped = self.flipped, None
         if self.process is None and flipped is not None:
-            self.disk.flip(*flipped)
+            flipped()
 
     def repair_store(self) -> None:
         """Undo all damage to the files of the store."""
@@ -334,10 +343,12 @@ class Machine:
     def explains(self, error: BaseException | None) -> bool:
         """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
         store = self.data_dir.store
-        if isinstance(error, StaysOut):
-            # Its URL may have changed meanwhile. The checks at the end notice if it stays out for good.
+        if isinstance(error, (StaysOut, JoinRefused)):
+            # The members may have changed since it got its flags. The checks at the end notice if it stays out.
             return True
-        if isinstance(error, DamagedStore) and self.needs_repair:
+        if isinstance(error, (DataLost, LostEntries)) and (self.unmounted is not None or self.rejoining):
+            return True
+        if self.process is None and self.needs_repair and isinstance(error, (DamagedStore, StoreDamaged)):
             return True
         if self.process is None:
             return self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
@@ -364,8 +375,8 @@ class Machine:
     def set_iteration_ns(self, iteration_ns: int) -> None:
         """Set the duration of an event loop iteration."""
         self.iteration_ns = iteration_ns
-        if self.process is not None:
-            self.process.loop.set_iteration_ns(iteration_ns)
+        if self.running is not None:
+            self.running.loop.set_iteration_ns(iteration_ns)
 
     def disk_seconds(self) -> float:
         """Draw the duration of a thread's next job."""
@@ -396,7 +407,10 @@ class Machine:
 
 
 class Process:
-    """One process of a member."""
+    """One process of a member: the `Host` of its lifecycle, which documents that part of the interface.
+
+    `identity`, `replica`, `wal` and `transport` are those of its newest replica.
+    """
 
     def __init__(self, machine: Machine) -> None:
         supervisor, options = machine.supervisor, machine.options
@@ -416,153 +430,62 @@ class Process:
         self.server = Server(self.loop)
         self._caller = supervisor.caller(self.number, self.loop)
         self._threads = [SimulatedThread(machine, self.loop, name, self._job_began) for name in THREADS]
-        self.transport = Transport(
-            self.number,
-            self.loop,
-            machine.network,
-            self._caller,
-            supervisor,
-            on_wire=options.on_wire,
-            receive=self._receive,
-            run=self._run,
-        )
-        self.replacements: ReplacementCheck | None = None
-        self._tasks: list[asyncio.Task[None]] = []
-        self._leaving: asyncio.Task[None] | None = None
-        self._known_peers: KnownPeers | None = None
-        self._heard: set[NodeId] = set()
-        """The members whose messages this process accepts."""
         self.loop.executor = partial(in_thread, self._threads[-1].run)
+        self._client_port = Port(self.server, "client")
+        self._serving = asyncio.Event()
+        self.replacements: ReplacementCheck | None = None
+        self.booting = True
+        """Whether `start` has not returned yet."""
+        self.has_chosen_to_leave = False
+        """Whether the replica leaves for damage with which it could have kept serving."""
+        self._repairing: tuple[int, WalContents] | None = None
+        """The number of repairs, and the contents of the log, when the last attempt at a repair began."""
+
+        self.disk: Disk = machine.disk
+        self.store_disk: Disk = machine.disk
+        self.volume: Volume | None = machine.volume()
+        self.segment_bytes = options.segment_bytes
+        self.slice_keys = min(SLICE_ITEMS, options.large_keys)
+        # With a version, every release would change the sizes of entries, and so the runs of all seeds.
+        self.version = ""
+        self.peer_port: Listening = Port(self.server, "peer")
+
+        self._config = supervisor.flags(machine)
+        self._run, self._current, self._repairs = Run(), CurrentState(), RepairStatus()
+        self._current.subscribe(self._state_changed)
+        self._lifecycle = MemberLifecycle(self._config, machine.data_dir, self, self._run, self._current, self._repairs)
+
+    # Control and observation by the simulation
+
+    @property
+    def state(self) -> State:
+        """The state of the member."""
+        return self._current.state
 
     @property
     def idle(self) -> bool:
         """Whether no thread has a job."""
         return not any(thread.jobs for thread in self._threads)
 
-    def hold_flushes(self, seconds: float) -> None:
-        """Let no flush end within `seconds` from now, instead of any earlier such time. Other threads continue."""
-        self._threads[list(THREADS).index("flush")].held_until = self.machine.scheduler.now + int(seconds * SECOND)
+    def start(self) -> None:
+        """Run the lifecycle until it has a replica, or has to wait."""
+        self.server.apps["client"] = self._wait_for_replica
+        self._tasks = [self.loop.create_task(work) for work in (self._live(), self._stop_when_removed())]
+        for task in self._tasks:
+            task.add_done_callback(lambda done: done.result())
+        self.loop.settle(self._serving.is_set)
+        self.booting = False
 
-    def _job_began(self, thread: str) -> None:
-        self.machine.jobs[thread] += 1
-        if thread in ("flush", "background", "reclaim"):
-            self.machine.on_store_job.fire(self)
-        elif self is self.machine.rejoining:
-            self.machine.on_repair_job.fire(self)
+    async def _live(self) -> None:
+        await self._lifecycle.live()
 
-    def known_members(self) -> peer_pb2.KnownMembers:
-        """Return the members as this one describes them to a member that joins."""
-        return known_members(self.identity, self.replica)
-
-    def start(self) -> bool:
-        """Open the data directory, start the replica, and return whether that succeeded. Runs in the event loop."""
-        try:
-            self._start()
-        except (StartError, OSError, RefusedLog, PowerCut) as error:
-            if isinstance(error, DamagedStore) and self.machine.options.repairs and self.machine.explains(error):
-                self.repair(error.damage)
-            else:
-                self._rejoin_or_refuse(error)
-            return False
-        return True
-
-    def _rejoin_or_refuse(self, error: Exception) -> None:
-        # A flipped bit is restored later, so its file must stay.
-        if isinstance(error, DataLost) and self.machine.config.auto_rejoin and self.machine.flipped is None:
-            self.server.apps.clear()
-            self.rejoin(error)
-        else:
-            self._refuse_to_start(error)
-
-    def repair(self, cause: StoreDamaged | StateDiffers) -> None:
-        """Try to replace the store. The next process opens the new one, or the old one. Runs in the event loop."""
-        self.machine.rejoining = self
-        self._run(self._repair_and_end(cause))
-
-    async def _repair_and_end(self, cause: StoreDamaged | StateDiffers) -> None:
-        machine = self.machine
-        try:
-            if isinstance(cause, StateDiffers):
-                await asyncio.to_thread(self._keep_store, str(cause))
-            else:
-                await self._fetch_store(cause)
-        except (StartError, OSError, WalError, PowerCut) as error:
-            self._rejoin_or_refuse(error)
-        except Violation as violation:
-            self._supervisor.fail(str(violation))
-        else:
-            machine.kill(power=False)
-            machine.scheduler.after(0.0, machine.start)
-
-    def _keep_store(self, reason: str) -> None:
-        disk, data_dir = self.machine.disk, self.machine.data_dir
-        self.machine.expect_repair()
-        files = disk.synced_files(data_dir.store)
-        self._supervisor.repair_checks.kept(disk, keep_differing_store(disk, data_dir, reason), files)
-
-    async def _fetch_store(self, damage: StoreDamaged) -> None:
-        machine = self.machine
-        disk, data_dir = machine.disk, machine.data_dir
-        if not any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
-            raise DataLost(f"{damage.problem}, and the log is missing")
-        wal, contents = open_log(disk, data_dir, machine.options.segment_bytes)
-        urls = other_urls(disk, machine.config, data_dir, contents)
-        if urls is None:
-            raise DamagedStore(damage)
-        wal.repair()
-        log, call = ObservedWal(wal, contents, machine.expect_repair), machine.call_url(self._caller)
-        thread, volume = self._threads[-1].run, machine.volume()
-        repair = StoreRepair(damage, disk, data_dir, log, contents, urls=urls, call=call, thread=thread, volume=volume)
-        self.server.apps["peer"] = App(repair.methods)
-        if await repair.run():
-            self._supervisor.repair_checks.repaired(
-                Identity.decode(contents.identity).member_id, disk, data_dir, contents
-            )
-
-    def has_chosen_to_leave(self) -> bool:
-        """Return whether the replica has stopped for damage with which it could have kept serving."""
-        return self._leaving is not None and self._leaving.done()
-
-    def _run(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        """Start a task that must not fail."""
-        task = self.loop.create_task(work)
-        task.add_done_callback(lambda done: done.result())
-        self._tasks.append(task)
-        return task
-
-    def _refuse_to_start(self, error: Exception) -> None:
-        self.kill()
-        if isinstance(error, PowerCut):
-            self._supervisor.kill_and_restart(self.number, 0.5)
-        else:
-            self._supervisor.member_stopped(self.number, f"refused to start: {error}", error)
-
-    def rejoin(self, lost: DataLost) -> None:
-        """Get a new ID and create its data, which the next process opens. Runs in the event loop."""
-        machine = self.machine
-
-        async def rejoin() -> None:
-            try:
-                identity, known = await machine.rejoiner(self._caller).replace(lost)
-                machine.repair_store()
-                start_anew(machine.disk, machine.data_dir, lost, identity, known, machine.options.segment_bytes)
-            except (StartError, OSError, PowerCut) as error:
-                self._refuse_to_start(error)
-            else:
-                machine.kill(power=False)
-                machine.scheduler.after(0.0, machine.start)
-
-        machine.rejoining = self
-        self._rejoining = self.loop.create_task(rejoin())
-
-    def _after_iteration(self) -> None:
-        if self is self.machine.process:
-            self._supervisor.after_iteration(self)
+    async def _stop_when_removed(self) -> None:
+        await self._lifecycle.removed.wait()
+        self.stopped("it was removed")
 
     def stopped(self, reason: str, error: BaseException | None = None) -> None:
         """Report that this process stops by itself."""
-        if self is self.machine.process:
-            self._supervisor.member_stopped(self.number, reason, error)
+        self._supervisor.member_stopped(self.number, reason, error)
 
     def kill(self, interrupt: Callable[[Work, int], None] = lambda work, operations: None) -> None:
         """Stop immediately. `interrupt` is called with each thread's job in progress."""
@@ -572,69 +495,118 @@ class Process:
                 interrupt(thread.jobs[0][0], THREADS[thread.name])
                 thread.jobs.clear()
 
-    def _start(self) -> None:
-        config, disk, segment_bytes = self.machine.config, self.machine.disk, self.machine.options.segment_bytes
-        data_dir = self.machine.data_dir
-        slice_keys = min(SLICE_ITEMS, self.machine.options.large_keys)
-        contents: WalContents | None = None
-        check_not_interrupted(disk, data_dir)
-        if any(name.endswith(".wal") for name in disk.list(data_dir.wal)):
-            wal, contents = open_log(disk, data_dir, segment_bytes)
-            identity = Identity.decode(contents.identity)
-            store = open_store(disk, data_dir, contents, slice_keys=slice_keys)
-            check_store_follows(data_dir, store, contents)
-            check_not_removed(config, Membership(store), identity)
-        elif self.machine.starts:
-            # A real member learns this from the others.
-            raise DataLost("this member has taken part before")
-        else:
-            known = self.machine.known
-            if known is None:
-                identity, founders = first_members(config)
-            else:
-                identity, founders = joined_identity(config, known), known.founders
-            members = () if known is None else known.members
-            store = open_store(disk, data_dir, None, slice_keys=slice_keys)
-            wal = bootstrap(disk, data_dir, store, identity, founders, introduced=members, segment_bytes=segment_bytes)
-        wal.repair()
-        store.backend.tidy()
-        if self.machine.options.repairs:
-            self._load_known_peers(identity.member_id, Membership(store), contents)
-        if contents is not None:
-            continue_from_store(wal, contents, store)
-        self._assemble(identity, wal, contents, store)
+    def hold_flushes(self, seconds: float) -> None:
+        """Let no flush end within `seconds` from now, instead of any earlier such time. Other threads continue."""
+        self._threads[list(THREADS).index("flush")].held_until = self.machine.scheduler.now + int(seconds * SECOND)
 
-    def _load_known_peers(self, member: NodeId, membership: Membership, contents: WalContents | None) -> None:
-        """Read the file `heard`, and check that no current member that was ever heard is missing (I37)."""
-        known = self._known_peers = KnownPeers(self.machine.disk, self.machine.data_dir.path)
-        known.mend(membership, contents)
-        heard = self.machine.heard.setdefault(member, set())
-        for peer in sorted(heard & membership.peers.keys()):
-            if peer not in known and contents is not None and contents.hard_state[0]:
-                self._supervisor.fail(f"I37: {member:x} has forgotten that it has heard {peer:x}")
+    def known_members(self) -> peer_pb2.KnownMembers:
+        """Return the members as this one describes them to a member that joins."""
+        return known_members(self.identity, self.replica)
 
-    def _receive(self, message: Message) -> None:
-        if self._known_peers is not None and message.sender not in self._heard:
-            self._run(self._hear(self._known_peers, message))
+    def _job_began(self, thread: str) -> None:
+        self.machine.jobs[thread] += 1
+        if thread in ("flush", "background", "reclaim"):
+            self.machine.on_store_job.fire(self)
+        elif self.state is State.REPAIRING:
+            self.machine.on_repair_job.fire(self)
+
+    def _after_iteration(self) -> None:
+        if self is self.machine.process:
+            self._supervisor.after_iteration(self)
+
+    def _state_changed(self) -> None:
+        machine, state, cause = self.machine, self._current.state, self._current.cause
+        if cause is None or self.loop.dead:
             return
+        if self is machine.process and isinstance(self.replica.lifecycle.failed.result(), LostEntries):
+            machine.rolled_back = 0
+            machine.condemned.add((machine.disk, self.identity.member_id))
+        if isinstance(cause, PowerCut):
+            self._supervisor.kill_and_restart(self.number, 0.5)
+        elif state is State.STOPPED:
+            self.stopped(repr(cause) if self is machine.process else f"refused to start: {cause}", cause)
+        else:
+            self._supervisor.member_left(self, state, cause)
+            machine.process = None
+
+    def _outage_changed(self, outage: Outage | None) -> None:
+        self.has_chosen_to_leave = outage is Outage.DAMAGED and not self.replica.lifecycle.stopped
+
+    def _accepted(self, message: Message) -> None:
+        if not self.machine.rolled_back:
+            self.machine.heard.setdefault(message.to, set()).add(message.sender)
         if self.replacements is not None:
             self.replacements.received(message)
-        self.replica.inbox.receive(message)
 
-    async def _hear(self, known: KnownPeers, message: Message) -> None:
+    def _check_heard(self, membership: Membership, contents: WalContents | None) -> None:
+        """Check that the file `heard` has every current member that was ever heard (I37)."""
+        machine, member = self.machine, self.identity.member_id
+        if contents is not None and contents.hard_state[0] and not machine.rolled_back:
+            known = KnownPeers(machine.disk.copy(machine.data_dir.path), machine.data_dir.path)
+            for peer in sorted(machine.heard.get(member, set()) & membership.peers.keys()):
+                if peer not in known:
+                    self._supervisor.fail(f"I37: {member:x} has forgotten that it has heard {peer:x}")
+
+    def _check_repair(self) -> None:
+        """Check the files, if a repair has replaced the store since the last call (I34)."""
+        repairing, self._repairing, machine = self._repairing, None, self.machine
+        if repairing is not None and repairing[0] != self._repairs.repairs:
+            member = Identity.decode(repairing[1].identity).member_id
+            try:
+                self._supervisor.repair_checks.repaired(member, machine.disk, machine.data_dir, repairing[1])
+            except Violation as violation:
+                self._supervisor.fail(str(violation))
+
+    # The host
+
+    async def blocking(self, work: Callable[[], T]) -> T:
+        machine, store = self.machine, self.machine.data_dir.store
+        differing = machine.disk.synced_files(store) if marks.DIFFERS in machine.disk.list(store) else None
+        self._check_repair()
         try:
-            await known.remember(message.sender)
-        except OSError as error:
-            self.replica.lifecycle.fail(error)
-        else:
-            self._heard.add(message.sender)
-            self.machine.heard[self.identity.member_id].add(message.sender)
-            self._receive(message)
+            result = work()
+        except PowerCut:
+            self._supervisor.kill_and_restart(self.number, 0.5)
+            # Nothing runs in a dead process, not even the handlers of exceptions.
+            await self.loop.create_future()
+        if differing is not None and marks.DIFFERS not in machine.disk.list(store):
+            kept = Kept(machine.disk, machine.data_dir.path).directories(DIFFERED)[-1]
+            self._supervisor.repair_checks.kept(machine.disk, kept, differing)
+        return result
 
-    def _assemble(self, identity: Identity, wal: Wal, contents: WalContents | None, store: Store) -> None:
-        config, drawn = self.machine.config, self.machine.options
+    def repair_thread(self) -> Blocking:
+        wal = self.machine.data_dir.wal
+        self._repairing = self._repairs.repairs, Wal.open(self.machine.disk.copy(wal), wal)[1]
+        return self._threads[-1].run
+
+    def caller(self) -> CallUrl:
+        return self.machine.call_url(self._caller)
+
+    async def look_up(self, name: str) -> list[str]:
+        return [name]
+
+    def assemble(
+        self,
+        identity: Identity,
+        wal: Wal,
+        contents: WalContents | None,
+        store: Store,
+        membership: Membership,
+        remember: Remember,
+    ) -> tuple[Replica, PeerNetwork]:
+        config, drawn = self._config, self.machine.options
         self.identity = identity
         self.wal = ObservedWal(wal, contents)
+        self.transport = Transport(
+            self.number,
+            identity,
+            self._caller,
+            self._supervisor,
+            on_wire=drawn.on_wire,
+            connects=MEMBER_CHANGES in drawn.faults or config.auto_rejoin,
+            remember=remember,
+            on_accepted=self._accepted,
+        )
         options = replace(
             replica_options(config),
             apply_budget=drawn.apply_budget,
@@ -652,58 +624,42 @@ class Process:
             max_uncommitted_bytes=drawn.uncommitted_bytes,
             max_apply_bytes=drawn.message_bytes,
         )
-        replica = self.replica = assemble(
-            identity, self.wal, contents, store, Membership(store), self._ports(), options, raft_config
-        )
-        self.transport.attach(identity, replica)
-        self.server.apps["client"] = App(client_methods(config, replica.api))
-        calls = peer_methods(identity.cluster_id, identity.member_id, lambda: replica.api)
-        calls |= repair_methods(identity.cluster_id, identity.member_id, lambda: replica.parts.repairs)
-        calls[PEER_VOTE] = Method.client_stream(self._exchange_votes)
-        calls[MEMBERS] = Method.unary(self._answer_members)
-        if config.auto_rejoin:
-            calls |= self._take_part_in_rejoins()
-        self.server.apps["peer"] = App({SNAPSHOT: Method.client_stream(self.transport.receive_snapshot), **calls})
-        replica.lifecycle.failed.add_done_callback(lambda failed: self.stopped(repr(failed.result()), failed.result()))
-        replica.lifecycle.removed.add_done_callback(lambda _: self.stopped("it was removed"))
+        replica = assemble(identity, self.wal, contents, store, membership, self._ports(), options, raft_config)
+        self.replica, self.has_chosen_to_leave = replica, False
+        self.replacements = ReplacementCheck(replica) if config.auto_rejoin else None
+        self.transport.attach(replica)
+        replica.parts.availability.subscribe(self._outage_changed)
+        self._check_heard(membership, contents)
+        self.machine.replica_started(self)
         self._supervisor.member_started(self)
-        replica.start()
-        if MEMBER_CHANGES in drawn.faults or config.auto_rejoin:
-            self.transport.connect()
-        self._publishing = self.loop.create_task(publish(config, replica))
-        if drawn.repairs:
-            self._leaving = [self._run(work) for work in watch_for_damage(config, replica)][-1]
+        return replica, self.transport
 
-    async def _exchange_votes(self, batches: Requests, context: Context) -> bytes:
-        voter = PeerAuthenticator(self.identity.cluster_id, self.identity.member_id).sender(context)
-        return await self.replica.parts.votes.exchange(voter, batches)
+    async def serve_clients(self, replica: Replica) -> None:
+        methods = client_methods(self._config, replica.api, absence=lambda: self._current.absence)
+        self._run.closing.push_async_callback(self._client_port.stop)
+        await self._client_port.serve(App(methods))
+        self._serving.set()
 
-    async def _answer_members(self, request: bytes, context: Context) -> bytes:
-        return self.known_members().SerializeToString()
+    async def _wait_for_replica(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a call that has arrived during the start."""
+        await self._serving.wait()
+        await self.server.apps["client"](scope, receive, send)
 
-    def _take_part_in_rejoins(self) -> dict[str, Method]:
-        """Start the tasks of a member with --auto-rejoin, and return its methods for others that rejoin."""
-        replica = self.replica
+    async def refuse_clients(self) -> None:
+        await self._client_port.stop()
 
-        async def rejoin(request: bytes, context: Context) -> bytes:
-            return await answer_rejoin(self.identity, replica, request)
+    async def stop_refusing(self) -> None:
+        pass
 
-        async def notice_replacement() -> None:
-            rejoiner = self.machine.rejoiner(self._caller)
-            await rejoiner.wait_until_replaced(self.identity, lambda: bool(replica.node.leader))
-            replica.lifecycle.set_removed()
-
-        self.replacements = ReplacementCheck(replica)
-        work = replica.api.member_changes.promote_learners(every=False), notice_replacement()
-        self._rejoin_tasks = [self.loop.create_task(one) for one in work]
-        return {REJOIN: Method.unary(rejoin)}
+    def collect_garbage(self) -> None:
+        pass
 
     def _ports(self) -> Ports:
         wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (
             thread.run for thread in self._threads[:-1]
         )
         return Ports(
-            send=self.transport.send,
+            send=self._send,
             call_peer=self.transport.call_peer,
             send_snapshot=self.transport.send_snapshot,
             wal_thread=wal_thread,
@@ -714,8 +670,12 @@ class Process:
             auth_threads=auth_thread,
             rng=self._rng,
             clock=self.loop.time,
-            volume=self.machine.volume(),
+            volume=self.volume,
             is_connected=self.transport.is_connected,
             set_addresses=self.transport.set_addresses,
             on_snapshot_received=partial(self.machine.snapshot_received, self),
         )
+
+    def _send(self, messages: Sequence[Message]) -> None:
+        if not self.machine.rolled_back:
+            self.transport.send(messages)

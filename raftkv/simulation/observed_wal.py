@@ -1,7 +1,7 @@
 """A wrapper of the write-ahead log that tells the checks which entries are durable."""
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from raftkv.disk import File
@@ -12,10 +12,8 @@ from raftkv.wal.log import EntryLike, RecordGroup
 class ObservedWal:
     """A write-ahead log that records which entries are durable, to check what the Raft core assumes about its disk."""
 
-    def __init__(self, wal: Wal, contents: WalContents | None, on_write: Callable[[], None] = lambda: None) -> None:
-        """`on_write` is called before each write."""
+    def __init__(self, wal: Wal, contents: WalContents | None) -> None:
         self._wal = wal
-        self._on_write = on_write
         self._encoded: deque[list[tuple[int, int]]] = deque()
         self._terms = {index: term for term, index, _, _ in contents.entries} if contents is not None else {}
         self._last = max(self._terms, default=0)
@@ -29,7 +27,6 @@ class ObservedWal:
 
     def write(self, groups: Sequence[RecordGroup]) -> None:
         """Write groups durably. Their entries replace all entries with the same or a higher index."""
-        self._on_write()
         self._wal.write(groups)
         for _ in groups:
             for index, term in self._encoded.popleft():

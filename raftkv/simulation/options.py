@@ -155,6 +155,7 @@ PROBABILITIES = {
     FORGOTTEN_CHANGE: 0.08,
     ADDRESS_CHANGES: 0.12,
     OVERLOAD: 0.15,
+    "rolled-back-volume": 0.15,
     LONG_STALL: 0.15,
     LEADER_DEATH: 0.15,
     SMALL_DISK: 0.12,

@@ -1,14 +1,17 @@
-"""Faults for --auto-rejoin: volumes that go missing or lose their log, and second processes with a member's flags.
+"""Faults for --auto-rejoin: volumes that go missing, lose their log or are rolled back, and second processes with a
+member's flags.
 
 A lost volume is only put away. If the cluster has no majority without it after the last fault, the operator finds it
 again, so any number of members may lose theirs.
 """
 
 import contextlib
+import errno
 import random
 
 from raftkv.member.identity import DataLost
 from raftkv.member.rejoin import StaysOut
+from raftkv.raft import NodeId
 from raftkv.simulation.disk import FaultyDisk
 from raftkv.simulation.log_faults import LogFaults
 from raftkv.simulation.machine import Machine
@@ -25,6 +28,8 @@ class RejoinFaults(LogFaults):
 
     def heal(self) -> None:
         super().heal()
+        for machine in self._cluster.machines:
+            self._end_rollback(machine)
         self._find_volumes(0)
 
     def _find_volumes(self, leaderless: int) -> None:
@@ -32,12 +37,15 @@ class RejoinFaults(LogFaults):
         lost = [machine for machine in cluster.machines if machine.unmounted is not None]
         if leaderless >= PATIENT_ELECTIONS:
             for machine in lost:
-                cluster.kill(machine.number, power=True)
-                machine.remount()
-                cluster.start(machine.number)
+                self._remount(machine)
         elif lost:
             leaderless = leaderless + 1 if cluster.leader() is None else 0
             cluster.scheduler.after(self._election, self._find_volumes, leaderless)
+
+    def _remount(self, machine: Machine) -> None:
+        self._cluster.kill(machine.number, power=True)
+        machine.remount()
+        self._cluster.start(machine.number)
 
     @fault
     def lost_volume(self, rng: random.Random, seconds: float) -> int:
@@ -66,7 +74,52 @@ class RejoinFaults(LogFaults):
         self._later(rng.choice((0.02, seconds)), cluster.start, number)
         return number
 
-    def _mount(self, machine: Machine, disk: FaultyDisk | None) -> bool:
+    @fault
+    def rolled_back_volume(self, rng: random.Random, seconds: float) -> int:
+        """Copy the volume of a member, and later restart it with that copy, under the same ID. It is restarted again
+        and again, and sometimes its disk fails.
+
+        Raft cannot survive a rollback that nobody notices. So the messages of the member are lost until it has noticed
+        it, and the operator puts the right volume back if it does not.
+        """
+        cluster, number = self._cluster, self._any(rng)
+        machine, process = cluster.machines[number], cluster.process(number)
+        if process is None or len(process.replica.node.conf_state.voters) < 3 or machine.repairs or machine.unmounted:
+            return number
+        if number in cluster.unsound():
+            return number
+        member, copy = process.identity.member_id, machine.disk.image(f"{machine.options.seed}/{machine.lives}/copy")
+
+        def restart() -> None:
+            if machine.disk is copy:
+                cluster.kill(number, power=rng.random() < 0.5)
+                cluster.start(number)
+
+        def end() -> None:
+            if machine.disk is copy:
+                self._end_rollback(machine)
+
+        def roll_back() -> None:
+            if machine.process is None or machine.process.identity.member_id != member:
+                return
+            if self._mount(machine, copy, rolled_back=member):
+                if (chance := rng.random()) < 0.2:
+                    copy.cut_power(after=rng.randrange(6))
+                elif chance < 0.4:
+                    copy.fail(rng.choice(("create", "sync_directory")), errno.EIO)
+                for _ in range(rng.randrange(4)):
+                    self._later(3 * self._election * rng.random(), restart)
+                self._later(3 * self._election + seconds, end)
+
+        self._later(seconds, roll_back)
+        return number
+
+    def _end_rollback(self, machine: Machine) -> None:
+        """Put the right volume back, unless the member has noticed its rollback and can replace itself."""
+        if machine.rolled_back or (machine.unmounted is not None and not machine.config.auto_rejoin):
+            self._remount(machine)
+
+    def _mount(self, machine: Machine, disk: FaultyDisk | None, rolled_back: NodeId = 0) -> bool:
         """Give a running machine an empty volume, or restart it with an older one. Return whether that was possible."""
         if machine.process is None or machine.unmounted is not None or machine.repairs or disk is machine.disk:
             return False
@@ -74,6 +127,7 @@ class RejoinFaults(LogFaults):
             return False
         self._cluster.kill(machine.number, power=True)
         machine.mount(disk or FaultyDisk(f"{machine.options.seed}/{machine.number}/{machine.lives}"))
+        machine.rolled_back = rolled_back
         if disk is not None:
             self._cluster.start(machine.number)
         return True

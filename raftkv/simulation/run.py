@@ -195,8 +195,7 @@ class Simulation:
         election = self.options.heartbeat_ms * self.options.election_ticks / 1000 / min(self.options.rates)
         if clients.operator is not None:
             clients.operator.start_added_members()
-        if self.options.repairs:
-            self._await_repairs()
+        self._await_repairs()
         cluster.client_loop.run_in(clients.probe)
         if not cluster.run_until(lambda: clients.probed, ELECTIONS_TO_COMMIT * election + STRAGGLING_SECONDS):
             raise Violation(f"I23 liveness: no put was acknowledged within {ELECTIONS_TO_COMMIT} election timeouts")

@@ -201,6 +201,11 @@ class ProcessLoop:
         """Call `callback` in the next iteration; for callers outside the loop."""
         self.take(ScheduledEvent(self, callback, args))
 
+    def settle(self, done: Callable[[], bool]) -> None:
+        """Run iterations without letting time pass, until `done()` is true or the process has to wait."""
+        while self._ready and not self.dead and not done():
+            self._iterate()
+
     def kill(self) -> None:
         """Stop immediately, without cancelling tasks."""
         self.dead = True

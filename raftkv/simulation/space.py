@@ -94,6 +94,7 @@ class SpaceTrial(StallTrial):
         former = self._stop_until_compacted(machine)
         for name in disk.list(machine.data_dir.wal):
             disk.lose(os.path.join(machine.data_dir.wal, name))
+        machine.rejoining = True
         old = disk.used_bytes(machine.data_dir.store)
         new = max(one.machine.disk.used_bytes(one.machine.data_dir.store) for one in cluster.serving())
         # Room for the new store, the reserve and a log, but not also for the old store.

@@ -4,16 +4,17 @@ It replaces `raftkv.peer.transport`, and reports the same events: unreachable pe
 and the member's own removal.
 """
 
+import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol
 
 from raftkv import errors
+from raftkv.member.host import Remember
 from raftkv.member.identity import Identity
 from raftkv.pb import peer_pb2
 from raftkv.peer import MESSAGES, SNAPSHOT, codec
-from raftkv.peer import snapshot as peer_snapshot
 from raftkv.peer.addresses import RESPONSES, AddressBook, Announcement
 from raftkv.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata, call_metadata
 from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
@@ -21,8 +22,6 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.rpc import Context, Requests
 from raftkv.simulation.calls import Caller
-from raftkv.simulation.network import Network
-from raftkv.simulation.scheduler import ProcessLoop
 from raftkv.status import Code, StatusError
 
 SNAPSHOT_CHUNK_BYTES = 16 << 10
@@ -45,47 +44,79 @@ class Peers(Protocol):
     def transport(self, number: int) -> "Transport | None":
         """Return the transport of the process that runs a replica on a machine."""
 
-    def repairing(self, number: int) -> bool:
-        """Return whether the process on a machine is repairing its store."""
+    def without_replica(self, number: int) -> bool:
+        """Return whether a process runs on a machine, but has no replica."""
 
     def message_sent(self, message: Message) -> None:
         """Check a Raft message."""
 
 
 class Transport:
-    """Connects one process to its peers. It can send and receive after `attach`."""
+    """The `Network` of one simulated replica. It can send and receive after `attach`."""
 
     def __init__(
         self,
         number: int,
-        loop: ProcessLoop,
-        network: Network,
+        identity: Identity,
         caller: Caller,
         peers: Peers,
         *,
         on_wire: bool,
-        receive: Callable[[Message], None],
-        run: Callable[[Coroutine[Any, Any, None]], object],
+        connects: bool,
+        remember: Remember,
+        on_accepted: Callable[[Message], None],
     ) -> None:
-        """`receive` is called in `loop` with each message that arrives, and `run` starts a task there. With `on_wire`,
-        messages are encoded and decoded."""
+        """Describe the connections of a machine.
+
+        With `on_wire`, messages are encoded and decoded. With `connects`, streams are opened even if there is nothing
+        to send, which matters only if members can be removed or moved. `remember` is awaited before the first message
+        of each member, and `on_accepted` is called with every message just before the replica gets it.
+        """
         self._number = number
-        self._loop = loop
-        self._network = network
+        self._identity = identity
+        self._loop = caller.loop
+        self._network = caller.network
         self._caller = caller
         self._peers = peers
         self._on_wire = on_wire
-        self._receive = receive
-        self._run = run
+        self._connects = connects
+        self._remember = remember
+        self._on_accepted = on_accepted
+        self._closed = False
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._heard: set[NodeId] = set()
+        """The members whose messages are accepted."""
         self._disconnected: set[int] = set()
         """Machines whose connection is known to be broken."""
         self._addresses = AddressBook({})
         self._announced: dict[NodeId, Announcement] = {}
 
-    def attach(self, identity: Identity, replica: Replica) -> None:
-        """Set the member that this transport serves."""
-        self._identity = identity
+    def attach(self, replica: Replica) -> None:
+        """Set the replica that receives the messages."""
         self._replica = replica
+
+    def start(self) -> None:
+        """Begin to connect."""
+        if self._connects:
+            self._connect()
+
+    async def close(self) -> None:
+        """End the streams. Nothing is received afterwards."""
+        self._closed = True
+        for task in self._tasks:
+            task.cancel()
+        self.close_streams()
+
+    def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if not self._closed:
+            task = self._loop.create_task(work())
+            self._tasks[task] = None
+            task.add_done_callback(self._ended)
+
+    def _ended(self, task: "asyncio.Task[None]") -> None:
+        del self._tasks[task]
+        if not task.cancelled():
+            task.result()
 
     # Addresses
 
@@ -144,13 +175,33 @@ class Transport:
             other._announced[message.sender] = announced
             other._loop.run_in(other._receive, message)
 
+    def _receive(self, message: Message) -> None:
+        if message.sender not in self._heard:
+            self._run(partial(self._hear, message))
+        elif not self._closed:
+            self._on_accepted(message)
+            self._replica.inbox.receive(message)
+
+    async def _hear(self, message: Message) -> None:
+        try:
+            await self._remember(message.sender)
+        except StatusError:
+            # The replica has failed.
+            return
+        self._heard.add(message.sender)
+        self._receive(message)
+
+    async def receive(self, batches: Requests, context: Context) -> bytes:
+        """End a stream. Only a process without a replica needs them, because messages are delivered one by one."""
+        return b""
+
     def _lost(self, target: int, message: Message) -> None:
         if target not in self._disconnected:
             self._disconnected.add(target)
             self._loop.scheduler.after(LOST_SECONDS, self._loop.run_in, self._replica.inbox.unreachable, message.to)
 
     def close_streams(self) -> None:
-        """Imitate the death of the process: its streams end, and new connections are refused."""
+        """Imitate the end of the replica or its process: its streams end, and new connections are refused."""
         for peer in self._addresses.urls:
             target = self.find(peer)
             if target is not None and target != self._number:
@@ -167,9 +218,11 @@ class Transport:
         """Report to this member that a peer is down."""
         self._loop.run_in(self._replica.inbox.down, peer)
 
-    def connect(self) -> None:
+    def _connect(self) -> None:
         """Open a stream to every peer periodically, as the real transport does even if there is nothing to send."""
-        self._loop.call_later(CONNECT_SECONDS, self.connect)
+        if self._closed:
+            return
+        self._loop.call_later(CONNECT_SECONDS, self._connect)
         for peer in self._addresses.urls:
             target = self.find(peer)
             if target is not None and target != self._number:
@@ -177,15 +230,15 @@ class Transport:
 
     def _connected(self, target: int, peer: NodeId) -> None:
         other = self._peers.transport(target)
-        if self._peers.repairing(target):
-            self._loop.run_in(lambda: self._run(self._announce(target, peer)))
+        if self._peers.without_replica(target):
+            self._loop.run_in(self._run, partial(self._announce, target, peer))
         if other is None or other._identity.member_id != peer:
             return
         if other._replica.state.membership.is_removed(self._identity.member_id):
             self._refuse(target)
 
     async def _announce(self, target: int, peer: NodeId) -> None:
-        """Open a stream to a repairing member, which refuses it but learns this member's URLs."""
+        """Open a stream to a member without a replica, which refuses it but learns this member's URLs."""
         identity = self._identity
         metadata = (
             *call_metadata(identity.cluster_id, identity.member_id, peer),
@@ -237,10 +290,10 @@ class Transport:
         except StatusError as error:
             raise ConnectionError(error.message) from error
 
-    async def receive_snapshot(self, parts: Requests, context: Context) -> bytes:
-        """Serve the call of another member's `send_snapshot`."""
-        replica, member_id = self._replica, self._identity.member_id
-        sender = PeerAuthenticator(self._identity.cluster_id, member_id).sender(context)
-        if replica.state.membership.is_removed(sender):
+    async def admit(self, context: Context) -> NodeId:
+        """Return the member that makes a call, and refuse other callers."""
+        sender = PeerAuthenticator(self._identity.cluster_id, self._identity.member_id).sender(context)
+        if self._replica.state.membership.is_removed(sender):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
-        return await peer_snapshot.receive_snapshot(parts, sender, member_id, replica.parts.incoming.begin)
+        await self._remember(sender)
+        return sender

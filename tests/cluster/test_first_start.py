@@ -191,7 +191,7 @@ def test_a_quick_blank_answer_does_not_overtake_a_slow_one_that_knows_the_member
     monkeypatch.setattr(ConnectionPool, "call", call)
     config = parse(["--initial-cluster=default=http://localhost:2380,b=http://blank:1,c=http://slow:1"], {})
     with pytest.raises(StartError, match="it took part in this cluster"):
-        virtual.run(check_rejoin(config, *first_members(config), Dialer()))
+        virtual.run(check_rejoin(config, *first_members(config), ConnectionPool(Dialer()).call))
 
 
 def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:

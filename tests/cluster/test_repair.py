@@ -277,7 +277,7 @@ def test_without_a_healthy_majority_nothing_is_deleted(tmp_path: Path) -> None:
         assert page(victim, "/livez")[0] == 200
         status, text = page(victim, "/readyz")
         assert (status, "this member is being repaired" in text) == (503, True)
-        assert "raftkv_repair_in_progress 1" in page(victim, "/metrics")[1]
+        assert 'raftkv_member_state{state="repairing"} 1' in page(victim, "/metrics")[1]
         victim.stop()
         assert (contents(store_of(victim)), kept(victim)) == (before, {})
 

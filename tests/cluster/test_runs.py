@@ -17,6 +17,7 @@ from raftkv.config import Config
 from raftkv.config.flags import parse
 from raftkv.member import Member
 from raftkv.member.repair import StoreRepair
+from raftkv.member.states import State
 from raftkv.observe import failpoints
 from raftkv.pb import rpc_pb2
 from raftkv.replica.failures import StateDiffers
@@ -62,8 +63,8 @@ def test_nothing_of_a_replica_or_its_repair_stays_in_memory(stopped: Process) ->
             await member.wait_ready()
             first = weakref.ref(member.replica)
             damage(member)
-            await until(lambda: member.repairing)
-            await until(lambda: not member.repairing)
+            await until(lambda: member.state is State.REPAIRING)
+            await until(lambda: member.state is State.SERVING)
             assert first() is None
             assert not [one for one in gc.get_objects() if type(one) is StoreRepair]
         finally:
@@ -129,17 +130,18 @@ def test_a_stop_waits_for_a_store_that_is_being_opened(stopped: Process, monkeyp
     asyncio.run(run())
 
 
-def test_a_stop_does_not_leave_a_store_that_differs_in_place(stopped: Process) -> None:
+def test_a_store_that_differs_is_not_served_after_a_stop_at_that_moment(stopped: Process) -> None:
     async def run() -> None:
         member = Member(config_of(stopped))
         await member.start()
         member.replica.lifecycle.fail(StateDiffers("it differs"))
-        while not member.repairing:
-            await asyncio.sleep(0)
+        await member.stop()
+        assert not list(stopped.data.glob("member/kept/*-differed"))
+        member = Member(config_of(stopped))
+        await member.start()
         await member.stop()
 
     asyncio.run(run())
-    assert os.listdir(store_of(stopped)) == []
     assert list(stopped.data.glob(f"member/kept/*-differed/{MANIFEST}"))
 
 
@@ -154,7 +156,7 @@ def test_force_new_cluster_does_not_prevent_later_repairs(tmp_path: Path) -> Non
             await member.wait_ready()
             await asyncio.to_thread(add_learner)
             damage(member)
-            await until(lambda: member.repairing)
+            await until(lambda: member.state is State.REPAIRING)
             await until(lambda: failed.done() or any(one.name == "repair" for one in threading.enumerate()))
             assert not failed.done()
         finally:

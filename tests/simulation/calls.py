@@ -2,6 +2,7 @@
 
 import asyncio
 
+from raftkv.member.states import State
 from raftkv.pb import rpc_pb2
 from raftkv.simulation.cluster import SimulatedCluster
 
@@ -26,6 +27,12 @@ def call(cluster: SimulatedCluster, member: int, path: str, request: bytes) -> b
     task = begin(cluster, member, path, request, 10.0)
     assert cluster.run_until(task.done, 20.0, step=0.01)
     return task.result()
+
+
+def wait_serving(cluster: SimulatedCluster) -> None:
+    """Let time pass until all members that run are serving. One that crashed before its first flush joins again."""
+    running = [machine.running for machine in cluster.machines if machine.running is not None]
+    assert cluster.run_until(lambda: all(process.state is State.SERVING for process in running), 20.0, step=0.01)
 
 
 def put(cluster: SimulatedCluster, member: int, key: bytes, value: bytes) -> int:

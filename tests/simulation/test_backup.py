@@ -42,7 +42,7 @@ def test_the_last_upload_of_a_former_leader_is_not_taken_for_a_rollback() -> Non
     old.loop.run_in(old.replica.node.transfer_leader, new.replica.node.id)
     cluster.run_for(1.0)
     assert cluster.leader() is new
-    old.loop.run_in(lambda: old.loop.create_task(archivers.archivers[old].close()))
+    old.loop.run_in(lambda: old.loop.create_task(archivers.archivers[old.replica].close()))
     cluster.run_for(1.0)
     archivers.bucket.calm()
     index = new.replica.state.index

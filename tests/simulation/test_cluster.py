@@ -12,7 +12,7 @@ from raftkv.checkers.violation import Violation
 from raftkv.pb import rpc_pb2
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.options import Options
-from tests.simulation.calls import PUT, RANGE, begin, get, put
+from tests.simulation.calls import PUT, RANGE, begin, get, put, wait_serving
 from tests.support.paths import PYTHONPATH
 
 
@@ -40,6 +40,7 @@ def test_acknowledged_writes_survive_a_power_failure_of_all_members(cluster: Sim
     cluster.run_for(1.0)
     for member in range(3):
         cluster.start(member)
+    wait_serving(cluster)
     for number in range(20):
         assert get(cluster, 1, b"key%d" % number) == b"value%d" % number
 
@@ -72,8 +73,9 @@ def test_split_votes_are_rare_although_ticks_are_in_phase() -> None:
     for seed in range(elections):
         cluster = SimulatedCluster(Options(seed=seed))
         try:
-            cluster.start(0)
-            cluster.start(1)
+            # The member with the lowest ID would hold the first election without a timeout.
+            for member in sorted(cluster.members)[1:]:
+                cluster.start(cluster.members[member])
             assert cluster.run_until(lambda: cluster.invariants.elections > 0, 20.0)  # noqa: B023
             ties += cluster.processes()[0].replica.node.term > 1
         finally:
@@ -106,6 +108,7 @@ def test_a_restarted_leader_catches_up(cluster: SimulatedCluster) -> None:
     other = (killed + 1) % 3
     put(cluster, other, b"a", b"1")
     cluster.start(killed)
+    wait_serving(cluster)
     assert get(cluster, killed, b"a") == b"1"
     assert cluster.invariants.elections == 2
 

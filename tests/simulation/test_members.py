@@ -27,6 +27,8 @@ def cluster() -> Iterator[SimulatedCluster]:
         cluster.start(number)
     for number in range(30):
         put(cluster, 0, b"k%d" % number, b"v")
+    # Until the first flush, a member that restarts is joining.
+    cluster.run_for(2.0)
     yield cluster
     # An unfinished snapshot transfer would raise when it is garbage collected, and fail whichever test runs then.
     cluster.run_for(5.0)
@@ -105,8 +107,8 @@ def test_a_learner_is_not_promoted_until_it_has_caught_up(cluster: SimulatedClus
 
 
 def test_a_snapshot_contains_the_current_members_and_roles(cluster: SimulatedCluster) -> None:
-    leader_of(cluster)
     cluster.kill(2, power=False)
+    cluster.run_for(3.0)
     member = add_learner(cluster)
     call(cluster, 0, "/etcdserverpb.Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="role").SerializeToString())
     added = len(cluster.invariants.committed)

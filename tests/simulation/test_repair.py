@@ -233,11 +233,12 @@ def test_a_member_asks_again_before_it_leaves(quiet: SimulatedCluster, monkeypat
     """The member with the lower ID finds damage after its answer, and leaves while the other still waits."""
     low, high, _ = (quiet.machines[quiet.members[member]] for member in sorted(quiet.members))
     comparisons = running(high).replica.parts.comparisons
-    compare, leaving = comparisons.compare, running(high)._leaving
+    compare = comparisons.compare
 
     async def slow_compare(*arguments: Any) -> Any:
         found = await compare(*arguments)
-        if asyncio.current_task() is leaving and not low.needs_repair and not quiet.repair_checks.repairs:
+        leaving = "leave_when_damaged" in repr(asyncio.current_task())
+        if leaving and not low.needs_repair and not quiet.repair_checks.repairs:
             report_damage(low)
             while low.process is not None:
                 await asyncio.sleep(0.001)

@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 from unittest.mock import patch
 
+from raftkv.member import marks
 from raftkv.member.kept import Kept
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.log_voter import LogVoter
@@ -71,6 +72,12 @@ def rejoins_with_the_old_id(original: Any) -> Any:
         return replacement.choose(self._node, self._membership, request)
 
     return keep
+
+
+@replaces(marks, "write_mark")
+def forgets_rollbacks(original: Any) -> Any:
+    """A member that has noticed a rollback of its data stops, but writes nothing."""
+    return lambda disk, data_dir, error: None
 
 
 # Repair

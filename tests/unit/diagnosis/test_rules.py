@@ -182,7 +182,7 @@ def test_one_endpoint_without_a_member_list_does_not_prove_a_lost_quorum() -> No
     """A member that is being repaired has no member list, while the others may be healthy."""
     world = World(1)
     world.hide(1, "raftkv: this member is being repaired")
-    world.metric(1, "raftkv_repair_in_progress", 1)
+    world.metric(1, 'raftkv_member_state{state="repairing"}', 1)
     world.others["unlisted"] = "raftkv: use another member"
     assert world.found() == ["critical no-quorum", "critical repairing m1"]
     report = str(judge(world.facts()))
@@ -426,16 +426,16 @@ def test_a_wrong_endpoint(world: World) -> None:
 
 
 @pytest.mark.parametrize(
-    ("reason", "repair", "code"),
+    ("reason", "code"),
     [
-        ("has not started yet", 0, "starting"),
-        ("is being repaired: x", 1, "repairing"),
-        ("is rejoining", 1, "rejoining"),
+        ("has not started yet", "starting"),
+        ("is being repaired: x", "repairing"),
+        ("is rejoining", "rejoining"),
     ],
 )
-def test_a_member_without_its_data_says_why(world: World, reason: str, repair: int, code: str) -> None:
+def test_a_member_without_its_data_says_why(world: World, reason: str, code: str) -> None:
     world.kill(3, f"raftkv: this member {reason}")
-    world.metric(3, "raftkv_repair_in_progress", repair)
+    world.metric(3, f'raftkv_member_state{{state="{code}"}}', 1)
     world.seen[3].unready = [f"raftkv: this member {reason}"]
     assert world.found() == [f"warning {code} m3"]
     assert world.findings()[0].evidence == [f"/readyz: this member {reason}."]
