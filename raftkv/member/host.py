@@ -24,7 +24,11 @@ from raftkv.wal import Wal, WalContents
 T = TypeVar("T")
 
 Remember = Callable[[NodeId], Awaitable[None]]
-"""Records durably that messages of a member are accepted. Raises StatusError if that fails."""
+"""Records durably that messages of a member are accepted.
+
+Raises:
+    StatusError: the disk fails.
+"""
 
 
 class Listening(Protocol):
