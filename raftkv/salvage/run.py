@@ -15,6 +15,7 @@ from raftkv.config import StartError
 from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
 from raftkv.member.identity import Identity
+from raftkv.member.marks import DIFFERS, ROLLED_BACK
 from raftkv.mvcc import Store
 from raftkv.pb import storage_pb2
 from raftkv.replica.failures import UnknownEntry
@@ -102,6 +103,10 @@ def _recover(
     tables = Tables(tables_of(manifest))
     index, term = applied_position(tables)
     run, loss = log.after(index, term)
+    if os.path.lexists(os.path.join(data_dir.wal, ROLLED_BACK)):
+        loss = f"{data_dir.wal} is older than what this member has acknowledged"
+    if os.path.lexists(os.path.join(data_dir.store, DIFFERS)):
+        report.lost.append("this store has differed from that of a majority, so any key in it may be wrong")
     if run.entries:
         term = run.entries[-1].term
     report.entry = max(index, run.entries[-1].index if run.entries else 0)

@@ -12,10 +12,13 @@ import pytest
 from raftkv import errors
 from raftkv.backup import OfflineError
 from raftkv.disk import OsDisk
+from raftkv.member.data_dir import DataDir
+from raftkv.member.marks import write_mark
 from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.raft import Entry, EntryKind
+from raftkv.raft import Entry, EntryKind, LostEntries
+from raftkv.replica.failures import StateDiffers
 from raftkv.salvage import Report, Version, salvage
 from raftkv.wal import Wal
 from tests.support.salvaging import Source, fingerprint, keys_at, load
@@ -320,6 +323,14 @@ def test_a_missing_log_is_refused_unless_the_loss_is_accepted(source: Source) ->
         path.unlink()
     refuses(source, "holds no log")
     assert len(values(saved(source, accept_loss=True)[1])) == 2
+
+
+def test_data_that_its_member_has_marked_as_wrong_is_not_reported_as_complete(source: Source) -> None:
+    source.close()
+    write_mark(OsDisk(), DataDir(str(source.root)), LostEntries())
+    refuses(source, "older than what this member has acknowledged.*--accept-loss")
+    write_mark(OsDisk(), DataDir(str(source.root)), StateDiffers())
+    assert len(saved(source, accept_loss=True)[0].lost) == 2
 
 
 # Paths
