@@ -38,6 +38,7 @@ def shortened_logs(facts: Facts) -> Iterator[Finding]:
     # Accepting a loss is dangerous, so it is suggested only where it leads to a leader.
     majority = len(voters(facts)) // 2 + 1
     waits = not has_quorum(facts) and sum(not one.seen.recovering for one in present) < majority <= len(present)
+    learners = [one.name for one in facts.members if one.member.is_learner and not one.seen.responds]
     for one in facts.members:
         if not one.seen.recovering:
             continue
@@ -46,6 +47,8 @@ def shortened_logs(facts: Facts) -> Iterator[Finding]:
             "A power failure during a write can cause this, and so can a failing disk.",
             "Until a leader has sent the entries again, its vote counts only if all voters agree.",
         ]
+        if waits and learners:
+            evidence.append(f"That includes a learner whose promotion had begun, so also start {listed(learners)}.")
         if waits and missing and one in present:
             names = listed([other.name for other in missing])
             advice = (

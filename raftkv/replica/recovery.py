@@ -49,9 +49,10 @@ class RecoveryLog:
         ticks = node.config.election_ticks
         if self._leaderless_ticks % (REPEAT_ELECTIONS * ticks) == FIRST_ELECTIONS * ticks:
             logger.warning(
-                "member %x is still recovering, and there is no leader: start all voters (%s). If one is gone for "
-                "good, stop this member, run `raftkv wal accept-loss DATA_DIR`, and start it again. Acknowledged "
-                "writes after entry %d are then lost, unless the new leader holds them",
+                "member %x is still recovering, and there is no leader: start all voters (%s), and any member that was "
+                "just being added or promoted. If one is gone for good, stop this member, run `raftkv wal accept-loss "
+                "DATA_DIR`, and start it again. Acknowledged writes after entry %d are then lost, unless the new "
+                "leader holds them",
                 node.id,
                 ", ".join(f"{voter:x}" for voter in node.electorate()),
                 node.log.last_index,

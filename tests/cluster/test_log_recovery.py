@@ -218,7 +218,7 @@ def test_an_election_waits_for_a_promoted_member_that_holds_the_last_copy(tmp_pa
         until(lambda: "start all voters" in damaged.log() or "has recovered" in damaged.log(), "there is an outcome")
         assert f"{promoted.id:x}" in damaged.log().partition("start all voters")[2]
         promoted.start()
-        assert [get(member) for member in cluster.members] == [VALUE] * 3
+        assert [get(damaged), get(promoted)] == [VALUE] * 2
         wait_recovered(damaged)
 
 

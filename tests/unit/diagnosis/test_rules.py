@@ -442,6 +442,16 @@ def test_a_member_without_its_data_says_why(world: World, reason: str, code: str
     assert judge(world.facts()).tolerated_failures == 0
 
 
+def test_a_learner_that_is_down_is_named_while_recovering_voters_have_no_leader(world: World) -> None:
+    world.members[3] = replace(world.members[3], is_learner=True)
+    world.metric(1, "raftkv_log_recovering", 1)
+    world.kill(3)
+    assert "also start m3" not in str(world.findings())
+    world.isolate(1)
+    world.isolate(2)
+    assert "also start m3" in str(world.findings())
+
+
 def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: World) -> None:
     world.metric(3, "raftkv_log_recovering", 1)
     assert world.found() == ["warning recovering m3"]
