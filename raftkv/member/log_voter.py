@@ -123,6 +123,10 @@ class LogVoter:
     def _restart(self) -> RaftNode:
         found = self._contents
         (term, voted_for, commit), (snapshot_index, snapshot_term, _) = found.hard_state, found.snapshot
+        if found.entries and found.entries[0][1] > snapshot_index + 1:
+            # A lost tail has taken the record of a compaction with it. Only the store knew the term of that point, but
+            # a vote depends on the last entry alone.
+            snapshot_index, snapshot_term = found.entries[0][1] - 1, 0
         return RaftNode(
             Config(id=self._identity.member_id, random=Random(0)),
             # Only a candidate needs the configuration, which is in the store.
