@@ -180,6 +180,7 @@ class MemberLifecycle:
         """Serve with a replica until it fails."""
         clock = asyncio.get_running_loop().time
         began, self.replica = clock(), replica
+        self._repairs.returned()
         joining = not self._launcher.founded and lacks_data(replica)
         self._current.enter(State.JOINING if joining else State.SERVING)
         replica.parts.availability.subscribe(lambda _: self._follow(replica))
@@ -296,6 +297,7 @@ class MemberLifecycle:
             damage, disk, data_dir, wal, contents, urls=urls, call=call, thread=thread, volume=host.volume
         )
         self._run.closing.push_async_callback(repair.close)
+        self._repairs.attempt(repair.room)
         await self._peer_port.serve(self.identity, None, repair.methods)
         if await repair.run():
             self._repairs.repaired()

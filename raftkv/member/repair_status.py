@@ -3,8 +3,9 @@
 import asyncio
 import contextlib
 
-from raftkv.gateway.metrics import counter, gauge
+from raftkv.gateway.metrics import counter, gauge, missing_space
 from raftkv.member.kept import DAMAGED, DIFFERED, LOST, Kept
+from raftkv.replica.room import Room
 
 
 class RepairStatus:
@@ -13,9 +14,20 @@ class RepairStatus:
     def __init__(self) -> None:
         self.repairs = 0
         """Number of stores that this process has replaced."""
+        self._room: Room | None = None
         self._kept: dict[str, int] = {}
         self._directories: Kept | None = None
         self._counting: asyncio.Future[None] | None = None
+
+    def attempt(self, room: Room) -> None:
+        """Record that an attempt to repair begins. It lacks what the last one lacked, until it is offered a store."""
+        if self._room is not None:
+            room.assume_as(self._room)
+        self._room = room
+
+    def returned(self) -> None:
+        """Record that the member has a replica again, which reports the space that it lacks."""
+        self._room = None
 
     def repaired(self) -> None:
         """Record that the store was replaced."""
@@ -23,7 +35,7 @@ class RepairStatus:
 
     def count(self, kept: Kept) -> None:
         """Count the directories with files that are kept for inspection. Blocks."""
-        self._kept = {kind: len(kept.directories(kind)) for kind in (DAMAGED, DIFFERED, LOST)}
+        self._kept = {kind: len([*filter(kept.files, kept.directories(kind))]) for kind in (DAMAGED, DIFFERED, LOST)}
         self._directories = kept
 
     def _count_again(self, kept: Kept) -> None:
@@ -36,8 +48,9 @@ class RepairStatus:
         if self._directories and any(self._kept.values()) and (self._counting is None or self._counting.done()):
             self._counting = asyncio.get_running_loop().run_in_executor(None, self._count_again, self._directories)
         kept = (({"kind": kind}, number) for kind, number in self._kept.items())
+        missing = "" if self._room is None else missing_space({"repair": self._room.missing_bytes})
         own = (
             counter("raftkv_store_repairs_total", "Stores replaced with that of another member.", self.repairs),
             gauge("raftkv_kept_directories", "Directories with files that are kept for inspection.", kept),
         )
-        return "".join(own).encode()
+        return "".join((*own, missing)).encode()

@@ -56,6 +56,10 @@ class Room:
         """What was lacking at the last check, and the remedy; empty if nothing was."""
         return shortage_text(self._purpose, self.missing_bytes) if self.missing_bytes else ""
 
+    def assume_as(self, earlier: "Room") -> None:
+        """Report the result of an earlier check until the next one."""
+        self.missing_bytes = earlier.missing_bytes
+
     def forget(self) -> None:
         """Record that the store is no longer needed."""
         self.missing_bytes = 0

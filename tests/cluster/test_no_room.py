@@ -122,6 +122,5 @@ def test_a_repair_that_does_not_fit_waits_until_the_disk_is_enlarged(three: Clus
     wait_log(small, "the disk has no room for a repair")
     with three.client(small) as client:
         assert accepts_puts(client)
-    missing = int(re.findall(r"free (\d+) MiB", small.log())[-1])
-    subprocess.run(["mount", "-o", f"remount,size={DISK_MIB + missing + 1}m", str(disk)], check=True)
+    subprocess.run(["mount", "-o", f"remount,size={DISK_MIB + advised_mib(three)}m", str(disk)], check=True)
     until(lambda: has_all_keys(small), "the member is repaired")
