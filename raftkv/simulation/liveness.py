@@ -8,7 +8,8 @@ When the faults end, all links work again and all disks have room. So neither a 
 here. `raftkv.simulation.space` checks the rule while a disk stays small.
 """
 
-from raftkv.raft import NodeId
+from raftkv.pb import log_pb2
+from raftkv.raft import EntryKind, NodeId, RaftNode
 from raftkv.simulation.cluster import SimulatedCluster
 
 MIN_VOTERS_FOR_REPAIR = 3
@@ -32,7 +33,9 @@ def excuse(cluster: SimulatedCluster) -> str:
     recovering = {member for member, node in nodes.items() if node.recovering}
     fit = _fit(cluster)
     # After a lost tail, nobody can tell whether an entry that adds a voter was committed.
-    pending = [{*node.electorate()} for node in nodes.values() if recovering and node.id in cluster.invariants.voters]
+    pending = [
+        _with_added_voters(node) for node in nodes.values() if recovering and node.id in cluster.invariants.voters
+    ]
     for voters in [{*conf_state.voters} for conf_state in cluster.configurations()] + pending:
         if voters <= fit or 2 * len((voters & fit) - recovering) > len(voters):
             continue
@@ -42,6 +45,19 @@ def excuse(cluster: SimulatedCluster) -> str:
                 f"{_named(voters & recovering)} are recovering"
             )
     return ""
+
+
+def _with_added_voters(node: RaftNode) -> set[NodeId]:
+    """Return the voters of a member, and those that its unapplied entries add. Its own rule is not trusted."""
+    voters, log = {*node.conf_state.voters}, node.log
+    for entry in log.slice(log.applied + 1, log.last_index + 1):
+        if entry.kind is EntryKind.CONF_CHANGE:
+            change = log_pb2.ConfChange.FromString(entry.data)
+            if change.HasField("promote"):
+                voters.add(change.promote)
+            elif change.HasField("add") and not change.add.isLearner:
+                voters.add(change.add.ID)
+    return voters
 
 
 def _fit(cluster: SimulatedCluster) -> set[NodeId]:
