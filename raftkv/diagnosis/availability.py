@@ -7,6 +7,9 @@ from raftkv.diagnosis.facts import Facts, MemberFacts
 from raftkv.diagnosis.report import Finding
 from raftkv.diagnosis.wording import listed, plural
 
+REPLACE = "replace it: remove it, add it again, start it with an empty data directory, and promote it."
+"""The end of an advice whose commands are `member remove` and `member add --learner`."""
+
 
 def voters(facts: Facts) -> list[MemberFacts]:
     """Return the members that count towards the quorum."""
@@ -109,7 +112,7 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
             code, summary = "down", f"{name} is down."
             advice = "Read the end of its log, and start it again."
         if has_quorum(facts):
-            advice += " If it is lost for good, replace it:"
+            advice += f" If it is lost for good, {REPLACE}"
             add = f"raftctl member add {name} --learner --peer-urls {','.join(one.member.peer_urls)}"
             yield Finding("warning", code, [name], summary, evidence, advice, [_remove(one), add])
         else:

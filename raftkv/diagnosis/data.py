@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterator
 
 from raftkv.client import Status
-from raftkv.diagnosis.availability import has_quorum
+from raftkv.diagnosis.availability import REPLACE, has_quorum
 from raftkv.diagnosis.facts import Facts, MemberFacts, Observation
 from raftkv.diagnosis.report import Finding, Severity
 from raftkv.diagnosis.wording import listed, plural, size
@@ -173,19 +173,20 @@ def differences(facts: Facts) -> Iterator[Finding]:
                 suspects |= {name for names in group.values() if names is not majority for name in names}
     if evidence:
         found = [one for one in facts.members if one.name in suspects]
-        yield _differs(found, evidence, alarmed=bool(alarmed), quorum=has_quorum(facts))
+        yield _differs(facts, found, evidence, alarmed=bool(alarmed))
     elif facts.unhashed:
         summary = f"The hashes of the members were not compared: {facts.unhashed}."
         advice = "Compare them when the cluster can bear the load."
         yield Finding("note", "not-compared", [], summary, [], advice, ["raftctl doctor --hash"])
 
 
-def _differs(suspects: list[MemberFacts], evidence: list[str], *, alarmed: bool, quorum: bool) -> Finding:
-    names = [one.name for one in suspects]
+def _differs(facts: Facts, suspects: list[MemberFacts], evidence: list[str], *, alarmed: bool) -> Finding:
+    names, quorum = [one.name for one in suspects], has_quorum(facts)
+    responding = [one for one in facts.members if one.seen.status]
     if len(suspects) == 1:
         (one,) = suspects
         summary = f"The data of {one.name} differs from that of the other members."
-        advice = "Stop it, keep a copy of its data directory, and replace it with an empty member."
+        advice = f"Stop it, keep a copy of its data directory, and {REPLACE}"
         commands = [
             f"raftctl member remove {one.member.id:x}",
             f"raftctl member add {one.name} --learner --peer-urls {','.join(one.member.peer_urls)}",
@@ -194,11 +195,17 @@ def _differs(suspects: list[MemberFacts], evidence: list[str], *, alarmed: bool,
             advice = "Keep a copy of its data directory. Bring back the quorum, and then run this command again."
             commands = []
         elif one.seen.is_raftkv and not alarmed:
-            advice = "Restart it, so that it compares its state and is repaired. If that does not help, replace it:"
+            advice = f"Restart it, so that it compares its state and is repaired. If that does not help, {REPLACE}"
+        commands += ["raftctl alarm disarm"] * (alarmed and quorum)
     else:
+        # A replaced member would copy the leader, which may be wrong. And without the alarm, clients would read it.
         summary = "The members have different data, and it is not clear which is right."
-        advice = "Keep a copy of every data directory. Compare the members, and replace those that are wrong."
-        commands = ["raftctl endpoint hashkv --cluster -w table"]
-    return Finding(
-        "critical", "differs", names, summary, evidence, advice, commands + ["raftctl alarm disarm"] * alarmed
-    )
+        advice = (
+            "Keep a copy of every data directory, and clear no alarm. Save a snapshot of each member, compare them, "
+            "and restore all members from the one that you want to keep."
+        )
+        commands = [
+            *(f"raftctl snapshot save {one.name}.db --endpoints {one.seen.endpoint}" for one in responding),
+            "raftctl snapshot restore --help",
+        ]
+    return Finding("critical", "differs", names, summary, evidence, advice, commands)

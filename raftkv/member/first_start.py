@@ -28,6 +28,10 @@ from raftkv.wal.log import SEGMENT_BYTES
 
 logger = logging.getLogger(__name__)
 
+_REPLACE = (
+    "remove the member and add it as a new one; a cluster of one member is restored with `raftctl snapshot restore`"
+)
+
 
 class DamagedStore(StartError):
     """The store cannot be used, but the log can. Other members may be able to repair it."""
@@ -76,7 +80,7 @@ def check_store_unused(data_dir: DataDir, store: Store) -> None:
     index, _ = applied_position(store.backend)
     if index:
         problem = f"{data_dir.store} contains entries up to {index}, but the log is missing"
-        remedy = f"restore {data_dir.wal}, or remove the member and add it as a new one"
+        remedy = f"if {data_dir.wal} was only moved, put it back, but never an older copy. Otherwise {_REPLACE}"
         raise DataLost(problem, f"{problem}, and with it this member's votes: {remedy}")
 
 
@@ -158,7 +162,6 @@ def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) 
     that: see `continue_from_store`.
     """
     index, term = applied_position(store.backend)
-    remedy = f"restore both parts of {data_dir.path} from the same copy, or remove the member and add it as a new one"
     first = contents.entries[0][1] if contents.entries else contents.snapshot[0] + 1
     if index < first - 1:
         problem = f"contains entries up to {index}, but the log begins after {first - 1}"
@@ -171,7 +174,7 @@ def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) 
         return
     last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
     problem = f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs"
-    raise DataLost(problem, f"{problem}: {remedy}", Identity.decode(contents.identity))
+    raise DataLost(problem, f"{problem}: {_REPLACE}", Identity.decode(contents.identity))
 
 
 def _log_leads_to(contents: WalContents, index: int, term: int) -> bool:

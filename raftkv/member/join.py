@@ -25,8 +25,8 @@ ASK_SECONDS = 10.0
 """How long a new member looks for others that know it, in addition to two election timeouts."""
 PAUSE_SECONDS = 0.2
 FORGOTTEN = (
-    "it has forgotten its votes and must not vote again. Restore its --data-dir, or remove the member and add it as a "
-    "new one"
+    "it has forgotten its votes and must not vote again. If its --data-dir was only moved or not mounted, put it back, "
+    "but never an older copy. Otherwise remove the member and add it as a new one"
 )
 
 

@@ -54,9 +54,9 @@ def explain(error: BaseException, member: NodeId) -> str | None:
         return (
             f"the members have conflicting histories: {error}. Members were started from older copies of their data, "
             "or two clusters have the same IDs, for example after a restore. Delete "
-            "nothing yet, because any member may have writes that the others lack. Save a snapshot of each one "
-            "(`raftctl snapshot save`), stop them all, and restore all from the snapshot that you want to keep, with "
-            "a new --initial-cluster-token"
+            "nothing yet, because any member may have writes that the others lack. Stop them all, save the data of "
+            "each one (`raftctl snapshot salvage DATA_DIR FILE`), and restore all from the file that you want to keep, "
+            "with a new --initial-cluster-token"
         )
     if isinstance(error, RevisionRegression):
         return (

@@ -84,8 +84,9 @@ class CorruptLog(RefusedLog):
     def __init__(self, path: str, offset: int, problem: str) -> None:
         super().__init__(
             f"{path}: {problem} at byte {offset}, in records that were acknowledged. Nothing was changed. "
-            "Do not delete the file: restore this member from a backup, or remove it and add it again. In a cluster "
-            "of one, save what is intact (`raftctl snapshot salvage DATA_DIR FILE`), and restore that file"
+            "Do not delete only this file. Remove the member (`raftctl member remove`), delete its data and add it as "
+            "a new one. In a cluster of one, save what is intact (`raftctl snapshot salvage DATA_DIR FILE`), and "
+            "restore that file"
         )
         self.path = path
         self.offset = offset
