@@ -3,7 +3,6 @@
 import contextlib
 import json
 import shutil
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,11 +10,12 @@ from typing import Any
 import pytest
 
 from raftkv import errors, system
-from raftkv.client import Client, ClientError
+from raftkv.client import Client
 from raftkv.storage import MANIFEST
 from raftkv.testing import Cluster, MemberGroup, until
 from tests.cluster.store_files import flip_bit
 from tests.support.certificates import Authority
+from tests.support.remedies import doctor, writing
 from tests.support.servers import ETCD, KINDS, SLOW_KINDS, serve, serve_members
 from tests.support.zygote import raftctl
 
@@ -24,34 +24,8 @@ CALM = ("--heartbeat-interval", "100", "--election-timeout", "2000")
 PASSWORD = "s3cret"
 
 
-def doctor(endpoints: str, *flags: str) -> dict[str, Any]:
-    done = raftctl("doctor", "--endpoints", endpoints, "-w", "json", "--observe", "2s", *flags)
-    assert done.stdout, done.stderr
-    report: dict[str, Any] = json.loads(done.stdout)
-    assert done.status == {"healthy": 0, "warning": 6, "critical": 7}[report["health"]]
-    return report
-
-
 def problems(report: dict[str, Any]) -> list[str]:
     return [" ".join([one["code"], *one["members"]]) for one in report["findings"] if one["severity"] != "note"]
-
-
-@contextlib.contextmanager
-def writing(client: Client) -> Iterator[None]:
-    stop = threading.Event()
-
-    def write() -> None:
-        while not stop.wait(0.02):
-            with contextlib.suppress(ClientError):
-                client.put("load", "x")
-
-    thread = threading.Thread(target=write)
-    thread.start()
-    try:
-        yield
-    finally:
-        stop.set()
-        thread.join()
 
 
 @pytest.fixture(scope="module")

@@ -2,10 +2,13 @@
 
 import contextlib
 import os
+import shutil
 from pathlib import Path
 
 from raftkv.disk import OsDisk
-from raftkv.storage import MANIFEST
+from raftkv.mvcc import Importer
+from raftkv.mvcc.encoding import decode_kv
+from raftkv.storage import AUTH, LEASES, MANIFEST, META, Backend
 from raftkv.storage.files import Files
 from raftkv.storage.manifest import decode_manifest
 from raftkv.testing import MemberProcess, until
@@ -58,6 +61,23 @@ def flip_bit(path: Path, offset: int) -> None:
         byte = file.read(1)[0]
         file.seek(-1, os.SEEK_CUR)
         file.write(bytes([byte ^ 1]))
+
+
+def change(member: MemberProcess, value: bytes = b"vaLue") -> None:
+    """Change the value of `good` in the store of a stopped member, like a memory error before its checksum."""
+    store, changed = store_of(member), member.directory / "changed"
+    with contextlib.closing(Backend(str(store))) as old, contextlib.closing(Backend(str(changed))) as new:
+        new.tidy()
+        for table in (META, LEASES, AUTH):
+            for key, item in old.scan(table):
+                new.put(table, key, item)
+        importer = Importer(new)
+        for main, sub, key, record in old.view().records():
+            importer.version(main, sub, decode_kv(record.replace(b"value", value) if key == b"good" else record))
+        assert new.view().digest() != old.view().digest()
+        new.flush()
+    shutil.rmtree(store)
+    changed.rename(store)
 
 
 def contents(directory: Path) -> dict[Path, tuple[int, int, bytes]]:

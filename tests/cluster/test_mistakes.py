@@ -11,6 +11,7 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.testing import until
 from raftkv.wal import Wal
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
+from tests.support.remedies import quoted, restore_all, run
 from tests.support.restoring import raftctl, restore_flags
 
 
@@ -94,6 +95,14 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
         assert "conflicting histories" in last_words(stopped[0])
         assert "Delete nothing yet" in last_words(stopped[0])
 
+        command = quoted(last_words(stopped[0]), "raftctl snapshot salvage")
+        running.kill()
+        for member in running.members:
+            run(running, command.replace("DATA_DIR FILE", f"{member.data} {tmp_path}/{member.name}.db"))
+        restore_all(running, tmp_path / f"{old.name}.db")
+        with running.client() as client:
+            assert client.get("k").value == b"49"
+
 
 def test_members_restored_with_different_bumps_are_told_to_restore_again(tmp_path: Path) -> None:
     (tmp_path / "old").mkdir()
@@ -113,6 +122,8 @@ def test_members_restored_with_different_bumps_are_told_to_restore_again(tmp_pat
             wait_log(member, "compacted the log")
         bumped.start()
         assert "different values of --bump-revision" in last_words(bumped)
+        restore_all(running, tmp_path / "s.db")
+        write(bumped, 1)
     finally:
         running.close()
 

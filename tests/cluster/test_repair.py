@@ -13,13 +13,11 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Alarm, Client, ClientError, Key, Put, rpcs
-from raftkv.mvcc import Importer
-from raftkv.mvcc.encoding import decode_kv
 from raftkv.pb import rpc_pb2
 from raftkv.status import Code
-from raftkv.storage import AUTH, LEASES, MANIFEST, META, Backend
+from raftkv.storage import LEASES, MANIFEST, Backend
 from raftkv.testing import until
-from tests.cluster.store_files import Failpoints, contents, flip_bit, segments, store_of
+from tests.cluster.store_files import Failpoints, change, contents, flip_bit, segments, store_of
 from tests.support.membership import FAST, add
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, wait_log
 from tests.support.restoring import raftctl
@@ -291,23 +289,6 @@ def test_without_a_healthy_majority_nothing_is_deleted(tmp_path: Path) -> None:
 # Members that differ
 
 
-def change(member: Process, value: bytes = b"vaLue") -> None:
-    """Change a value in the store of a stopped member, like a memory error before its checksum was computed."""
-    store, changed = store_of(member), member.directory / "changed"
-    with closing(Backend(str(store))) as old, closing(Backend(str(changed))) as new:
-        new.tidy()
-        for table in (META, LEASES, AUTH):
-            for key, item in old.scan(table):
-                new.put(table, key, item)
-        importer = Importer(new)
-        for main, sub, key, record in old.view().records():
-            importer.version(main, sub, decode_kv(record.replace(b"value", value) if key == b"good" else record))
-        assert new.view().digest() != old.view().digest()
-        new.flush()
-    shutil.rmtree(store)
-    changed.rename(store)
-
-
 @pytest.mark.parametrize("flags", [PERIODIC_CHECK, ("--corrupt-check-time=0",)], ids=["periodic", "at-start"])
 def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, flags: tuple[str, ...]) -> None:
     with cluster(tmp_path, 3, *flags) as members:
@@ -333,6 +314,12 @@ def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, f
         assert list(kept(victim)) == ["0001-differed", "0002-differed"]
         with members.leader().client() as client:
             client.put("the others", "continue")
+
+        assert "To allow another repair, move these directories away" in victim.log().splitlines()[-1]
+        for name in kept(victim):
+            (victim.data / "member/kept" / name).rename(tmp_path / name)
+        victim.start()
+        check_returned(members, victim, 2)
 
 
 def test_a_store_that_differs_is_kept_with_the_writes_since_its_last_flush(tmp_path: Path) -> None:
