@@ -133,7 +133,11 @@ def _recover(
         replay.apply(entry)
         progress("applying the log", done := done + len(entry.data), total)
     store = doubts.store
-    if replay.state.membership.conf_state.voters != (member,):
+    membership = replay.state.membership
+    if member and member not in membership.conf_state.members() and not membership.is_removed(member):
+        # Its log ends before the entry that added it, so the cluster certainly has later entries.
+        report.lost.append(f"this member was still joining its cluster, and lacks all entries after {report.entry}")
+    elif membership.conf_state.voters != (member,):
         report.notes.append(
             f"this member was not the only voter, so others may have acknowledged writes after entry {report.entry}"
         )

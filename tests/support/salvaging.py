@@ -70,10 +70,10 @@ class Source:
         self.state.store.flush()
         return self.state.index
 
-    def close(self, *, log_after: int | None = None, commit: int = 0) -> None:
+    def close(self, *, log_after: int | None = None, commit: int = 0, member: int = MEMBER) -> None:
         """Write a log with the entries after `log_after`, by default those that the store lacks, one per group."""
         start = self.state.index if log_after is None else log_after
-        identity = Identity(cluster_id=1, member_id=MEMBER, cluster_token="").encode()
+        identity = Identity(cluster_id=1, member_id=member, cluster_token="").encode()
         with closing(Wal.create(OsDisk(), str(self.root / "member/wal"), identity, LOG_SEGMENT_BYTES)) as wal:
             if start:
                 term = self.entries[start - 1].term

@@ -333,6 +333,14 @@ def test_data_that_its_member_has_marked_as_wrong_is_not_reported_as_complete(so
     assert len(saved(source, accept_loss=True)[0].lost) == 2
 
 
+def test_the_empty_store_of_a_joining_member_is_not_complete(tmp_path: Path) -> None:
+    source = Source(tmp_path / "data", voters=3)
+    source.close(member=4)
+    report, _ = saved(source)
+    assert (report.keys, report.complete) == (0, False)
+    assert "still joining" in report.lost[0]
+
+
 # Paths
 
 
