@@ -38,7 +38,7 @@ def counterexample(directory: Path, *, optimize: bool = True, **settings: int) -
 
 
 @pytest.mark.parametrize("entries", [4, pytest.param(5, marks=pytest.mark.soak)])
-def test_one_lost_tail_loses_no_entry_that_several_voters_have_committed(tmp_path: Path, entries: int) -> None:
+def test_one_lost_tail_loses_nothing_unless_it_holds_an_entry_of_a_sole_voter(tmp_path: Path, entries: int) -> None:
     assert counterexample(tmp_path, ENTRIES=entries, CHANGES=2, LOSSES=1, ASSUMES_A_COPY=0) == ""
 
 
