@@ -46,7 +46,7 @@ PROMPT_REPAIRS = 3
 """Number of such repairs that are not slowed down yet."""
 MAX_REPAIR_PAUSE_SECONDS = 600.0
 JOINING_POLL_SECONDS = 0.02
-"""Interval at which a joining member looks whether it has caught up."""
+"""Interval at which a joining member checks whether it has caught up."""
 MARK_RETRY_SECONDS = 1.0
 
 

@@ -434,7 +434,7 @@ class RaftNode:
         return self._members.current
 
     def electorate(self) -> tuple[NodeId, ...]:
-        """Return the members that take part in our elections: the voters, and one that an unapplied entry adds.
+        """Return the members that take part in our elections: the voters, and any that an unapplied entry adds.
 
         That entry may be committed although nobody who answers remembers it. Later entries may then have been committed
         with the new voter, which may hold their last copy.

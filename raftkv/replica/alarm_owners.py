@@ -1,8 +1,8 @@
-"""Who may hold a NOSPACE alarm: only a voter that follows the log (docs/decisions/0033).
+"""Only a voter that follows the log may hold a NOSPACE alarm (docs/decisions/0033).
 
 The alarm stops the puts of the whole cluster until its member clears it, which that member does only after it has
-applied the alarm. So a member that cannot apply entries raises none, and the leader clears the alarm of a member that
-has become unable to since.
+applied the alarm. So a member that cannot apply entries raises none. If it stops following the log after it has raised
+one, the leader clears it.
 """
 
 import asyncio

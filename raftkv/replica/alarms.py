@@ -48,8 +48,8 @@ def raise_alarm(propose: Proposer, kind: "rpc_pb2.AlarmType", member: int) -> as
 def clear_alarm(propose: Proposer, member: int, reason: str) -> asyncio.Future[list[bytes]]:
     """Clear a member's NOSPACE alarm through the log, with the result and the errors of `propose`.
 
-    The entry has no effect unless the alarm is automatic when the entry is applied. `reason` says what the member is
-    or does.
+    The entry has no effect unless the alarm is automatic when the entry is applied. `reason` follows the member's
+    ID in the log message, as in "has space again".
     """
     logger.info("member %x %s, so its alarm NOSPACE is cleared", member, reason)
     request = rpc_pb2.AlarmRequest(action=DEACTIVATE, memberID=member, alarm=NOSPACE)

@@ -261,9 +261,9 @@ class MemberChanges:
         if self._strict:
             voters = conf_state.voters
             after = len(voters) + (0 if request.isLearner else 1)
-            # No majority can be demanded for a second member, because otherwise no cluster could grow.
             if not request.isLearner and after == 2 and self._is_damaged():
                 raise StatusError(Code.FAILED_PRECONDITION, _CANNOT_GROW)
+            # No majority can be demanded for a second member, because otherwise no cluster could grow.
             if not request.isLearner and after > 2:
                 self._check_started(voters, after)
             if after != 2:

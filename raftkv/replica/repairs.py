@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 PEER_SEND_STORE = "/raftkvpb.Peer/SendStore"
 POLL_SECONDS = 0.25
-"""Interval at which a member looks whether a read has found damage."""
+"""Interval at which a member checks whether a read has found damage."""
 RETRY_SECONDS = (1.0, 30.0)
 """Shortest and longest pause before a damaged member asks again whether the others can do without it."""
 FLUSH_ATTEMPTS = 3

@@ -1,7 +1,7 @@
 """The candidate's side of an election with a member that is repairing its store (docs/decisions/0026).
 
-That member has no streams for Raft messages, so it calls this one: with its last response, and for the next request.
-`raftkv.member.log_voter` is its side.
+That member has no streams for Raft messages, so it polls this one. Each call carries its last response, and returns the
+next vote request. `raftkv.member.log_voter` implements the voter's side.
 """
 
 import asyncio

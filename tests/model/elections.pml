@@ -1,6 +1,6 @@
 /* Elections among four members that may lose the end of their logs, while voters are added and removed.
  *
- * Checked: whoever can win an election has every committed entry, and no two members can win the same term.
+ * Checked: any member that can win an election has every committed entry, and no two can win the same term.
  * Assumed: if a majority of some voters has acknowledged an entry, one of those voters keeps it (`check_copies`).
  *
  * docs/decisions/0027 explains the rules, and test_elections.py runs this file. To see what happens without a rule:
