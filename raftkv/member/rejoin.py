@@ -15,14 +15,15 @@ from google.protobuf.message import DecodeError
 
 from raftkv.config.settings import DEFAULT_PEER_URLS, Config, StartError
 from raftkv.disk import Disk
-from raftkv.member import known_peers
+from raftkv.member import known_peers, marks
 from raftkv.member.assembly import REJOIN, replica_options
 from raftkv.member.contacts import CallUrl
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap, has_log, open_store
 from raftkv.member.identity import DataLost, Identity
 from raftkv.member.join import check_level
-from raftkv.member.kept import LOST, Kept
+from raftkv.member.kept import DIFFERED, LOST, Kept
+from raftkv.member.repair import keep_differing_store
 from raftkv.observe.failpoints import failpoint
 from raftkv.pb.log_pb2 import Lineage
 from raftkv.pb.peer_pb2 import KnownMembers, MembersRequest, RejoinRequest, RejoinResponse
@@ -289,6 +290,10 @@ def start_anew(
         StartError, OSError: the disk is full or not writable.
     """
     failpoint("rejoin-committed")
+    kept = Kept(disk, data_dir.path)
+    if marks.DIFFERS in disk.list(data_dir.store) or kept.unfinished(DIFFERED):
+        # Among the other old files, it could be deleted for space.
+        keep_differing_store(disk, data_dir, "it differed from a majority")
     paths = [os.path.join(part, name) for part in (data_dir.wal, data_dir.store) for name in disk.list(part)]
     if known_peers.FILE in disk.list(data_dir.path):
         paths.append(os.path.join(data_dir.path, known_peers.FILE))
@@ -298,7 +303,6 @@ def start_anew(
             yield path
             failpoint("rejoin-moving")
 
-    kept = Kept(disk, data_dir.path)
     if paths or kept.unfinished(LOST):
         logger.warning("the old files are kept in %s", kept.keep(LOST, moving(), lost.problem))
     failpoint("rejoin-moved")

@@ -8,10 +8,13 @@ from raftkv.config import StartError
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import open_log
 from raftkv.member.identity import DataLost, Identity
-from raftkv.member.kept import LIMIT, LOST, Kept
+from raftkv.member.kept import DIFFERED, LIMIT, LOST, Kept
+from raftkv.member.marks import write_mark
 from raftkv.member.rejoin import check_not_interrupted, start_anew
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.replica.failures import StateDiffers
 from raftkv.simulation.disk import FaultyDisk, PowerCut
+from raftkv.storage import MANIFEST
 from raftkv.wal import format as wal_format
 
 DATA = DataDir("/data")
@@ -41,6 +44,16 @@ def test_only_the_newest_old_files_are_kept() -> None:
     for member in range(1, LIMIT + 4):
         rejoin_as(disk, member)
     assert len(Kept(disk, DATA.path).directories(LOST)) == LIMIT
+
+
+def test_a_store_that_differed_outlasts_any_number_of_rejoins() -> None:
+    disk = FaultyDisk()
+    rejoin_as(disk, 1)
+    write_mark(disk, DATA, StateDiffers("a test"))
+    for member in range(2, LIMIT + 4):
+        rejoin_as(disk, member)
+    (directory,) = Kept(disk, DATA.path).directories(DIFFERED)
+    assert MANIFEST in disk.list(directory)
 
 
 def test_a_power_failure_leaves_all_old_files_or_new_ones_or_a_loss() -> None:
