@@ -81,8 +81,12 @@ class SpaceTrial(StallTrial):
             raise Violation(f"I43 small disks: a snapshot has filled the disk of member {machine.number}")
 
     def _die_with_alarm(self, rng: random.Random, machine: Machine) -> None:
-        machine.disk.leave_free(self._reserve_bytes // 2)
-        if not self._cluster.run_until(self._alarmed, QUIET_SECONDS):
+        def fill() -> bool:
+            # Again and again, because the member frees space when it compacts its log or rewrites a segment.
+            machine.disk.leave_free(self._reserve_bytes // 2)
+            return self._alarmed()
+
+        if not self._cluster.run_until(fill, QUIET_SECONDS):
             raise Violation(f"I43 small disks: member {machine.number} raises no alarm although its disk is full")
         self._cluster.kill(machine.number, power=rng.random() < 0.5)
         if not self._cluster.run_until(lambda: not self._alarmed(), (ABSENT_ELECTIONS + 2) * self._election):

@@ -154,9 +154,9 @@ def test_the_alarm_of_a_member_that_then_needs_a_snapshot_is_cleared(cluster: Si
     assert cluster.run_until(lambda: alarmed(leader), 5.0)
     cluster.kill(follower.number, power=False)
     compact_log(cluster, leader)
+    assert cluster.run_until(lambda: not alarmed(leader), 1.0)
     follower.disk.leave_free(RESERVE // 2)
     cluster.start(follower.number)
-    assert cluster.run_until(lambda: not alarmed(leader), 3.0)
     assert not cluster.run_until(lambda: alarmed(leader), 10.0)
 
 
