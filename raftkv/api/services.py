@@ -37,7 +37,7 @@ def client_methods(
 ) -> dict[str, Method]:
     """Return the methods by path, with all interceptors that the settings ask for.
 
-    `absence` returns why the member serves no data, or an empty string. By default it always does.
+    `absence` returns why the member serves no data, or an empty string. By default, it always serves its data.
 
     Raises:
         RuntimeError: a method cannot be served safely, for example because it has no access rule.

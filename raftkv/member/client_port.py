@@ -25,9 +25,7 @@ from raftkv.gateway.metrics import Metrics, starting_metrics
 from raftkv.http import ServerLoad
 from raftkv.http.asgi import ASGIApp, Receive, Scope, Send
 from raftkv.http.limits import connections_allowed
-from raftkv.member.assembly import (
-    REQUEST_OVERHEAD_BYTES,
-)
+from raftkv.member.assembly import REQUEST_OVERHEAD_BYTES
 from raftkv.member.away import ClientDiversion
 from raftkv.member.backup import Backup
 from raftkv.member.listeners import Listeners
@@ -97,16 +95,17 @@ class ClientPort:
 
     def _follow_state(self) -> None:
         state = self._current.state
-        if state is State.SERVING:
-            self._diversion.end()
-        elif state is State.DRAINING:
-            if self._serving is not None:
-                replica, app = self._serving
-                self._diversion.follow(app, replica.api.leadership, replica.parts.availability.outage)
-        elif state is not State.STOPPED:
+        if state is State.STOPPED:
+            return
+        if self._current.absence:
             # Every new member passes through these two.
             level = logging.INFO if state in (State.STARTING, State.JOINING) else logging.WARNING
             self._diversion.begin(self._current.absence, served_without_data, level=level)
+        elif state is State.SERVING:
+            self._diversion.end()
+        elif self._serving is not None:
+            replica, app = self._serving
+            self._diversion.follow(app, replica.api.leadership, replica.parts.availability.outage)
 
     def _new_load(self) -> ServerLoad:
         config = self._config

@@ -48,6 +48,7 @@ MAX_REPAIR_PAUSE_SECONDS = 600.0
 JOINING_POLL_SECONDS = 0.02
 """Interval at which a joining member checks whether it has caught up."""
 MARK_RETRY_SECONDS = 1.0
+"""Pause between attempts to write a mark."""
 
 
 class _Next(NamedTuple):
@@ -204,12 +205,13 @@ class MemberLifecycle:
             self._current.enter(State.SERVING if replica.parts.availability.outage is None else State.DRAINING)
 
     def _drain_before_leaving(self, replica: Replica) -> None:
-        """Send clients away before a replica that has just failed refuses their next call."""
-        if self._after_failure(replica).state is not State.STOPPED:
+        """Send clients away from a replica that has just failed, unless the process exits at once."""
+        stays = self._after_failure(replica).state is not State.STOPPED
+        if stays or marks.needs_mark(replica.lifecycle.failed.result()):
             replica.parts.availability.damaged()
 
     def _start_tasks(self, replica: Replica, stay_seconds: float) -> None:
-        """For `stay_seconds`, the replica does not leave for a repair unless it must."""
+        """Start the background tasks of a replica. For `stay_seconds`, it leaves for a repair only if it must."""
         config, api, task = self._config, replica.api, self._run.task
         task(self._publish(replica))
         task(self._finish_joining(replica))
@@ -247,12 +249,18 @@ class MemberLifecycle:
 
     async def _mark(self, error: BaseException) -> None:
         """Write a mark, however long that takes. If the member exited without it, a restart would use the data."""
+        # A replica that has failed still answers serializable reads.
+        self._current.withhold_data("this member has found that its data is wrong")
         for attempt in itertools.count():
             try:
                 return await self._host.blocking(partial(marks.write_mark, self._host.disk, self._data_dir, error))
             except OSError as failure:
                 if not attempt:
-                    logger.error("cannot mark the data as unusable, and keeps trying. Do not restart it: %s", failure)
+                    logger.error(
+                        "cannot mark the data as unusable: %s. Retrying until that succeeds. Repair the disk, and do "
+                        "not restart this member until then, because it would use that data again",
+                        failure,
+                    )
             await asyncio.sleep(MARK_RETRY_SECONDS)
         return None
 

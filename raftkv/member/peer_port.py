@@ -5,17 +5,10 @@ from functools import partial
 
 from raftkv import errors
 from raftkv.api.peer_calls import peer_methods, repair_methods
-from raftkv.gateway import (
-    Router,
-    peer_pages,
-)
+from raftkv.gateway import Router, peer_pages
 from raftkv.http import ServerLoad
 from raftkv.member import rejoin_check
-from raftkv.member.assembly import (
-    REJOIN,
-    answer_rejoin,
-    known_members,
-)
+from raftkv.member.assembly import REJOIN, answer_rejoin, known_members
 from raftkv.member.host import Listening, Network
 from raftkv.member.identity import Identity
 from raftkv.member.known_peers import KnownPeers

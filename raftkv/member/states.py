@@ -56,13 +56,13 @@ class CurrentState:
     def __init__(self) -> None:
         self.state = State.STARTING
         self.absence = _ABSENCES[State.STARTING]
-        """Why the member serves no data, for errors and probes. Empty while it is serving or draining."""
+        """Why the member serves no data, for errors and probes. Empty while it serves its data."""
         self.cause: BaseException | None = None
         """The problem that has led to this state, if one has."""
         self._listeners: list[Callable[[], None]] = []
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` after each `enter`."""
+        """Call `listener` after each `enter` and `withhold_data`."""
         self._listeners.append(listener)
 
     def enter(self, state: State, cause: BaseException | None = None, problem: str = "") -> None:
@@ -77,6 +77,14 @@ class CurrentState:
             # Otherwise the first problem stays, because later ones follow from it.
             self.absence = ": ".join(filter(None, (_ABSENCES.get(state), problem)))
         self.state, self.cause = state, cause
+        self._notify()
+
+    def withhold_data(self, reason: str) -> None:
+        """Serve no data until the next change of state. `reason` is shown to clients."""
+        self.absence = reason
+        self._notify()
+
+    def _notify(self) -> None:
         for listener in self._listeners:
             listener()
 

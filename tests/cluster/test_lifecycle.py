@@ -14,6 +14,7 @@ import grpc
 import pytest
 
 from raftkv.client import ClientError
+from raftkv.member import marks
 from raftkv.member.states import State
 from raftkv.pb import rpc_pb2
 from raftkv.storage import MANIFEST
@@ -239,3 +240,18 @@ def test_a_member_that_was_rolled_back_can_continue_alone(tmp_path: Path) -> Non
             member.start()
             three.wait_ready(member)
             member.stop()
+
+
+def test_a_member_that_cannot_write_its_mark_serves_nothing_and_stays(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as three:
+        _, member, _ = roll_back(three, tmp_path / "copy")
+        points = Failpoints(member)
+        points.set("wal-create=eio")
+        member.start()
+        wait_log(member, "cannot mark the data")
+        assert answers(member) == documented()[State.JOINING]
+        member.signal(signal.SIGTERM)
+        wait_log(member, "SIGTERM")
+        points.set("")
+        assert member.wait() == 1
+        assert (member.data / "member/wal" / marks.ROLLED_BACK).exists()
