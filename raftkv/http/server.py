@@ -56,7 +56,7 @@ class HttpServer:
         *,
         max_concurrent_streams: int = MAX_STREAMS,
         grace_seconds: float = 3.0,
-        tls: Tls | None = None,
+        tls: Tls | ListenerTls | None = None,
         load: ServerLoad | None = None,
         ping_seconds: float = 0.0,
     ) -> None:
@@ -64,6 +64,7 @@ class HttpServer:
 
         `max_concurrent_streams` applies to each connection. `grace_seconds` is how long `stop` waits for requests.
         `load` can be shared with other servers. `ping_seconds` is the minimum time between a client's pings (0: none).
+        A `ListenerTls` has loaded its files already, and can be passed from one server to the next.
 
         Raises:
             ValueError: a TLS file is missing or invalid.
@@ -78,7 +79,7 @@ class HttpServer:
         self._grace_seconds = grace_seconds
         self.load = load or ServerLoad()
         self._ping_seconds = ping_seconds
-        self._tls = ListenerTls(tls) if tls else None
+        self._tls = ListenerTls(tls) if isinstance(tls, Tls) else tls
         self._started = self._stopping = False
         self._away: Away | None = None
         self._retry: asyncio.TimerHandle | None = None

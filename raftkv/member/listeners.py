@@ -13,6 +13,7 @@ from raftkv.config.tls import Port, listener_tls
 from raftkv.http import HttpServer, ServerLoad, listen, listen_unix
 from raftkv.http.asgi import ASGIApp
 from raftkv.http.away import Away
+from raftkv.http.tls import ListenerTls
 
 _REMEDIES = {
     errno.EADDRINUSE: "stop the program that uses it, or choose another",
@@ -47,6 +48,8 @@ class Listeners:
         self._urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
         self._sockets: list[socket.socket] = []
         self._servers: list[HttpServer] = []
+        self._tls: ListenerTls | None = None
+        """Outlives the servers, so that a repair does not fail on files that are just being replaced."""
         self._away: Away | None = None
         closing.callback(self.unbind)
         for url in self._urls:
@@ -74,7 +77,7 @@ class Listeners:
                 app,
                 _duplicate(listener),
                 max_concurrent_streams=self._config.max_concurrent_streams,
-                tls=listener_tls(self._config, self._port, url),
+                tls=self._tls_of(url),
                 load=load,
                 ping_seconds=ping_seconds,
             )
@@ -82,6 +85,14 @@ class Listeners:
             server.send_away(self._away)
             await server.start()
         self.addresses = tuple(server.address for server in self._servers)
+
+    def _tls_of(self, url: str) -> ListenerTls | None:
+        rules = listener_tls(self._config, self._port, url)
+        if rules is None:
+            return None
+        # All https URLs of a port have the same rules.
+        self._tls = self._tls or ListenerTls(rules)
+        return self._tls
 
     def send_away(self, away: Away | None) -> None:
         """Send the clients of every socket to other members, also after the next `serve`; None: serve them again."""

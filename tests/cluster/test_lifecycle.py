@@ -235,6 +235,7 @@ def test_a_member_that_was_rolled_back_can_continue_alone(tmp_path: Path) -> Non
         member.start()
         assert member.wait() == 1
         leader.kill()
+        member.set_flag("--election-timeout", "500")
         for force in ("true", "false"):
             member.set_variable("RAFTKV_FORCE_NEW_CLUSTER", force)
             member.start()
