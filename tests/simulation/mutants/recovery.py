@@ -213,8 +213,8 @@ def does_not_scan(original: Any) -> Any:
 
 @replaces(Kept, "keep")
 def deletes_differing_stores(original: Any) -> Any:
-    """Of a store that has differed, only the manifest is kept."""
-    return lambda self, kind, paths, reason: original(self, kind, list(paths)[:1], reason)
+    """Of a store that has differed, the segments are not kept."""
+    return lambda self, kind, paths, reason: original(self, kind, [p for p in paths if not p.endswith(".seg")], reason)
 
 
 @replaces(StoreRepair, "_check_history")
