@@ -9,7 +9,7 @@ import pytest
 
 from raftkv.mvcc import Store
 from raftkv.simulation.disk import PowerCut
-from raftkv.storage import LEASES, Backend, Unpacker, history, segment_file
+from raftkv.storage import LEASES, Backend, StoreDamaged, Unpacker, history, segment_file
 from tests.support.recording_disk import RecordingDisk
 from tests.support.store_steps import compact
 from tests.unit.storage import stores
@@ -144,10 +144,15 @@ def test_an_io_error_at_any_operation_is_reported_and_leaves_one_flush(kind: typ
         for ending in ("crash", "kill"):
             scenario = kind(seed)
             scenario.disk.fail(name, errno.EIO, after=after)
-            with pytest.raises(Exception, match="Input/output error"):
+            error = ""
+            try:
                 scenario.work()
+            except (OSError, StoreDamaged) as raised:
+                error = str(raised)
+            # Values that could not be read together are read again, one by one.
+            assert "Input/output error" in error or (name, error) == ("read", "")
             getattr(scenario.disk, ending)()
-            scenario.check_reopened(completed=False)
+            scenario.check_reopened(completed=not error)
 
 
 @SCENARIOS
