@@ -561,7 +561,11 @@ class Process:
 
     async def blocking(self, work: Callable[[], T]) -> T:
         machine, store = self.machine, self.machine.data_dir.store
-        differing = machine.disk.synced_files(store) if marks.DIFFERS in machine.disk.list(store) else None
+        differing = None
+        if marks.DIFFERS in machine.disk.list(store):
+            # Otherwise the end of a fault would change the files after they have been kept.
+            machine.repair_store()
+            differing = machine.disk.synced_files(store)
         self._check_repair()
         try:
             result = work()
