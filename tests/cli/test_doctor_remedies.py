@@ -6,7 +6,6 @@ tests/unit/diagnosis/test_remedies.py lists the tests of every finding.
 import contextlib
 import shutil
 import signal
-import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,9 +19,11 @@ from raftkv.diagnosis.backups import OLD_SECONDS
 from raftkv.diagnosis.data import FREE_BYTES, NEVER_COMPACTED
 from raftkv.diagnosis.gather import HASHED_BYTES
 from raftkv.diagnosis.speed import ELECTIONS
+from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
+from raftkv.storage import Backend
 from raftkv.testing import MemberGroup, until
-from tests.cluster.store_files import Failpoints, change, flip_bit, flush, segments
+from tests.cluster.store_files import Failpoints, change, flip_bit, flush, segments, store_of
 from tests.support.certificates import Authority
 from tests.support.processes import STABLE_LEADER, Cluster, cluster, free_ports
 from tests.support.remedies import (
@@ -360,16 +361,15 @@ def test_a_member_with_a_full_disk_gets_space_or_is_removed(faulty: testing.Clus
 
 
 def test_a_history_that_was_never_compacted_is_compacted(one: Cluster) -> None:
-    def overwrite() -> None:
-        with one.client() as client:
-            for _ in range(NEVER_COMPACTED // 16 + 1):
-                client.put("key", "")
-
-    threads = [threading.Thread(target=overwrite) for _ in range(16)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    """The revisions are written to the stopped member's store, because calls would take minutes."""
+    one.stop()
+    with contextlib.closing(Backend(str(store_of(one.members[0])))) as backend:
+        store = Store(backend)
+        for _ in range(NEVER_COMPACTED):
+            store.put(rpc_pb2.PutRequest(key=b"key"))
+        backend.tidy()
+        store.flush()
+    one.start()
     follow(one, finding(one.endpoints, "compaction"))
     check_cured(one, "compaction")
 
