@@ -54,6 +54,9 @@
 #ifndef LAGS_BY_ONE_CHANGE
 #define LAGS_BY_ONE_CHANGE 1    /* A member that holds a change knows that the previous one is committed. */
 #endif
+#ifndef IGNORES_REMOVED
+#define IGNORES_REMOVED 1       /* A leader does not replace entries of a member whose removal it has applied. */
+#endif
 #ifndef AWAITS_FIRST_ENTRY
 #define AWAITS_FIRST_ENTRY 1    /* A recovery lasts until the member holds an entry of the leader's term, */
 #endif
@@ -74,7 +77,8 @@ typedef Member {
     byte last;          /* The last entry on its disk. */
     byte match;         /* The last entry of this term that it has acknowledged. */
     byte votes_after;   /* The entries after which it is a voter. */
-    bool recovering
+    bool recovering;
+    bool removed        /* Whether the leader had applied its removal when it was elected. */
 }
 Member member[4];
 
@@ -87,7 +91,7 @@ byte changes_made, losses;
 bool excused;               /* The assumption no longer holds, so nothing is promised. */
 
 byte m, e;                  /* The member and the entry that a step has chosen. */
-hidden byte c, i, j, voters, electorate, granting, trusted, found, wins, spare;
+hidden byte c, i, j, voters, electorate, granting, trusted, found, wins, winning, spare;
 hidden int quorums;
 
 #define BIT(n)          (1 << (n))
@@ -115,7 +119,8 @@ hidden int quorums;
 #define ELECT(asked)    (HAS((asked) & electorate, m) && \
                          (MAJORITY((asked) & trusted) || ((asked) & granting & electorate) == electorate))
 
-/* Set `wins` to whether m can win, and add each set of members that can elect it to `quorums`. */
+/* Set `wins` to whether m can win, and `winning` to the oldest configuration in which it can. Add each set of members
+ * that can elect it to `quorums`. */
 inline campaign() {
     wins = false;
     granting = ALL(GRANTS, m);
@@ -125,6 +130,7 @@ inline campaign() {
         :: MAY_USE(member[m].last) ->
             voters = ALL(VOTES, c);
             electorate = voters | (ASKS_ADDED_VOTERS -> ALL(VOTES, member[m].last) : 0);
+            winning = (wins -> winning : c);
             wins = wins || ELECT(15);
             for (i : 1 .. (ELECT(15) -> 15 : 0)) {
                 quorums = quorums | ELECT(i) << i
@@ -153,7 +159,8 @@ inline elect() {
         printf("a member whose log ends with entry %d is elected, and appends entry %d\n", member[m].last, newest);
         first = newest;
         for (i : 0 .. 3) {
-            member[i].match = 0
+            member[i].match = 0;
+            member[i].removed = IGNORES_REMOVED && !VOTES(i, winning) && !IS_NEW(i, winning)
         }
     :: else
     fi
@@ -192,7 +199,8 @@ inline change() {
  * its log (RaftNode.extend_log). A learner's log matters only once it is promoted. */
 inline replicate() {
     if
-    :: (HAS(log[newest], e) || HAS(log[e], member[m].last)) && !HOLDS(m, e) && member[m].votes_after != 0 ->
+    :: (HAS(log[newest], e) && !member[m].removed || HAS(log[e], member[m].last) && e < first) &&
+       !HOLDS(m, e) && member[m].votes_after != 0 ->
         printf("a member whose log ends with entry %d receives the entries up to %d\n", member[m].last, e);
         member[m].last = e;
         member[m].match = (e >= first && e > member[m].match -> e : member[m].match);
@@ -272,7 +280,8 @@ inline sort_members() {
     for (i : 0 .. 2) {
         for (j : 0 .. 2 - i) {
             if
-            :: KEY(j) < KEY(j + 1) -> SWAP(last); SWAP(match); SWAP(votes_after); SWAP(recovering)
+            :: KEY(j) < KEY(j + 1) ->
+                SWAP(last); SWAP(match); SWAP(votes_after); SWAP(recovering); SWAP(removed)
             :: else
             fi
         }

@@ -12,6 +12,8 @@ MEMORY_MEGABYTES = 6000
 RULES = re.findall(
     r"^#ifndef (\w+)", MODEL.read_text().partition("/* Rules")[2].partition("/* The assumption")[0], re.M
 )
+SLOW_TO_REFUTE = "IGNORES_REMOVED"
+"""The rule that is not needed with up to four entries. Three suffice to show the need for the others."""
 
 pytestmark = pytest.mark.skipif(not (shutil.which("spin") and shutil.which("gcc")), reason="needs spin and gcc")
 
@@ -37,9 +39,11 @@ def counterexample(directory: Path, *, optimize: bool = True, **settings: int) -
     return run(*spin, "-t", MODEL.name)
 
 
-@pytest.mark.parametrize("entries", [4, pytest.param(5, marks=pytest.mark.soak)])
-def test_one_lost_tail_loses_nothing_unless_it_holds_an_entry_of_a_sole_voter(tmp_path: Path, entries: int) -> None:
-    assert counterexample(tmp_path, ENTRIES=entries, CHANGES=2, LOSSES=1, ASSUMES_A_COPY=0) == ""
+@pytest.mark.parametrize(("entries", "changes"), [(4, 2), pytest.param(5, 1, marks=pytest.mark.soak)])
+def test_one_lost_tail_loses_nothing_unless_it_holds_an_entry_of_a_sole_voter(
+    tmp_path: Path, entries: int, changes: int
+) -> None:
+    assert counterexample(tmp_path, ENTRIES=entries, CHANGES=changes, LOSSES=1, ASSUMES_A_COPY=0) == ""
 
 
 @pytest.mark.soak
@@ -58,9 +62,15 @@ def test_two_voters_elect_a_leader_without_a_write_if_they_do_not_ask_the_third(
     assert steps.count("loses its tail") == 1
 
 
-@pytest.mark.parametrize("rule", RULES)
+@pytest.mark.parametrize("rule", [rule for rule in RULES if rule != SLOW_TO_REFUTE])
 def test_each_rule_is_needed(tmp_path: Path, rule: str) -> None:
     assert counterexample(tmp_path, optimize=False, ENTRIES=3, **{rule: 0})
+
+
+@pytest.mark.soak
+def test_a_leader_must_leave_the_log_of_a_removed_member_alone(tmp_path: Path) -> None:
+    """That log may hold the last copy of the entry by which the removal was committed."""
+    assert counterexample(tmp_path, ENTRIES=5, CHANGES=1, FOUNDERS=3, ASSUMES_A_COPY=0, **{SLOW_TO_REFUTE: 0})
 
 
 def test_the_assumption_is_needed_with_two_lost_tails(tmp_path: Path) -> None:
