@@ -31,7 +31,7 @@ from raftkv.member.backup import Backup
 from raftkv.member.listeners import Listeners
 from raftkv.member.repair_status import RepairStatus
 from raftkv.member.run import Run, completed
-from raftkv.member.states import CurrentState, State
+from raftkv.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.observe.histogram import Histogram
 from raftkv.peer import PeerTransport
 from raftkv.replica.api import ReplicaApi
@@ -40,9 +40,6 @@ from raftkv.rpc import App, ClientVersionCounter, Multiplexer
 from raftkv.rpc.app import is_grpc
 from raftkv.rpc.responses import send_status
 
-START_WAIT_SECONDS = 3.0
-"""Time for which connections wait for a member that starts. Most starts are shorter, so a script may start a member and
-call it at once. After this time, the member tells its clients to try another one."""
 METRICS_INFLIGHT_BYTES = 64 << 20
 """Limit on the bytes in flight on the metrics port: large HTTP/2 headers, and responses that wait."""
 METRICS_STREAMS = 1024

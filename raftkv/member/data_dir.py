@@ -15,7 +15,7 @@ import tempfile
 
 from raftkv import system
 from raftkv.config import StartError
-from raftkv.disk import MORE_FILES, OsDisk
+from raftkv.disk import MORE_FILES, Disk, OsDisk
 from raftkv.member import directory_lock
 
 MEMBER = "member"
@@ -123,12 +123,9 @@ class DataDir:
                 os.rmdir(self._created.pop())
         self._created.clear()
 
-    def has_log(self) -> bool:
-        """Whether the directory contains a log."""
-        try:
-            return any(name.endswith(".wal") for name in os.listdir(self.wal))
-        except FileNotFoundError:
-            return False
+    def has_log(self, disk: Disk | None = None) -> bool:
+        """Return whether the directory contains a log: on `disk`, by default that of the operating system."""
+        return any(name.endswith(".wal") for name in (disk or OsDisk()).list(self.wal))
 
     def _make(self) -> None:
         missing = []

@@ -70,11 +70,6 @@ def bootstrap(
         raise disk_error(error, data_dir.path) from error
 
 
-def has_log(disk: Disk, data_dir: DataDir) -> bool:
-    """Return whether a data directory contains a segment of a log. Blocks."""
-    return any(name.endswith(".wal") for name in disk.list(data_dir.wal))
-
-
 def check_store_unused(data_dir: DataDir, store: Store) -> None:
     """Raise DataLost if a store without a log has applied entries."""
     index, _ = applied_position(store.backend)

@@ -21,7 +21,6 @@ from raftkv.member.first_start import (
     check_store_unused,
     continue_from_store,
     force_new_cluster,
-    has_log,
     open_log,
     open_store,
 )
@@ -67,8 +66,6 @@ class Launcher:
         self._run = run
         self._peers = peers
         self._identity: Identity | None = None
-        self.founded = False
-        """Whether the last `open` has created the data of a new cluster, whose empty store therefore lacks nothing."""
 
     @property
     def identity(self) -> Identity:
@@ -86,9 +83,9 @@ class Launcher:
             DataLost: the member has lost its log or its votes.
             StartError, OSError: the start is refused for another reason, or the disk fails.
         """
-        host, self.founded = self._host, False
+        host = self._host
         known_peers = await host.blocking(partial(KnownPeers, host.disk, self._data_dir.path))
-        if has_log(host.disk, self._data_dir):
+        if self._data_dir.has_log(host.disk):
             return await host.blocking(partial(self._later_start, known_peers, force=force))
         return await self._first_start(known_peers, also_check)
 
@@ -152,8 +149,8 @@ class Launcher:
         members: Sequence[rpc_pb2.Member] = ()
         host = self._host
         config = await with_listed_urls(self._config, host.look_up)
-        call, joins = host.caller(), config.initial_cluster_state == "existing"
-        if joins:
+        call = host.caller()
+        if config.initial_cluster_state == "existing":
             config, known = await join.ask_members(config, call, host.look_up)
             self._identity = join.joined_identity(config, known)
             founders, members = known.founders, known.members
@@ -162,8 +159,7 @@ class Launcher:
             self._identity, founders = first_members(config)
             voters = founders
         await self._peers.serve(self.identity, known_peers)
-        all_blank = await rejoin_check.check_rejoin(config, self.identity, voters, call, also_check)
-        self.founded = all_blank and not joins
+        await rejoin_check.check_rejoin(config, self.identity, voters, call, also_check)
 
         def create() -> OpenData:
             store = self._open_store_without_log()

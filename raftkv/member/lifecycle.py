@@ -15,13 +15,13 @@ import asyncio
 import itertools
 import logging
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from raftkv.config import Config
 from raftkv.member import marks, rejoin
 from raftkv.member.assembly import confirm_levels, publish, watch_for_damage
 from raftkv.member.data_dir import DataDir, disk_error
-from raftkv.member.first_start import DamagedStore, has_log
+from raftkv.member.first_start import DamagedStore
 from raftkv.member.host import Host
 from raftkv.member.host_names import spelled_like
 from raftkv.member.identity import DataLost, Identity
@@ -31,7 +31,7 @@ from raftkv.member.peer_port import PeerPort
 from raftkv.member.repair import StoreRepair, keep_differing_store, other_urls
 from raftkv.member.repair_status import RepairStatus
 from raftkv.member.run import Run
-from raftkv.member.states import CurrentState, State
+from raftkv.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.raft import LostEntries
 from raftkv.replica.compaction import AutoCompactor
 from raftkv.replica.failures import Replaced, StateDiffers
@@ -87,6 +87,9 @@ class MemberLifecycle:
         """Number of replicas in a row that have stopped before they counted as healthy."""
         self._hints: set[str] = set()
         """Peer URLs from a store that was given up, at which a member without data looks for its cluster."""
+        self._wait_until = 0.0
+        """Time until which connections to the client port may wait, on the event loop's clock."""
+        self._caught_up = asyncio.Event()
         self.replica: Replica | None = None
         self.started = asyncio.Event()
         """Set once the first replica runs."""
@@ -106,6 +109,7 @@ class MemberLifecycle:
 
     async def live(self) -> BaseException:
         """Run the member until a problem stops it, and return the problem. A refusal to start is a StartError."""
+        self._wait_until = asyncio.get_running_loop().time() + START_WAIT_SECONDS
         cause: BaseException | None = None
         while True:
             try:
@@ -154,7 +158,7 @@ class MemberLifecycle:
         await self._count_kept()
         await self._host.blocking(partial(rejoin.check_not_interrupted, disk, data_dir))
         also_check = None
-        if self._may_rejoin and not has_log(disk, data_dir):
+        if self._may_rejoin and not data_dir.has_log(disk):
             await self._check_first_start()
             also_check = self._rejoiner().check_first_start
         # After the first replica, the cluster may have grown again.
@@ -181,13 +185,15 @@ class MemberLifecycle:
         """Serve with a replica until it fails."""
         clock = asyncio.get_running_loop().time
         began, self.replica = clock(), replica
+        self._caught_up.clear()
         self._repairs.returned()
-        joining = not self._launcher.founded and lacks_data(replica)
-        self._current.enter(State.JOINING if joining else State.SERVING)
+        self._current.enter(State.JOINING if lacks_data(replica) else State.SERVING)
         replica.parts.availability.subscribe(lambda _: self._follow(replica))
         replica.lifecycle.subscribe(partial(self._drain_before_leaving, replica))
         stay_seconds = min(2.0 ** min(max(0, self._relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
         self._start_tasks(replica, stay_seconds)
+        if self._current.state is State.JOINING:
+            await self._let_clients_wait(replica)
         await self._host.serve_clients(replica)
         self.started.set()
 
@@ -197,12 +203,21 @@ class MemberLifecycle:
         self._relapses = self._relapses + 1 if clock() - began < HEALTHY_SECONDS + stay_seconds else 0
         return self._after_failure(replica)
 
+    async def _let_clients_wait(self, replica: Replica) -> None:
+        """Wait until the member has caught up, but only for what is left of `START_WAIT_SECONDS`."""
+        seconds = self._wait_until - asyncio.get_running_loop().time()
+        if seconds > 0:
+            caught_up = self._run.task(self._caught_up.wait())
+            ends: list[asyncio.Future[Any]] = [caught_up, replica.lifecycle.failed]
+            await asyncio.wait(ends, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+
     def _follow(self, replica: Replica) -> None:
         """Enter the state that the replica is in now."""
         if replica is self.replica and self._current.state is not State.STOPPED:
             if self._current.state is State.JOINING and lacks_data(replica):
                 return
             self._current.enter(State.SERVING if replica.parts.availability.outage is None else State.DRAINING)
+            self._caught_up.set()
 
     def _drain_before_leaving(self, replica: Replica) -> None:
         """Send clients away from a replica that has just failed, unless the process exits at once."""
@@ -291,7 +306,7 @@ class MemberLifecycle:
             StartError: there is no other member, or `StoreRepair.run` has raised it.
         """
         host, data_dir, disk = self._host, self._data_dir, self._host.store_disk
-        if not has_log(disk, data_dir):
+        if not data_dir.has_log(disk):
             raise DataLost(f"{damage.problem}, and the log is missing", str(DamagedStore(damage)))
         wal, contents = await host.blocking(self._launcher.open_log)
         urls = await host.blocking(partial(other_urls, disk, self._config, data_dir, contents))

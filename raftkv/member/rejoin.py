@@ -19,7 +19,7 @@ from raftkv.member import known_peers, marks
 from raftkv.member.assembly import REJOIN, replica_options
 from raftkv.member.contacts import CallUrl
 from raftkv.member.data_dir import DataDir
-from raftkv.member.first_start import bootstrap, has_log, open_store
+from raftkv.member.first_start import bootstrap, open_store
 from raftkv.member.identity import DataLost, Identity
 from raftkv.member.join import check_level
 from raftkv.member.kept import DIFFERED, LOST, Kept
@@ -271,7 +271,7 @@ def stored_urls(disk: Disk, data_dir: DataDir) -> list[str]:
 def check_not_interrupted(disk: Disk, data_dir: DataDir) -> None:
     """Raise DataLost if a crash has interrupted `start_anew`. The remaining old files must not be used."""
     kept = Kept(disk, data_dir.path)
-    if kept.unfinished(LOST) or (kept.directories(LOST) and not has_log(disk, data_dir)):
+    if kept.unfinished(LOST) or (kept.directories(LOST) and not data_dir.has_log(disk)):
         problem = f"{data_dir.path} has no usable log, and this member has rejoined before"
         raise DataLost(problem, f"{problem}: remove the member and add it as a new one, with an empty --data-dir")
 

@@ -65,11 +65,10 @@ async def check_rejoin(
     voters: Sequence[Member],
     call: CallUrl,
     also_check: Callable[[], Awaitable[None]] | None = None,
-) -> bool:
+) -> None:
     """Ask the other voters until this member, which has no data, may take part, however long it takes.
 
-    Return whether all answers were `blank`, so that the cluster is new. `also_check` is called in each round, and may
-    raise.
+    `also_check` is called in each round, and may raise.
 
     Raises:
         DataLost: this member has taken part before.
@@ -111,7 +110,7 @@ async def check_rejoin(
         if also_check is not None:
             await also_check()
         if enough(len(peers) + 1, answers.values()):
-            return all(answer.blank for answer in answers.values())
+            return
         if clock() >= log_at:
             log_at = clock() + LOG_SECONDS[1]
             missing = "; ".join(problem for problem in outcomes.values() if isinstance(problem, str))

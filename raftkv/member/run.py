@@ -25,14 +25,15 @@ class Run:
         """Close everything, even if the caller is cancelled meanwhile."""
         await completed(self.closing.aclose())
 
-    def task(self, work: Coroutine[Any, Any, None]) -> None:
+    def task(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
         """Run a task until the end of the run. If it fails, the event loop reports the error at once."""
         task = asyncio.get_running_loop().create_task(work)
         task.add_done_callback(_raise_failure)
         self.closing.callback(task.cancel)
+        return task
 
 
-def _raise_failure(task: "asyncio.Task[None]") -> None:
+def _raise_failure(task: "asyncio.Task[T]") -> None:
     # A replica stops before its run ends.
     with contextlib.suppress(asyncio.CancelledError, errors.Stopped):
         task.result()

@@ -9,6 +9,10 @@ from enum import Enum
 
 from raftkv.gateway.metrics import gauge
 
+START_WAIT_SECONDS = 3.0
+"""Time for which connections wait for a new process that is starting or joining. That is usually enough, so a script
+may start a member and call it at once. After this time, the member tells its clients to try another one."""
+
 
 class State(Enum):
     """What a member is doing. The value is the name in metrics and errors."""

@@ -14,7 +14,9 @@ import grpc
 import pytest
 
 from raftkv.client import ClientError
+from raftkv.config.settings import DEFAULT_TOKEN
 from raftkv.member import marks
+from raftkv.member.identity import member_id
 from raftkv.member.states import State
 from raftkv.pb import rpc_pb2
 from raftkv.storage import MANIFEST
@@ -178,6 +180,17 @@ def test_a_founder_that_starts_late_serves_no_empty_store(tmp_path: Path) -> Non
         late.start()
         wait_for(late, State.JOINING)
         assert answers(late) == documented()[State.JOINING]
+
+
+def test_a_founder_that_loses_its_cluster_before_the_first_election_serves_no_empty_store(tmp_path: Path) -> None:
+    """The others may go on without it."""
+    with Cluster(tmp_path, 3, *STABLE_LEADER) as three:
+        # Only the member with the lowest ID would campaign before the election timeout.
+        _, member, other = sorted(three.members, key=lambda one: member_id([one.peer_url], DEFAULT_TOKEN))
+        member.start()
+        other.start()
+        wait_for(member, State.JOINING)
+        assert PROBES["serializable Range"](member) == PROBES["Snapshot"](member) == "UNAVAILABLE"
 
 
 def roll_back(three: Cluster, copy: Path) -> tuple[Process, Process, Process]:
