@@ -52,7 +52,7 @@ PLACES = {
     "put": CommandEntry("kv", "put", "Write a key."),
     "revert": CommandEntry("revert.command", "revert", "Put keys back as they were at an earlier revision or time."),
     "role": CommandEntry("access", "role", "Manage roles and their permissions."),
-    "snapshot": CommandEntry("snapshot", "snapshot", "Save, inspect and restore snapshots."),
+    "snapshot": CommandEntry("snapshot", "snapshot", "Save, inspect, restore and salvage snapshots."),
     "txn": CommandEntry("txn", "txn", "Run a transaction, read from standard input."),
     "user": CommandEntry("access", "user", "Manage users and their roles."),
     "watch": CommandEntry("watch", "watch", "Print the changes of a key or a range of keys."),
