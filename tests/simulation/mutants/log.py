@@ -6,12 +6,12 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+from raftkv.member import launcher
 from raftkv.raft import RaftNode, RequestVoteResponse
 from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.replica.log_writer import LogWriter
-from raftkv.simulation import machine
 from raftkv.wal import Wal
 from raftkv.wal import format as wal_format
 from raftkv.wal import log as wal_log
@@ -224,7 +224,7 @@ def trusts_the_extent_after_reboots(original: Any) -> Any:
     return lambda self, known: original(self, known._replace(boot_id=self._boot_id))
 
 
-@replaces(machine, "continue_from_store")
+@replaces(launcher, "continue_from_store")
 def log_stays_behind_store(original: Any) -> Any:
     """A shortened log is used although the store has applied entries that it lacks."""
     return lambda wal, contents, store: None
