@@ -254,8 +254,10 @@ def lock_holder(fd: int) -> int | None:
 def copy_owner(source: str, target: str) -> None:
     """Give a file the owner and the group of another one, if this process runs as root."""
     if sys.platform != "win32" and os.geteuid() == 0:
-        original = os.stat(source)
-        os.chown(target, original.st_uid, original.st_gid, follow_symlinks=False)
+        original, current = os.stat(source), os.lstat(target)
+        # A member's own files never need this call, which the filter of the systemd unit forbids.
+        if (current.st_uid, current.st_gid) != (original.st_uid, original.st_gid):
+            os.chown(target, original.st_uid, original.st_gid, follow_symlinks=False)
 
 
 # Resources of this process
