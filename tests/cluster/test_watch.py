@@ -175,7 +175,8 @@ def test_streams_that_require_a_leader_end_when_there_is_none(three: Cluster) ->
     """Watches end so that clients resume them elsewhere. New streams that require a leader are rejected."""
     with_leader = (("hasleader", "true"),)
     survivor = next(member for member in three.members if member is not three.leader())
-    others = [member for member in three.members if member is not survivor]
+    # The leader dies last. Otherwise a new term could begin, which delays the sending away of clients.
+    others = sorted(three.serving_members(survivor), key=[three.leader()].count)
     with Stream(survivor.endpoint, metadata=with_leader) as strict, Stream(survivor.endpoint) as patient:
         for stream in (strict, patient):
             stream.create(key=b"k")
