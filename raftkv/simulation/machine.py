@@ -19,7 +19,7 @@ from typing import Protocol, TypeVar
 
 from raftkv.api.services import client_methods
 from raftkv.checkers.violation import Violation
-from raftkv.config import Config
+from raftkv.config import Config, StartError
 from raftkv.disk import Disk
 from raftkv.http.asgi import Receive, Scope, Send
 from raftkv.member import marks
@@ -351,7 +351,8 @@ class Machine:
         if self.process is None and self.needs_repair and isinstance(error, (DamagedStore, StoreDamaged)):
             return True
         if self.process is None:
-            return self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
+            faulty = self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
+            return faulty and isinstance(error, (StartError, StoreDamaged, WalError))
         if isinstance(error, StoreDamaged):
             return error.path in self.disk.damaged
         # A member must survive a full disk, as long as it can write its log.

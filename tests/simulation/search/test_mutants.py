@@ -32,7 +32,7 @@ QUICKLY_FOUND = [
     ("ignores-the-extent", 20, "lost-tail", ("I24", "I32")),
     ("recovers-after-kills", 20, "cut-write", ("I42",)),
     ("trusts-the-extent-after-reboots", 20, "lost-tail", ("I4", "I24", "I32")),
-    ("log-stays-behind-store", 20, "lost-tail", ("member",)),
+    ("log-stays-behind-store", 20, "lost-tail", ("I24",)),
     ("proposes-twice", 40, None, ("I21",)),
     ("leases-expire-early", 40, None, ("I16",)),
     ("renews-expired-leases", 120, None, ("I16",)),
