@@ -24,7 +24,7 @@ class ClientDiversion:
     def __init__(self, send_away: Callable[[Away | None], None]) -> None:
         """`send_away` switches the servers of the client port."""
         self._send_away = send_away
-        self._active = False
+        self._active = self._logged = False
         self._calls = 0
 
     def follow(self, app: App, leadership: Leadership, outage: Outage | None) -> None:
@@ -50,14 +50,15 @@ class ClientDiversion:
         refusal: Callable[[], StatusError] | None = None,
         refuses: Refuses = lambda *_: None,
         *,
-        level: int = logging.WARNING,
+        quietly: bool = False,
     ) -> None:
         """Send clients away, except for the calls that `serves` selects. `refusal` is for raftkv's own client.
 
-        The beginning is logged at `level`.
+        Unless `quietly` is set, the beginning and the end are logged.
         """
-        if not self._active:
-            logger.log(level, "sending clients to the other members, because %s", reason)
+        if not quietly and not self._logged:
+            logger.warning("sending clients to the other members, because %s", reason)
+            self._logged = True
         self._active = True
         text = f"{SENT_AWAY}, because {reason}"
         screen = CallScreen(serves, refusal or (lambda: StatusError(Code.UNAVAILABLE, text)), self._count)
@@ -65,9 +66,10 @@ class ClientDiversion:
 
     def end(self) -> None:
         """Serve all clients again. Safe to call twice."""
-        if self._active:
+        if self._logged:
             logger.info("serving all clients again")
-            self._active = False
+        if self._active:
+            self._active = self._logged = False
             self._send_away(None)
 
     def _count(self) -> None:

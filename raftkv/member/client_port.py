@@ -1,7 +1,6 @@
 """What a member serves to its clients, in each of its states. docs/explanations/lifecycle.md has the table."""
 
 import asyncio
-import logging
 from collections.abc import Callable
 from functools import partial
 
@@ -96,8 +95,8 @@ class ClientPort:
             return
         if self._current.absence:
             # Every new member passes through these two.
-            level = logging.INFO if state in (State.STARTING, State.JOINING) else logging.WARNING
-            self._diversion.begin(self._current.absence, served_without_data, level=level)
+            quietly = state in (State.STARTING, State.JOINING)
+            self._diversion.begin(self._current.absence, served_without_data, quietly=quietly)
         elif state is State.SERVING:
             self._diversion.end()
         elif self._serving is not None:
