@@ -52,8 +52,10 @@ def test_offsets_have_64_bits_and_the_buffer_has_a_limit(fd: int) -> None:
 def test_evicted_bytes_are_not_waited_for(fd: int) -> None:
     """A miss starts a read in the background, which a fast disk may complete in time. So this tries repeatedly."""
     found = set()
-    for _ in range(10):
+    for _ in range(1000):
         if sys.platform == "linux":
             os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
         found.add(system.read_cached(fd, len(DATA), 0))
+        if None in found:
+            break
     assert found - {DATA} == {None}
