@@ -68,8 +68,11 @@ class SpaceTrial(StallTrial):
         assert machine.process is not None
         own = machine.process.replica.state.store.backend.files.generation
         self._stop_until_compacted(machine)
-        disk.leave_free(rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes)))
+        free = rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes))
+        disk.leave_free(free)
         cluster.start(machine.number)
+        # The start removes what the kill has left behind, which may make enough room.
+        disk.leave_free(min(free, disk.free_bytes(machine.data_dir.path)))
 
         def reports() -> bool:
             return machine.process is not None and bool(machine.process.replica.parts.shortage.for_snapshot.problem)
