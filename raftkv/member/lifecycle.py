@@ -194,6 +194,8 @@ class MemberLifecycle:
         self._start_tasks(replica, stay_seconds)
         if self._current.state is State.JOINING:
             await self._let_clients_wait(replica)
+        if self._current.state is State.JOINING:
+            logger.info("this member answers only Status until it has caught up with its cluster")
         await self._host.serve_clients(replica)
         self.started.set()
 
