@@ -147,9 +147,10 @@ class DiskTimes:
 class OsDisk:
     """The disk of the operating system."""
 
-    def __init__(self, purpose: str = "wal", *, owned_like: str | None = None) -> None:
+    def __init__(self, purpose: str = "wal", *, owned_like: str | None = None, opens_read_only: bool = False) -> None:
         """`purpose` is the first word in the names of its failpoints. New files get the owner and the mode of the file
-        `owned_like`, if there is one."""
+        `owned_like`, if there is one. With `opens_read_only`, `open` ignores `writable`."""
+        self._opens_read_only = opens_read_only
         self._owned_like = owned_like
         self._purpose = purpose
         self.times = DiskTimes()
@@ -168,7 +169,8 @@ class OsDisk:
         return OsFile(fd, self.times, self._purpose)
 
     def open(self, path: str, *, writable: bool = True) -> File:
-        return OsFile(os.open(path, os.O_RDWR if writable else system.READ_ONLY), self.times, self._purpose)
+        flags = os.O_RDWR if writable and not self._opens_read_only else system.READ_ONLY
+        return OsFile(os.open(path, flags), self.times, self._purpose)
 
     def read(self, path: str) -> bytes:
         with open(path, "rb") as file:

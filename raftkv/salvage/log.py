@@ -10,7 +10,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from raftkv.disk import File, OsDisk
+from raftkv.disk import OsDisk
 from raftkv.raft import Entry, EntryKind
 from raftkv.wal import CorruptLog, LostVote, Wal, extent, votes
 from raftkv.wal import format as fmt
@@ -20,13 +20,6 @@ from raftkv.wal.reader import Reader
 
 _ALIGNMENT_BYTES = 8
 _CRC_BYTES = 4
-
-
-class ReadOnlyDisk(OsDisk):
-    """A disk that opens no file for writing, although `Wal.open` asks for that."""
-
-    def open(self, path: str, *, writable: bool = True) -> File:
-        return super().open(path, writable=False)
 
 
 @dataclass(slots=True)
@@ -89,7 +82,7 @@ class ReadableLog:
             UnsupportedLog: another version of raftkv wrote it.
             OSError: a file cannot be read, for a reason other than an I/O error.
         """
-        self._disk, self._directory = ReadOnlyDisk(), directory
+        self._disk, self._directory = OsDisk(opens_read_only=True), directory
         self.identity = b""
         """The encoded identity; empty if no segment has an intact header."""
         self.snapshot_index = 0
