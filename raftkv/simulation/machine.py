@@ -296,6 +296,7 @@ class Machine:
 
     def remount(self) -> None:
         """Undo `mount`."""
+        self._damaged_before |= self.disk.damaged | self.disk.briefly_unreadable
         self.disk, self.unmounted, self.rolled_back = self.unmounted or self.disk, None, 0
 
     def rejoiner(self, caller: Caller) -> Rejoiner:
