@@ -15,6 +15,7 @@ from raftkv.config import StartError
 from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
 from raftkv.member.identity import Identity
+from raftkv.member.kept import DIFFERED, Kept
 from raftkv.member.marks import DIFFERS, ROLLED_BACK
 from raftkv.mvcc import Store
 from raftkv.pb import storage_pb2
@@ -99,6 +100,10 @@ def _recover(
 ) -> Store:
     """Fill an empty backend with what is certain, and return the store on it."""
     log = ReadableLog(data_dir.wal)
+    differed = Kept(OsDisk(), data_dir.path).directories(DIFFERED)
+    if differed and not os.path.lexists(os.path.join(data_dir.store, MANIFEST)):
+        # The member has moved its store aside, with its mark, and has not received another one.
+        data_dir.store = differed[-1]
     manifest = _read_manifest(data_dir, log.snapshot_index)
     tables = Tables(tables_of(manifest))
     index, term = applied_position(tables)

@@ -10,8 +10,9 @@ from raftkv.pb import log_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.testing import until
 from raftkv.wal import Wal
+from tests.cluster.store_files import flush
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
-from tests.support.remedies import quoted, restore_all, run
+from tests.support.remedies import attempt, quoted, restore_all
 from tests.support.restoring import raftctl, restore_flags
 
 
@@ -72,6 +73,8 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
         write(old, 50)
         with old.client() as client:
             old_term = client.admin.status().raft_term
+        # Otherwise its log might not say that the last write is committed.
+        flush(old)
         running.kill()
         for place, member in enumerate(restored):
             restore(running, place, tmp_path / "s.db")
@@ -98,7 +101,9 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
         command = quoted(last_words(stopped[0]), "raftctl snapshot salvage")
         running.kill()
         for member in running.members:
-            run(running, command.replace("DATA_DIR FILE", f"{member.data} {tmp_path}/{member.name}.db"))
+            done = attempt(running, command.replace("DATA_DIR FILE", f"{member.data} {tmp_path}/{member.name}.db"))
+            # The old member may first have found that its state differs.
+            assert done.status == 0 or b"has differed" in done.stdout + done.stderr.encode(), done.stderr
         restore_all(running, tmp_path / f"{old.name}.db")
         with running.client() as client:
             assert client.get("k").value == b"49"

@@ -14,6 +14,7 @@ from raftkv.backup import OfflineError
 from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
 from raftkv.member.marks import write_mark
+from raftkv.member.repair import keep_differing_store
 from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
@@ -331,6 +332,15 @@ def test_data_that_its_member_has_marked_as_wrong_is_not_reported_as_complete(so
     refuses(source, "older than what this member has acknowledged.*--accept-loss")
     write_mark(OsDisk(), DataDir(str(source.root)), StateDiffers())
     assert len(saved(source, accept_loss=True)[0].lost) == 2
+
+
+def test_a_store_that_differed_is_salvaged_until_a_repair_has_replaced_it(source: Source) -> None:
+    source.close()
+    data_dir = DataDir(str(source.root))
+    write_mark(OsDisk(), data_dir, StateDiffers())
+    keep_differing_store(OsDisk(), data_dir, "a test")
+    (problem,) = saved(source)[0].lost
+    assert "has differed" in problem
 
 
 def test_the_empty_store_of_a_joining_member_is_not_complete(tmp_path: Path) -> None:
