@@ -74,9 +74,14 @@ def served_when_cut_off(path: str, headers: Headers) -> bool | Callable[[bytes],
     return is_leader_stream(path, headers) or is_local(path)
 
 
-def served_without_data(path: str, headers: Headers) -> bool:
-    """Return `CallScreen.serves` for a member without its data. Status is about this member, so no other can answer."""
+def served_without_replica(path: str, headers: Headers) -> bool:
+    """Return `CallScreen.serves` for a member without a replica. Status is about this member, so it gets the error."""
     return path == STATUS
+
+
+def served_when_joining(path: str, headers: Headers) -> bool:
+    """Return `CallScreen.serves` for a joining member. raftkv's client calls the health service before Status."""
+    return path == STATUS or not path.startswith(_NEED_QUORUM)
 
 
 def served_when_stalled(path: str, headers: Headers) -> bool | Callable[[bytes], bool]:

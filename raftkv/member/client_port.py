@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from raftkv.api.audit_log import AuditLog
-from raftkv.api.away import served_without_data
+from raftkv.api.away import served_when_joining, served_without_replica
 from raftkv.api.call_checks import unavailable
 from raftkv.api.rate_limits import URGENT
 from raftkv.api.services import client_methods
@@ -96,7 +96,8 @@ class ClientPort:
         if self._current.absence:
             # Every new member passes through these two.
             quietly = state in (State.STARTING, State.JOINING)
-            self._diversion.begin(self._current.absence, served_without_data, quietly=quietly)
+            serves = served_when_joining if state is State.JOINING else served_without_replica
+            self._diversion.begin(self._current.absence, serves, quietly=quietly)
         elif state is State.SERVING:
             self._diversion.end()
         elif self._serving is not None:

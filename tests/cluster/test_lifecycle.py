@@ -19,6 +19,7 @@ from raftkv.member import marks
 from raftkv.member.identity import member_id
 from raftkv.member.states import State
 from raftkv.pb import rpc_pb2
+from raftkv.pb.health_pb2 import HealthCheckResponse
 from raftkv.storage import MANIFEST
 from raftkv.testing import until
 from tests.cluster.http_pages import get
@@ -30,12 +31,14 @@ SMALL_LOG = ("--snapshot-count", "5", "--snapshot-catchup-entries", "1")
 
 
 def call(path: str, request: bytes, member: Process) -> str:
-    """Return the status of a gRPC call, as grpcio sees it on a new connection."""
+    """Return the status of a gRPC call, as grpcio sees it on a new connection, or the answer to a health check."""
     with grpc.insecure_channel(member.endpoint, [("grpc.use_local_subchannel_pool", 1)]) as channel:
         try:
-            list(channel.unary_stream(path)(request, timeout=CALL_SECONDS))
+            responses = list(channel.unary_stream(path)(request, timeout=CALL_SECONDS))
         except grpc.RpcError as error:
             return str(error.code().name)
+    if path.startswith("/grpc.health"):
+        return HealthCheckResponse.ServingStatus.Name(HealthCheckResponse.FromString(responses[0]).status)
     return "OK"
 
 
@@ -147,6 +150,7 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
             observe(State.REJOINING)
 
         observe(State.JOINING)
+        assert member.status().is_learner
         with member.client() as client, pytest.raises(ClientError, match="has not caught up"):
             client.admin.save_snapshot(tmp_path / "backup.db", timeout=2.0)
         assert not (tmp_path / "backup.db").exists()
