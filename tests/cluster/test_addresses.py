@@ -141,6 +141,7 @@ def test_a_running_copy_of_a_member_neither_votes_nor_campaigns(three: Cluster, 
         other.start()
         wait_log(other, f"responding to member {original.member_id:x} at {original.peer_url}")
         copy.wait_started()
+        other.wait_started()
         term = copy.status().raft_term
         time.sleep(6 * ELECTION_SECONDS)
         assert copy.status().raft_term == term

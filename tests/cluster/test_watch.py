@@ -13,6 +13,7 @@ import pytest
 from raftkv.client import Client, ClientError, Event, Put, codecs
 from raftkv.client.scope import Scope
 from raftkv.pb import kv_pb2, v3election_pb2
+from tests.cluster.store_files import flush
 from tests.support.processes import Cluster, Process, cluster
 from tests.support.watching import SECONDS, Stream
 
@@ -210,6 +211,8 @@ def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one
     """Until then they wait, or end with an error after which clients resume them. etcd's client would not resume them
     after "no leader"."""
     first, *others = three.members
+    # Before its first flush, it could be joining after the restart.
+    flush(first)
     three.kill()
     first.start()
     first.wait_listening()
