@@ -96,7 +96,8 @@ class ClientPort:
         if self._current.absence:
             # Every new member passes through these two.
             quietly = state in (State.STARTING, State.JOINING)
-            serves = served_when_joining if state is State.JOINING else served_without_replica
+            has_replica = state in (State.JOINING, State.SERVING, State.DRAINING)
+            serves = served_when_joining if has_replica else served_without_replica
             self._diversion.begin(self._current.absence, serves, quietly=quietly)
         elif state is State.SERVING:
             self._diversion.end()
