@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 HEALTHY_SECONDS = 60.0
 """Time after which a replica counts as healthy. Repairs that follow each other more closely are slowed down."""
 PROMPT_REPAIRS = 3
-"""Number of such repairs that are not slowed down yet."""
+"""Number of consecutive repairs that begin without a delay."""
 MAX_REPAIR_PAUSE_SECONDS = 600.0
 JOINING_POLL_SECONDS = 0.02
 """Interval at which a joining member checks whether it has caught up."""
@@ -195,7 +195,7 @@ class MemberLifecycle:
         if self._current.state is State.JOINING:
             await self._let_clients_wait(replica)
         if self._current.state is State.JOINING:
-            logger.info("this member answers only Status until it has caught up with its cluster")
+            logger.info("this member serves no data until it has caught up with its cluster")
         await self._host.serve_clients(replica)
         self.started.set()
 
@@ -206,7 +206,7 @@ class MemberLifecycle:
         return self._after_failure(replica)
 
     async def _let_clients_wait(self, replica: Replica) -> None:
-        """Wait until the member has caught up, but only for what is left of `START_WAIT_SECONDS`."""
+        """Wait until the member has caught up, but no longer than `START_WAIT_SECONDS` after its start."""
         seconds = self._wait_until - asyncio.get_running_loop().time()
         if seconds > 0:
             caught_up = self._run.task(self._caught_up.wait())

@@ -6,8 +6,8 @@ so the next start would use it as before. The member therefore writes a mark bef
     member/wal/rolled-back   the leader has shown that the log lacks entries that this member has acknowledged
     member/store/differs     the state in the store differs from that of a majority
 
-A mark is in the directory that it condemns, so it moves with these files, and goes when they are replaced. Only its
-existence counts; its text is for people. All functions block, and raise OSError.
+A mark is in the same directory as the unusable files, so it is moved or replaced together with them. Only its
+existence counts; its text is for operators. All functions block, and raise OSError.
 """
 
 import contextlib

@@ -78,7 +78,7 @@ class CurrentState:
         if state is not self.state and state not in TRANSITIONS[self.state]:
             raise RuntimeError(f"a member that is {self.state.value} cannot become {state.value}")
         if state is not self.state:
-            # Otherwise the first problem stays, because later ones follow from it.
+            # Within one state, clients keep seeing the first problem, because later ones follow from it.
             self.absence = ": ".join(filter(None, (_ABSENCES.get(state), problem)))
         self.state, self.cause = state, cause
         self._notify()

@@ -188,7 +188,7 @@ class ReadableLog:
                         chain, self._end = after, (header.sequence, end)
                         yield from [None] if group is None else group
             except CorruptLog:
-                # Without the salt in the header, a marker cannot be told from a copy of one in a value.
+                # Without the salt in the header, a real marker looks the same as a copy of one inside a value.
                 yield None
             except OSError as error:
                 if error.errno != errno.EIO:

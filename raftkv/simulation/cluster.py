@@ -365,7 +365,7 @@ class SimulatedCluster:
     def after_iteration(self, process: Process) -> None:
         """Check a process after an iteration of its event loop."""
         if process.machine.rolled_back:
-            # It has forgotten things, but nobody hears of it.
+            # Its old log would violate the invariants, but it affects no other member: its messages are dropped.
             return
         if self.lost_tails and self._has_lost_change(process.replica.node):
             # Nothing is promised from here on. Without members, the run ends with the checks of what came before.
