@@ -33,8 +33,10 @@ from tests.support.remedies import (
     attempt,
     check_healthy,
     finding,
+    one,
     restore_all,
     run,
+    three,
     wait_gone,
     write,
     writing,
@@ -42,22 +44,10 @@ from tests.support.remedies import (
 from tests.support.servers import ETCD, serve
 from tests.support.zygote import raftctl
 
+__all__ = ["one", "three"]
+"""Fixtures, which pytest finds by their names."""
 pytestmark = pytest.mark.soak
 QUOTA_BYTES = 2_000_000
-
-
-@pytest.fixture
-def one(tmp_path: Path) -> Iterator[Cluster]:
-    with cluster(tmp_path, 1) as running:
-        write(running)
-        yield running
-
-
-@pytest.fixture
-def three(tmp_path: Path) -> Iterator[Cluster]:
-    with cluster(tmp_path, 3, *STABLE_LEADER) as running:
-        write(running)
-        yield running
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 import shutil
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -11,24 +11,12 @@ from raftkv.testing import until
 from raftkv.testing.program import RAFTKV
 from tests.cluster.store_files import flip_bit, flush
 from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
-from tests.support.remedies import add_and_start, attempt, check_healthy, quoted, restore_all, run, write
+from tests.support.remedies import add_and_start, attempt, check_healthy, one, quoted, restore_all, run, three, write
 from tests.support.servers import ETCD, serve_members
 
+__all__ = ["one", "three"]
+"""Fixtures, which pytest finds by their names."""
 soak = pytest.mark.soak
-
-
-@pytest.fixture
-def one(tmp_path: Path) -> Iterator[Cluster]:
-    with cluster(tmp_path, 1) as running:
-        write(running)
-        yield running
-
-
-@pytest.fixture
-def three(tmp_path: Path) -> Iterator[Cluster]:
-    with cluster(tmp_path, 3, *STABLE_LEADER) as running:
-        write(running)
-        yield running
 
 
 def follower(running: Cluster) -> Process:

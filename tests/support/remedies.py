@@ -10,12 +10,31 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftkv.client import Client, ClientError
 from raftkv.testing import MemberGroup, MemberProcess, until
+from tests.support.processes import STABLE_LEADER, Cluster, cluster
 from tests.support.raftctl import Result
 from tests.support.zygote import raftctl
 
 KEY, VALUE = "acknowledged", b"before the trouble"
+
+
+@pytest.fixture
+def one(tmp_path: Path) -> Iterator[Cluster]:
+    """A sole member that has the key of `write`."""
+    with cluster(tmp_path, 1) as running:
+        write(running)
+        yield running
+
+
+@pytest.fixture
+def three(tmp_path: Path) -> Iterator[Cluster]:
+    """Three members that have the key of `write`, and keep their leader."""
+    with cluster(tmp_path, 3, *STABLE_LEADER) as running:
+        write(running)
+        yield running
 
 
 def attempt(running: MemberGroup, command: str) -> Result:
