@@ -291,6 +291,10 @@ def start_anew(
     """
     failpoint("rejoin-committed")
     kept = Kept(disk, data_dir.path)
+    # The new log needs a segment, and the store must still be able to flush.
+    wanted_bytes = 2 * segment_bytes
+    if known.healthy_majority:
+        _make_room_to_keep(disk, data_dir, wanted_bytes)
     if marks.DIFFERS in disk.list(data_dir.store) or kept.unfinished(DIFFERED):
         # Among the other old files, it could be deleted for space.
         keep_differing_store(disk, data_dir, "it differed from a majority")
@@ -307,8 +311,7 @@ def start_anew(
         logger.warning("the old files are kept in %s", kept.keep(LOST, moving(), lost.problem))
     failpoint("rejoin-moved")
     if known.healthy_majority:
-        # The new log needs a segment, and the store must still be able to flush.
-        kept.make_room(2 * segment_bytes)
+        kept.make_room(wanted_bytes)
     store = open_store(disk, data_dir, None)
     try:
         founders, members = known.founders, known.members
@@ -316,3 +319,24 @@ def start_anew(
     finally:
         store.backend.close()
     failpoint("rejoin-created")
+
+
+def _make_room_to_keep(disk: Disk, data_dir: DataDir, wanted_bytes: int) -> None:
+    """Delete kept files, and then the segments of the replaced member, until this much space is free.
+
+    On a full disk, not even the directory for the old files could be created. Votes, marks and the manifest stay, and
+    the newest entries go last. After a crash, the rest therefore still counts as damaged or lost.
+    """
+    kept = Kept(disk, data_dir.path)
+    kept.make_room(wanted_bytes)
+    differed = marks.DIFFERS in disk.list(data_dir.store) or kept.unfinished(DIFFERED)
+    for directory in filter(None, (kept.unfinished(LOST), None if differed else data_dir.store, data_dir.wal)):
+        names = sorted(name for name in disk.list(directory) if name.endswith((".seg", ".wal")))
+        if names and disk.free_bytes(directory) < wanted_bytes:
+            logger.warning("deleting the segments in %s: their space is needed", directory)
+            for name in names:
+                disk.remove(os.path.join(directory, name))
+                if name.endswith(".wal"):
+                    # Otherwise a power failure could leave an older part of the log without its end.
+                    disk.sync_directory(directory)
+            disk.sync_directory(directory)

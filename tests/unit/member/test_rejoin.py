@@ -1,5 +1,6 @@
 """What counts as lost data, and what a crash leaves while the old files are moved aside."""
 
+import contextlib
 import itertools
 
 import pytest
@@ -19,11 +20,13 @@ from raftkv.wal import format as wal_format
 
 DATA = DataDir("/data")
 KNOWN = peer_pb2.KnownMembers(founders=[rpc_pb2.Member(ID=1)])
+HEALTHY = peer_pb2.KnownMembers(founders=KNOWN.founders, healthy_majority=True)
+SEGMENT = f"{DATA.store}/00000001-000000000001.seg"
 
 
-def rejoin_as(disk: FaultyDisk, member: int) -> None:
+def rejoin_as(disk: FaultyDisk, member: int, known: peer_pb2.KnownMembers = KNOWN) -> None:
     identity = Identity(cluster_id=1, member_id=member, cluster_token="")
-    start_anew(disk, DATA, DataLost("a test"), identity, KNOWN, 4096)
+    start_anew(disk, DATA, DataLost("a test"), identity, known, 4096)
 
 
 def member_in(disk: FaultyDisk) -> int:
@@ -76,4 +79,53 @@ def test_a_power_failure_leaves_all_old_files_or_new_ones_or_a_loss() -> None:
             assert member_in(disk) == 3
         else:
             assert member_in(disk) == 2 or old == disk.synced_files(DATA.wal) | disk.synced_files(DATA.store)
+    assert operations > 20
+
+
+def full_disk(seed: int = 0) -> FaultyDisk:
+    """Return a disk without a free byte, which holds a member with a large store."""
+    disk = FaultyDisk(seed)
+    rejoin_as(disk, 1)
+    disk.create(SEGMENT, 1 << 16).sync()
+    disk.sync_directory(DATA.store)
+    disk.leave_free(0)
+    return disk
+
+
+@pytest.mark.parametrize("failed_before", [False, True])
+def test_old_files_make_room_on_a_full_disk_only_if_a_majority_is_healthy(failed_before: bool) -> None:
+    disk = full_disk()
+    if failed_before:
+        used = disk.used_bytes()
+        with pytest.raises(OSError, match="No space"):
+            rejoin_as(disk, 2)
+        assert disk.used_bytes() == used
+    rejoin_as(disk, 3, HEALTHY)
+    check_not_interrupted(disk, DATA)
+    assert member_in(disk) == 3
+
+
+def test_a_store_that_differed_is_not_deleted_on_a_full_disk() -> None:
+    disk = full_disk()
+    disk.size_bytes = None
+    write_mark(disk, DATA, StateDiffers("a test"))
+    disk.leave_free(0)
+    with contextlib.suppress(OSError, StartError):
+        rejoin_as(disk, 2, HEALTHY)
+    (directory,) = Kept(disk, DATA.path).directories(DIFFERED)
+    assert disk.used_bytes(directory) > 1 << 16
+
+
+def test_a_rejoin_on_a_full_disk_continues_after_a_power_failure() -> None:
+    for operations in itertools.count():
+        disk = full_disk(operations)
+        disk.cut_power(after=operations)
+        try:
+            rejoin_as(disk, 2, HEALTHY)
+        except PowerCut:
+            disk.crash()
+        else:
+            break
+        rejoin_as(disk, 3, HEALTHY)
+        assert member_in(disk) == 3
     assert operations > 20
