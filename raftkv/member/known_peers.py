@@ -67,7 +67,7 @@ class KnownPeers:
     """
 
     def __init__(self, disk: Disk, directory: str) -> None:
-        """Read the file. `mend` must be called before the first question or message.
+        """Read the file. `mend` must be called before `in` or `remember`.
 
         Raises:
             OSError: it cannot be read, for a reason other than its absence or an I/O error.
@@ -107,6 +107,10 @@ class KnownPeers:
 
     def __contains__(self, member: NodeId) -> bool:
         return member in self._noted
+
+    def may_have_heard(self, member: NodeId) -> bool:
+        """Like `in`, for a member without a store, which cannot `mend`. With a damaged file, every member counts."""
+        return bool(self._problem) or member in self._noted
 
     def remember_now(self, member: NodeId) -> None:
         """Like `remember`, for a member without a store, which cannot `mend`. Blocks.

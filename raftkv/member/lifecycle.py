@@ -26,6 +26,7 @@ from raftkv.member.host import Host
 from raftkv.member.host_names import spelled_like
 from raftkv.member.identity import DataLost, Identity
 from raftkv.member.kept import Kept
+from raftkv.member.known_peers import KnownPeers
 from raftkv.member.launcher import Launcher
 from raftkv.member.peer_port import PeerPort
 from raftkv.member.repair import StoreRepair, keep_differing_store, other_urls
@@ -317,13 +318,14 @@ class MemberLifecycle:
         logger.warning("%s; fetching a store from another member", damage.problem)
         await self._count_kept()
         await host.blocking(wal.repair)
+        heard = await host.blocking(partial(KnownPeers, disk, data_dir.path))
         call, thread = host.caller(), host.repair_thread()
         repair = StoreRepair(
-            damage, disk, data_dir, wal, contents, urls=urls, call=call, thread=thread, volume=host.volume
+            damage, disk, data_dir, wal, contents, heard=heard, urls=urls, call=call, thread=thread, volume=host.volume
         )
         self._run.closing.push_async_callback(repair.close)
         self._repairs.attempt(repair.room)
-        await self._peer_port.serve(self.identity, None, repair.methods)
+        await self._peer_port.serve(self.identity, heard, repair.methods)
         if await repair.run():
             self._repairs.repaired()
 

@@ -66,6 +66,11 @@ class LogVoter:
         self._hard_state = contents.hard_state
         self._retired = False
 
+    @property
+    def blank(self) -> bool:
+        """Whether this member has neither a term nor a log, and so has never voted or acknowledged anything."""
+        return not (self._hard_state[0] or self._contents.snapshot[0] or self._contents.entries)
+
     def retire(self) -> tuple[int, int, int]:
         """Stop voting, and return term, vote and commit index. Call it in the thread, before any other write."""
         self._retired = True

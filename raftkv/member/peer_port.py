@@ -54,11 +54,9 @@ class PeerPort:
     def _detach(self) -> None:
         self._replica = self._network = None
 
-    async def serve(
-        self, identity: Identity, heard: KnownPeers | None, instead: Mapping[str, Method] | None = None
-    ) -> None:
-        """Serve the calls of other members. Until `attach`, only the methods in `instead` are answered, and
-        introductions if this member knows whom it has `heard`."""
+    async def serve(self, identity: Identity, heard: KnownPeers, instead: Mapping[str, Method] | None = None) -> None:
+        """Serve the calls of other members. Until `attach`, only introductions and the methods in `instead` are
+        answered."""
         cluster_id, member_id = identity.cluster_id, identity.member_id
         authenticator = PeerAuthenticator(cluster_id, member_id)
         methods = {
@@ -124,11 +122,9 @@ class PeerPort:
         return await answer_rejoin(identity, self._replica, request)
 
     async def _answer_introduction(
-        self, authenticator: PeerAuthenticator, heard: KnownPeers | None, request: bytes, context: Context
+        self, authenticator: PeerAuthenticator, heard: KnownPeers, request: bytes, context: Context
     ) -> bytes:
         """Tell a member without data whether it has taken part before."""
         sender = authenticator.sender(context)
-        if heard is None:
-            raise errors.Stopped
         blank = self._replica is None or self._replica.blank
         return peer_pb2.Acquaintance(blank=blank, took_part=not blank and sender in heard).SerializeToString()

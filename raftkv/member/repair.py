@@ -28,6 +28,7 @@ from raftkv.member.identity import DataLost, Identity
 from raftkv.member.kept import DAMAGED, DIFFERED, Kept
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.log_voter import LogVoter
+from raftkv.member.rejoin_check import INTRODUCE
 from raftkv.observe.failpoints import failpoint
 from raftkv.pb import peer_pb2
 from raftkv.peer import MESSAGES, SNAPSHOT
@@ -89,6 +90,7 @@ class StoreRepair:
         wal: Log,
         contents: WalContents,
         *,
+        heard: KnownPeers,
         urls: list[str],
         call: CallUrl,
         thread: Blocking,
@@ -106,13 +108,8 @@ class StoreRepair:
         self._identity = identity = Identity.decode(contents.identity)
         self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
         self._kept = Kept(disk, data_dir.path)
-        self._voter = LogVoter(
-            wal,
-            contents,
-            call=call,
-            remember=lambda peer: KnownPeers(disk, data_dir.path).remember_now(peer),
-            thread=thread,
-        )
+        self._heard = heard
+        self._voter = LogVoter(wal, contents, call=call, remember=heard.remember_now, thread=thread)
         self._voting: dict[tuple[str, NodeId], asyncio.Task[None]] = {}
         self._request: _Request | None = None
         self._confirmed = peer_pb2.StateHash()
@@ -127,6 +124,7 @@ class StoreRepair:
         """An error that ends the member: a conflict, a store that is too new, a vote that cannot be written, or
         one after the log may have recorded the new store."""
         self.methods = {
+            INTRODUCE: Method.unary(self._answer_introduction),
             MESSAGES: Method.client_stream(self._refuse_messages, limited=False),
             SNAPSHOT: Method.client_stream(self._receive, limited=False),
         }
@@ -219,6 +217,12 @@ class StoreRepair:
         return f"the transfer from member {source:x} has failed"
 
     # The peer port
+
+    async def _answer_introduction(self, request: bytes, context: Context) -> bytes:
+        """Tell a member without data whether it has taken part before. This repair may need it for a majority."""
+        sender, blank = self._contacts.called(context), self._voter.blank
+        took_part = not blank and self._heard.may_have_heard(sender)
+        return peer_pb2.Acquaintance(blank=blank, took_part=took_part).SerializeToString()
 
     async def _refuse_messages(self, batches: Requests, context: Context) -> bytes:
         self._contacts.called(context)

@@ -36,6 +36,7 @@ class Availability:
         self._limit = OUTAGE_ELECTIONS * node.config.election_ticks
         self._listeners: list[Callable[[Outage | None], None]] = []
         self.outage: Outage | None = None
+        self._failed = False
         self._term = node.term
         """The term at the previous tick."""
         self._term_before_write = node.term
@@ -51,15 +52,21 @@ class Availability:
 
     async def leave(self, hand_over: Callable[[], Awaitable[None]], proposals: Sized) -> None:
         """Prepare for a repair: send clients away, transfer leadership, and wait briefly for the `proposals`."""
-        self.damaged()
+        self._set(Outage.DAMAGED)
         await hand_over()
         for _ in range(round(LEAVE_SECONDS / POLL_SECONDS)):
             await asyncio.sleep(POLL_SECONDS)
             if not len(proposals):
                 return
 
+    def stay(self) -> None:
+        """End the outage that `leave` has begun."""
+        if not self._failed:
+            self._set(None)
+
     def damaged(self) -> None:
         """Begin an outage that lasts as long as this replica."""
+        self._failed = True
         self._set(Outage.DAMAGED)
 
     def tick(self) -> None:

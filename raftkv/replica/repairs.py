@@ -57,12 +57,13 @@ class Repairs:
         outgoing: OutgoingSnapshots,
         room: Room,
         hand_over: Callable[[], Awaitable[None]],
+        stay: Callable[[], None],
         transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
         in_thread: Callable[[Callable[[], bytes]], Awaitable[bytes]],
         fail: Callable[[StoreDamaged], None],
     ) -> None:
-        """`state` is only read. `lasting_damage` reads damaged files again. `hand_over` also sends clients away. `fail`
-        stops this member."""
+        """`state` is only read. `lasting_damage` reads damaged files again. `hand_over` also sends clients away, and
+        `stay` accepts them again. `fail` stops this member."""
         self._node = node
         self._state = state
         self._hashes = hashes
@@ -72,6 +73,7 @@ class Repairs:
         self._outgoing = outgoing
         self._room = room
         self._hand_over = hand_over
+        self._stay = stay
         self._transfer_leadership = transfer_leadership
         self._in_thread = in_thread
         self._fail = fail
@@ -98,10 +100,16 @@ class Repairs:
             if clock() < earliest:
                 await asyncio.sleep(min(earliest - clock(), longest))
                 continue
+            voters = self._node.conf_state.voters
             if await self._may_leave():
                 await self._hand_over()
-                self._fail(damage)
-                return
+                if self._node.conf_state.voters == voters:
+                    self._fail(damage)
+                    return
+                # The majority that has agreed was one of other voters.
+                self._leaving = False
+                self._stay()
+                continue
             if any(map(self._outgoing.is_sending, self._node.conf_state.voters)):
                 # The repair may need the voter that waits. An intact member sends its store faster than this one, which
                 # must borrow each damaged value. A damaged one would only hand the leadership back.

@@ -355,6 +355,7 @@ def connect(
         outgoing=outgoing,
         room=shortage.for_repair,
         hand_over=partial(availability.leave, leadership.hand_over, proposals),
+        stay=availability.stay,
         transfer_leadership=leadership.hand_over,
         in_thread=maintenance.in_thread,
         fail=lifecycle.fail,

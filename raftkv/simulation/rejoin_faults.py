@@ -14,12 +14,12 @@ from raftkv.member.rejoin import StaysOut
 from raftkv.raft import NodeId
 from raftkv.simulation.disk import FaultyDisk
 from raftkv.simulation.log_faults import LogFaults
-from raftkv.simulation.machine import Machine
+from raftkv.simulation.machine import Machine, Process
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.staged import fault
 
 PATIENT_ELECTIONS = 4
-"""Election timeouts without a leader after which the operator brings lost volumes back."""
+"""Election timeouts without a leader that can commit, after which the operator brings lost volumes back."""
 _ENDPOINT = -272
 
 
@@ -39,7 +39,7 @@ class RejoinFaults(LogFaults):
             for machine in lost:
                 self._remount(machine)
         elif lost:
-            leaderless = leaderless + 1 if cluster.leader() is None else 0
+            leaderless = 0 if _has_committed(cluster.leader()) else leaderless + 1
             cluster.scheduler.after(self._election, self._find_volumes, leaderless)
 
     def _remount(self, machine: Machine) -> None:
@@ -153,3 +153,12 @@ class RejoinFaults(LogFaults):
             self._later((1.3 + rng.random() / 2) * self._election, self._cut, self._links(leader), 2 * self._election)
         cluster.client_loop.run_in(start)
         return number
+
+
+def _has_committed(leader: Process | None) -> bool:
+    """Return whether a leader has committed an entry of its term. Its election alone shows no working majority, because
+    a member in repair votes, but acknowledges nothing."""
+    if leader is None:
+        return False
+    node = leader.replica.node
+    return node.log.term(node.log.commit) == node.term

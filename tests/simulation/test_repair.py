@@ -15,8 +15,11 @@ from raftkv.checkers.violation import Violation
 from raftkv.member.kept import DIFFERED, Kept
 from raftkv.member.known_peers import KnownPeers, note_heard
 from raftkv.member.log_voter import LogVoter
+from raftkv.member.rejoin_check import INTRODUCE
 from raftkv.member.repair import StoreRepair
+from raftkv.member.states import State
 from raftkv.pb import peer_pb2, rpc_pb2
+from raftkv.peer.authentication import call_metadata
 from raftkv.replica.alarms import CORRUPT
 from raftkv.replica.borrowing import Borrower
 from raftkv.replica.corruption import Comparisons
@@ -26,7 +29,7 @@ from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.disk import Outage
 from raftkv.simulation.liveness import BeyondRepair, excuse
 from raftkv.simulation.machine import THREADS, Machine, Process
-from raftkv.simulation.options import REPAIRS, Options
+from raftkv.simulation.options import REJOINS, REPAIRS, Options
 from raftkv.simulation.repair_checks import MARK
 from raftkv.simulation.run import Simulation
 from raftkv.status import StatusError
@@ -247,6 +250,84 @@ def test_a_member_asks_again_before_it_leaves(quiet: SimulatedCluster, monkeypat
     monkeypatch.setattr(comparisons, "compare", slow_compare)
     report_damage(high)
     await_repairs(quiet, 2)
+
+
+def change_members(cluster: SimulatedCluster, number: int, method: str, request: Any) -> bytes:
+    return call(cluster, number, f"/etcdserverpb.Cluster/{method}", request.SerializeToString())
+
+
+@replaces_methods
+def test_a_member_stays_if_a_voter_that_it_counted_on_is_removed_while_it_hands_over(
+    quiet: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    move_leader(quiet, 1)
+    process, removed = running(quiet.machines[0]), running(quiet.machines[2]).identity.member_id
+    repairs = process.replica.parts.repairs
+    hand_over = repairs._hand_over
+
+    async def slow_hand_over() -> None:
+        await hand_over()
+        await asyncio.sleep(3.0)
+
+    monkeypatch.setattr(repairs, "_hand_over", slow_hand_over)
+    report_damage(process.machine)
+    assert quiet.run_until(lambda: process.has_chosen_to_leave, 10.0)
+    change_members(quiet, 1, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=removed))
+    quiet.run_for(10.0)
+    assert (quiet.process(0), process.state) == (process, State.SERVING)
+    put(quiet, 0, b"other", b"1")
+
+
+def test_a_new_voter_starts_while_a_repair_needs_it(quiet: SimulatedCluster) -> None:
+    """Its first start needs an answer from both other voters, and the repair needs it for a majority."""
+    move_leader(quiet, 1)
+    removed = running(quiet.machines[2]).identity.member_id
+    change_members(quiet, 1, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=removed))
+    answer = change_members(quiet, 1, "MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=["http://m3:2380"]))
+    quiet.run_for(3.0)
+    restart_damaged(quiet)
+    number = quiet.join(
+        rpc_pb2.MemberAddResponse.FromString(answer).member.ID, running(quiet.machines[1]).known_members()
+    )
+    assert quiet.run_until(lambda: quiet.repair_checks.repairs == 1, 60.0)
+    assert get(quiet, number, b"key") == VALUE
+
+
+@pytest.mark.parametrize("damaged_list", [False, True])
+def test_a_member_in_repair_tells_a_wiped_one_that_it_took_part(quiet: SimulatedCluster, damaged_list: bool) -> None:
+    move_leader(quiet, 1)
+    put(quiet, 0, b"other", b"1")
+    machine = quiet.machines[0]
+    own, wiped = running(machine).identity, running(quiet.machines[1]).identity
+    quiet.kill(1, power=False)
+    if damaged_list:
+        machine.disk.damage(f"{machine.data_dir.path}/heard", b"damaged")
+    restart_damaged(quiet)
+    quiet.run_for(1.0)
+    assert quiet.repairing(0)
+    metadata = call_metadata(own.cluster_id, wiped.member_id, own.member_id)
+    asking = quiet.client_loop.create_task(
+        machine.call_url(quiet.caller(-1))(machine.url, INTRODUCE, b"", metadata, timeout=1.0)
+    )
+    quiet.run_for(2.0)
+    assert peer_pb2.Acquaintance.FromString(asking.result()) == peer_pb2.Acquaintance(took_part=True)
+
+
+def test_the_operator_returns_a_volume_although_the_vote_of_a_member_in_repair_elects_leaders() -> None:
+    """These leaders commit nothing, so neither the repair nor the rejoin can end."""
+    simulation = Simulation(Options(seed=7, faults=REPAIRS | REJOINS), plan=[])
+    with contextlib.closing(simulation.cluster) as cluster:
+        for machine in cluster.machines:
+            machine.start()
+        put(cluster, 0, b"key", VALUE)
+        cluster.run_for(3.0)
+        assert simulation.nemesis._mount(cluster.machines[1], None)
+        restart_damaged(cluster)
+        elections = cluster.invariants.elections
+        cluster.run_for(10.0)
+        assert cluster.invariants.elections > elections + 1
+        simulation.nemesis.heal()
+        await_repairs(cluster, 1)
 
 
 @replaces_methods
