@@ -115,8 +115,13 @@ class KnownPeers:
     def remember_now(self, member: NodeId) -> None:
         """Like `remember`, for a member without a store, which cannot `mend`. Blocks.
 
-        A damaged file stays as it is, because the next `mend` then records all members.
+        A damaged file stays as it is, because the next `mend` then records all members. An unreadable one is
+        removed for the same purpose: if the error passed, the file would count as complete.
         """
+        if self._problem == "unreadable":
+            self._disk.remove(self._path)
+            self._disk.sync_directory(self._directory)
+            self._problem = "missing"
         if not self._problem and member not in self._durable:
             self._noted.add(member)
             note_heard(self._disk, self._directory, self._noted)

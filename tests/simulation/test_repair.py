@@ -26,7 +26,7 @@ from raftkv.replica.corruption import Comparisons
 from raftkv.replica.repairs import Repairs
 from raftkv.replica.scan import Scanner
 from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.disk import Outage
+from raftkv.simulation.disk import FaultyDisk, Outage
 from raftkv.simulation.liveness import BeyondRepair, excuse
 from raftkv.simulation.machine import THREADS, Machine, Process
 from raftkv.simulation.options import REJOINS, REPAIRS, Options
@@ -692,13 +692,27 @@ def test_a_member_in_repair_records_the_candidate_as_heard(simulation: Simulatio
     """A damaged list must stay damaged, so that the next start replaces it with all members."""
     cluster, machine = simulation.cluster, simulation.cluster.machines[0]
     tear_log(cluster, only_on_member_0=False)
+    cluster.kill(0, power=False)
     note_heard(machine.disk, machine.data_dir.path, ())
     if damaged:
         machine.disk.damage(f"{machine.data_dir.path}/heard", b"damaged")
+    cluster.start(0)
     assert cluster.run_until(lambda: cluster.leader() is not None, 20.0, step=0.001)
     leader = cluster.leader()
     assert leader is not None
     assert (leader.replica.node.id in KnownPeers(machine.disk, machine.data_dir.path)) != damaged
+
+
+def test_a_list_that_was_briefly_unreadable_does_not_forget_a_candidate() -> None:
+    disk = FaultyDisk()
+    disk.make_directory("/member")
+    note_heard(disk, "/member", [1])
+    disk.outage = Outage("/member", ("read",), errno.EIO, 1.0, passing=True)
+    heard = KnownPeers(disk, "/member")
+    disk.outage = None
+    heard.remember_now(2)
+    disk.crash()
+    assert all(map(KnownPeers(disk, "/member").may_have_heard, (1, 2)))
 
 
 def test_a_member_in_repair_elects_nobody_who_lacks_entries_that_only_its_store_holds(simulation: Simulation) -> None:
