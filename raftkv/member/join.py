@@ -31,7 +31,7 @@ FORGOTTEN = (
 
 
 class JoinRefused(StartError):
-    """No member responds, or its list of members differs from --initial-cluster."""
+    """--initial-cluster names no other member that responds, or it differs from the list of members."""
 
 
 def fits(config: Config, known: peer_pb2.KnownMembers) -> bool:
@@ -88,14 +88,16 @@ async def ask_members(config: Config, call: CallUrl, resolve: LookUp) -> tuple[C
     this one yet; the last response is returned then.
 
     Raises:
-        StartError: nobody responded, or the settings do not name this member and another one.
+        JoinRefused: the settings name no other member, or none has responded.
+        StartError: the settings do not name this member.
     """
     check_first_start(config)
     urls = sorted(url for name, urls in config.initial_cluster if name != config.name for url in urls)
     if not urls:
-        raise StartError(
-            "--initial-cluster-state is existing, but --initial-cluster names no other member: name all of them, "
-            "as `raftctl member add` prints them"
+        raise JoinRefused(
+            f"--initial-cluster-state is existing, but there is no data in {config.data_dir}, and --initial-cluster "
+            "names no other member: name all of them, as `raftctl member add` prints them. If this is the only member, "
+            "put its --data-dir back, or restore a backup (`raftctl snapshot restore`)"
         )
     options = replica_options(config)
     request = peer_pb2.MembersRequest().SerializeToString()

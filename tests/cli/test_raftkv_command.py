@@ -327,6 +327,7 @@ def test_joining_a_cluster_needs_data_or_another_member(tmp_path: Path) -> None:
     assert "--initial-cluster-state" in message
     assert "names no other member" in message, "a new member needs another one to join"
     assert "raftctl member add" in message
+    assert "put its --data-dir back" in message, "a sole member that has lost its data gets the same error"
     assert not (tmp_path / "d").exists()
 
 

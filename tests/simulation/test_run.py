@@ -3,16 +3,18 @@
 import inspect
 import random
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
+from raftkv.simulation.disk import FaultyDisk
 from raftkv.simulation.members import Operator
 from raftkv.simulation.options import Options
 from raftkv.simulation.run import Simulation
 from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
-from tests.simulation.calls import PUT, begin, call, put
+from tests.simulation.calls import PUT, begin, call, get, put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
 MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"
@@ -59,6 +61,22 @@ def test_the_recovery_starts_an_added_voter_that_is_needed_for_a_quorum(simulati
     assert len(cluster.machines) == 1
     simulation.recover()
     assert len(cluster.serving()) == 2
+
+
+@pytest.mark.parametrize("simulation", [1], indirect=True)
+@pytest.mark.parametrize("auto_rejoin", [False, True])
+def test_a_sole_member_refuses_an_empty_volume_until_its_own_is_back(simulation: Simulation, auto_rejoin: bool) -> None:
+    cluster, machine = simulation.cluster, simulation.cluster.machines[0]
+    machine.config = replace(machine.config, auto_rejoin=auto_rejoin)
+    cluster.kill(0, power=True)
+    machine.mount(FaultyDisk("empty"))
+    cluster.start(0)
+    cluster.run_for(10.0)
+    assert cluster.stops
+    assert not machine.data_dir.has_log(machine.disk)
+    simulation.nemesis.heal()
+    simulation.recover()
+    assert get(cluster, 0, b"a") == b"1"
 
 
 @pytest.mark.parametrize("simulation", [3], indirect=True)
