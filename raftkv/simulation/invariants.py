@@ -14,6 +14,7 @@ from raftkv.raft import (
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
+    InvariantViolation,
     Message,
     NodeId,
     RequestVote,
@@ -148,7 +149,8 @@ class Invariants:
         # In the middle of an entry, the state belongs to no index.
         applied = before.applied if replica.state.applying else replica.state.index
         now = Progress(node.term, log.last_index, log.last_term, log.commit, applied, node.role, node.recovering)
-        if now == before or replica.lifecycle.failed.done():
+        failed = replica.lifecycle.failed
+        if now == before or (failed.done() and isinstance(failed.result(), InvariantViolation)):
             return
         self._progress[node.id] = now
         if now.term < self._terms.get(node.id, 0):
@@ -167,7 +169,8 @@ class Invariants:
             self._check_log(replica, before.last_index)
         if now.commit != before.commit:
             self._check_committed(replica, before.commit)
-        if now.applied != before.applied:
+        # A member may commit entries in the iteration in which it fails. Only its applied state is undefined then.
+        if now.applied != before.applied and not failed.done():
             self._check_applied(process)
             if now.applied % HASH_INTERVAL == 0:
                 self.check_hash(replica)

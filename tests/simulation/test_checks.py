@@ -120,6 +120,11 @@ def different_commits(simulation: Simulation) -> None:
         node.log.commit_to(node.log.last_index)
 
 
+def different_commits_just_before_a_failure(simulation: Simulation) -> None:
+    different_commits(simulation)
+    follower(simulation).replica.lifecycle.fail(OSError("the disk has failed"))
+
+
 def two_votes(simulation: Simulation) -> None:
     for candidate in (1, 2):
         simulation.cluster.invariants.sent(RequestVoteResponse(3, candidate, term=9, granted=True, pre_vote=False))
@@ -187,6 +192,7 @@ def other_change(simulation: Simulation) -> None:
         (other_predecessor, "I3 log matching"),
         (commit_that_the_leader_lacks, "I4 leader completeness"),
         (different_commits, "I5 state machine safety"),
+        (different_commits_just_before_a_failure, "I5 state machine safety"),
         (other_configuration, r"I5 state: .* learners=\(7,\)"),
         (other_table, "I5 state: .* the hash of"),
         pytest.param(other_change, "I5 changes", marks=pytest.mark.plain_python("replaces a method")),
