@@ -157,9 +157,8 @@ def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) 
     that: see `continue_from_store`.
     """
     index, term = applied_position(store.backend)
-    first = contents.entries[0][1] if contents.entries else contents.snapshot[0] + 1
-    if index < first - 1:
-        problem = f"contains entries up to {index}, but the log begins after {first - 1}"
+    if index < contents.compacted():
+        problem = f"contains entries up to {index}, but the log begins after {contents.compacted()}"
         raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), problem))
     if _log_leads_to(contents, index, term):
         return

@@ -8,6 +8,7 @@ is the longest, it gives the candidate the entries that are missing there.
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -80,7 +81,7 @@ class LogVoter:
         """Answer the vote requests of the member at a peer URL, until cancelled.
 
         Raises:
-            OSError, WalError: the disk fails.
+            OSError, WalError: the disk fails. No request of any member is answered after that.
         """
         metadata, answers = call_metadata(self._identity.cluster_id, self._identity.member_id, member), b""
         while True:
@@ -100,12 +101,23 @@ class LogVoter:
     def _answer(self, request: RequestVote) -> Sequence[Message]:
         if self._retired:
             return []
+        try:
+            return self._step(request)
+        except Exception:
+            # The node may now be ahead of the disk, and requests of other candidates may be waiting for this thread.
+            self._retired = True
+            raise
+
+    def _step(self, request: RequestVote) -> Sequence[Message]:
         self._remember(request.sender)
         node = self._node = self._node or self._restart()
         if (extension := self._extension(node, request)) is not None:
             first, last = extension.entries[0].index, extension.entries[-1].index
             logger.info("giving entries %d to %d to member %x, so that it can be elected", first, last, request.sender)
             return [extension]
+        if request.last_log_index < node.log.snapshot_index:
+            # The candidate lacks a committed entry. Its last term must not outweigh ours, which may be too low.
+            request = replace(request, last_log_term=0)
         node.step(request)
         ready = node.ready()
         if (state := ready.hard_state) is not None:
@@ -127,18 +139,17 @@ class LogVoter:
 
     def _restart(self) -> RaftNode:
         found = self._contents
-        (term, voted_for, commit), (snapshot_index, snapshot_term, _) = found.hard_state, found.snapshot
-        if found.entries and found.entries[0][1] > snapshot_index + 1:
-            # A lost tail has taken the record of a compaction with it. Only the store knew the term of that point, but
-            # a vote depends on the last entry alone.
-            snapshot_index, snapshot_term = found.entries[0][1] - 1, 0
+        (term, voted_for, commit), start = found.hard_state, found.compacted()
+        # If the record of a compaction is lost, only the store knows the term at `start`. With entries, a vote depends
+        # on the last one alone. Without any, the term of the previous record is the best lower bound.
+        start_term = 0 if found.entries and start > found.snapshot[0] else found.snapshot[1]
         return RaftNode(
             Config(id=self._identity.member_id, random=Random(0)),
             # Only a candidate needs the configuration, which is in the store.
             ConfState(voters=()),
             HardState(term=term, voted_for=voted_for, commit=commit, losses=found.losses, recovering=found.recovering),
             [Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found.entries],
-            snapshot_index=snapshot_index,
-            snapshot_term=snapshot_term,
-            applied=snapshot_index,
+            snapshot_index=start,
+            snapshot_term=start_term,
+            applied=start,
         )

@@ -148,7 +148,7 @@ class StoreRepair:
         try:
             await self._voter.serve(url, candidate)
         except Exception as error:
-            self._failure = error
+            self._failure = self._failure or error
 
     async def _ask_all(self) -> bool:
         clock = asyncio.get_running_loop().time
@@ -167,6 +167,8 @@ class StoreRepair:
                 if self._replaced:
                     return True
             await asyncio.sleep(pause)
+            if self._failure is not None:
+                raise self._failure
             pause = min(2 * pause, longest)
         logger.error(
             "cannot repair the store yet, and nothing was deleted: %s. A repair needs room for a second store, and a "
@@ -265,7 +267,7 @@ class StoreRepair:
             with contextlib.closing(loaded.store.backend):
                 await in_thread(self._thread, partial(self._replace, message.metadata, loaded))
         except Exception as error:
-            self._failure = error
+            self._failure = self._failure or error
             raise errors.Stopped from error
         self._replaced = True
         logger.warning("repaired the store from member %x, at index %d", message.sender, message.metadata.index)
@@ -279,7 +281,7 @@ class StoreRepair:
         if (found.version, found.digest) != (confirmed.version, confirmed.digest):
             logger.error("the received store does not have the hash that a majority has confirmed")
             return False
-        committed = max(self._contents.hard_state[2], self._contents.snapshot[0])
+        committed = max(self._contents.hard_state[2], self._contents.compacted())
         if metadata.index <= committed:
             conflict = ConflictingHistories(
                 f"the others are at entry {metadata.index}, but {committed} is committed here"

@@ -108,6 +108,14 @@ class WalContents:
             return entry[1]
         return 0
 
+    def compacted(self) -> int:
+        """Return the highest index that is known to be committed, and to be no longer in the log.
+
+        This is the index of `snapshot`, unless a lost tail has taken a later snapshot record with it. The segments that
+        this record has released are gone all the same. If no entry is left, only the commit index shows that.
+        """
+        return self.entries[0][1] - 1 if self.entries else max(self.snapshot[0], self.hard_state[2])
+
     def latest_vote(self) -> tuple[int, int]:
         """Return the highest term of the hard state, the snapshot and the entries, and the vote in it or 0."""
         term = max(self.snapshot[1], self.entries[-1][0] if self.entries else 0)

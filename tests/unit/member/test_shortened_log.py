@@ -65,3 +65,17 @@ def test_an_older_store_that_ends_before_the_log_begins_is_damaged(tmp_path: Pat
         set_applied_position(store, 4, 1)
         with pytest.raises(DamagedStore, match="up to 4, but the log begins after 5"):
             check_store_follows(DataDir(str(tmp_path)), store, contents)
+
+
+@pytest.mark.parametrize("applied", [5, 7])
+def test_an_older_store_is_damaged_if_only_the_commit_index_shows_what_the_log_has_released(
+    tmp_path: Path, applied: int
+) -> None:
+    contents = WalContents(b"", (1, 0, 8), snapshot=(5, 1, b""), recovering=True)
+    with contextlib.closing(Backend(str(tmp_path))) as backend:
+        store = Store(backend)
+        set_applied_position(store, 8, 1)
+        check_store_follows(DataDir(str(tmp_path)), store, contents)
+        set_applied_position(store, applied, 1)
+        with pytest.raises(DamagedStore, match=f"up to {applied}, but the log begins after 8"):
+            check_store_follows(DataDir(str(tmp_path)), store, contents)
