@@ -10,6 +10,7 @@ here. `raftkv.simulation.space` checks the rule while a disk stays small.
 
 from raftkv.pb import log_pb2
 from raftkv.raft import EntryKind, NodeId, RaftNode
+from raftkv.replica.replica import Replica
 from raftkv.simulation.cluster import SimulatedCluster
 
 MIN_VOTERS_FOR_REPAIR = 3
@@ -45,6 +46,42 @@ def excuse(cluster: SimulatedCluster) -> str:
                 f"{_named(voters & recovering)} are recovering"
             )
     return ""
+
+
+def describe_members(cluster: SimulatedCluster) -> str:
+    """Return one line for each machine in service, with the state that decides whether it can vote, lead and write."""
+    current = {number: member for member, number in cluster.members.items()}
+    unsound, lines = cluster.unsound(), []
+    for number in cluster.in_service:
+        machine = cluster.machines[number]
+        facts = ["no process" if machine.running is None else machine.running.state.value]
+        if number in unsound:
+            facts.append("damaged or differing store")
+        if machine.unmounted is not None:
+            facts.append("older copy of its volume" if machine.rolled_back else "replaced volume")
+        if machine.process is not None:
+            facts += _describe_replica(machine.process.replica)
+        lines.append(f"  member {number} ({current[number]:x}): {', '.join(facts)}")
+    return "\n".join(lines)
+
+
+def _describe_replica(replica: Replica) -> list[str]:
+    node, log = replica.node, replica.node.log
+    voters = {*node.conf_state.voters}
+    added = _with_added_voters(node) - voters
+    facts = [
+        f"{node.role.name.lower()} in term {node.term}",
+        f"leader {node.leader:x}" if node.leader else "no leader",
+        "recovering" if node.recovering else "",
+        f"log ({log.snapshot_index}, {log.last_index}] ending in term {log.last_term}",
+        f"commit {log.commit}",
+        f"applied {log.applied}",
+        f"voters {_named(voters)}",
+        f"unapplied voters {_named(added)}" if added else "",
+        f"learners {_named({*node.conf_state.learners})}" if node.conf_state.learners else "",
+        *(f"alarm {name}" for name in replica.state.alarms.names()),
+    ]
+    return [fact for fact in facts if fact]
 
 
 def _with_added_voters(node: RaftNode) -> set[NodeId]:

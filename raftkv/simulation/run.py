@@ -26,7 +26,7 @@ from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.failover import FailoverTrial
 from raftkv.simulation.faults import Fault, Nemesis, OnFault, plan_faults
 from raftkv.simulation.limits import limited
-from raftkv.simulation.liveness import BeyondRepair, excuse
+from raftkv.simulation.liveness import BeyondRepair, describe_members, excuse
 from raftkv.simulation.machine import Process
 from raftkv.simulation.members import MembershipModel
 from raftkv.simulation.options import LEADER_DEATH, LONG_STALL, SMALL_DISK, Options, generator
@@ -177,15 +177,17 @@ class Simulation:
         """Wait until the healthy cluster accepts writes, all members agree, leases have expired and watchers are done.
 
         Raises:
-            Violation: One of these takes too long (I17, I23).
+            Violation: One of these takes too long (I17, I23). Further lines of the message describe the members.
             BeyondRepair: It does, and `raftkv.simulation.liveness` allows that.
         """
         try:
             self._recover()
         except Violation as late:
             # An invariant that breaks during a wait is never excused.
-            if self.cluster.violation or not (reason := excuse(self.cluster)):
+            if self.cluster.violation:
                 raise
+            if not (reason := excuse(self.cluster)):
+                raise Violation(f"{late}\n{describe_members(self.cluster)}") from late
             raise BeyondRepair(reason) from late
         if self.cluster.repair_checks.corrupt:
             raise BeyondRepair(excuse(self.cluster))

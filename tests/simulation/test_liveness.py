@@ -81,9 +81,13 @@ def test_a_cluster_that_commits_entries_but_refuses_puts_has_not_recovered(simul
     request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=min(cluster.members), alarm=rpc_pb2.NOSPACE)
     call(cluster, 0, "/etcdserverpb.Maintenance/Alarm", request.SerializeToString())
     before = len(cluster.invariants.committed)
-    with pytest.raises(Violation, match=r"^I23 liveness: no put was acknowledged"):
+    with pytest.raises(Violation, match=r"^I23 liveness: no put was acknowledged") as raised:
         simulation.recover()
     assert len(cluster.invariants.committed) > before
+    members = str(raised.value).splitlines()[1:]
+    assert [line.split()[:2] for line in members] == [["member", "0"], ["member", "1"], ["member", "2"]]
+    assert sum("leader in term" in line for line in members) == 1
+    assert all("voters [" in line and "alarm NOSPACE" in line for line in members)
 
 
 def test_a_broken_invariant_is_not_excused(simulation: Simulation) -> None:
