@@ -13,7 +13,7 @@ from raftkv.auth import MEMBER
 from raftkv.config import Config
 from raftkv.member.identity import Identity
 from raftkv.mvcc import Store
-from raftkv.pb import log_pb2, peer_pb2
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import Entry, EntryKind, HardState, RaftNode, Role
 from raftkv.replica.headers import HeaderEncoder
@@ -104,7 +104,24 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
         leading=replica.node.role is Role.LEADER,
         level=_above_base(replica.state.membership.versions.level),
         healthy_majority=has_healthy_majority(replica.node),
+        awaited=_awaited_newcomers(replica),
     )
+
+
+def _awaited_newcomers(replica: Replica) -> list[rpc_pb2.Member]:
+    """Return the voters that have never started, if this member's election lacks only their votes.
+
+    An unapplied entry may add one of them. It is not offered earlier, because a leader could still replace that entry,
+    and the new member would be left with an ID that the cluster does not know (docs/decisions/0027).
+    """
+    awaited, log = replica.node.awaited_votes(), replica.node.log
+    if not awaited:
+        return []
+    unapplied = log.slice(log.applied + 1, log.last_index + 1)
+    added = [log_pb2.ConfChange.FromString(one.data).add for one in unapplied if one.kind is EntryKind.CONF_CHANGE]
+    members = {one.ID: one for one in (*added, *replica.state.membership.members)}
+    newcomers = [one for one in members.values() if one.ID in awaited and not one.name]
+    return newcomers if len(newcomers) == len(awaited) else []
 
 
 def _above_base(level: int) -> int:

@@ -14,7 +14,7 @@ from raftkv.member.assembly import replica_options
 from raftkv.member.contacts import CallUrl
 from raftkv.member.host_names import RESOLVE_SECONDS, LookUp, with_known_urls
 from raftkv.member.identity import DataLost, Identity
-from raftkv.pb import peer_pb2
+from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.replica.member_changes import PEER_MEMBERS
 from raftkv.replica.membership import Membership
 from raftkv.status import StatusError
@@ -35,9 +35,19 @@ class JoinRefused(StartError):
 
 
 def fits(config: Config, known: peer_pb2.KnownMembers) -> bool:
-    """Whether --initial-cluster and the members have the same peer URLs."""
+    """Whether --initial-cluster and the members have the same peer URLs, or an election waits for this member.
+
+    In the second case the lists may differ, because no member can apply a change until this one has voted.
+    """
+    if any(sorted(member.peerURLs) == sorted(config.initial_advertise_peer_urls) for member in known.awaited):
+        return True
     described = sorted(sorted(urls) for _, urls in config.initial_cluster)
     return described == sorted(sorted(member.peerURLs) for member in known.members)
+
+
+def all_members(known: peer_pb2.KnownMembers) -> list[rpc_pb2.Member]:
+    """Return the members in a response, including an awaited voter whose addition has not been applied yet."""
+    return list({member.ID: member for member in (*known.members, *known.awaited)}.values())
 
 
 def check_level(known: peer_pb2.KnownMembers) -> None:
@@ -61,7 +71,7 @@ def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
             "`raftctl member add` first, and use the --initial-cluster it prints"
         )
     own = sorted(config.initial_advertise_peer_urls)
-    member = next(member for member in known.members if sorted(member.peerURLs) == own)
+    member = next(member for member in all_members(known) if sorted(member.peerURLs) == own)
     if member.name:
         problem = f"member {member.ID:x} has already been bootstrapped, but there is no data in {config.data_dir}"
         raise DataLost(problem, f"{problem}: {FORGOTTEN}")
@@ -142,4 +152,4 @@ async def ask_members(config: Config, call: CallUrl, resolve: LookUp) -> tuple[C
 
 
 def _urls(known: peer_pb2.KnownMembers) -> list[str]:
-    return [url for member in known.members for url in member.peerURLs]
+    return [url for member in all_members(known) for url in member.peerURLs]

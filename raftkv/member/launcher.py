@@ -153,7 +153,7 @@ class Launcher:
         if config.initial_cluster_state == "existing":
             config, known = await join.ask_members(config, call, host.look_up)
             self._identity = join.joined_identity(config, known)
-            founders, members = known.founders, known.members
+            founders, members = known.founders, join.all_members(known)
             voters = [one for one in members if not one.isLearner]
         else:
             self._identity, founders = first_members(config)

@@ -73,7 +73,7 @@ class MembersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class KnownMembers(_message.Message):
-    __slots__ = ("cluster_id", "cluster_token", "members", "founders", "lineages", "leading", "level", "healthy_majority")
+    __slots__ = ("cluster_id", "cluster_token", "members", "founders", "lineages", "leading", "level", "healthy_majority", "awaited")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
@@ -82,6 +82,7 @@ class KnownMembers(_message.Message):
     LEADING_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     HEALTHY_MAJORITY_FIELD_NUMBER: _ClassVar[int]
+    AWAITED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     cluster_token: str
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
@@ -90,7 +91,8 @@ class KnownMembers(_message.Message):
     leading: bool
     level: int
     healthy_majority: bool
-    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., level: _Optional[int] = ..., healthy_majority: bool = ...) -> None: ...
+    awaited: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
+    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., level: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ...) -> None: ...
 
 class RejoinRequest(_message.Message):
     __slots__ = ("cluster_id", "name", "peer_urls", "former_id")

@@ -444,6 +444,16 @@ class RaftNode:
         added = {self._added_voter(entry.data) for entry in unapplied if entry.kind is EntryKind.CONF_CHANGE}
         return (*voters, *sorted(added.difference((NOBODY, *voters))))
 
+    def awaited_votes(self) -> set[NodeId]:
+        """Return the members that have not answered our campaign, if it needs every vote and nobody has refused.
+
+        A campaign needs every vote once a recovering member takes part (`_elects`). Otherwise the set is empty.
+        """
+        votes = self._votes
+        if self._recovering_voters.isdisjoint(votes) or not all(votes.values()):
+            return set()
+        return {*self.electorate()} - votes.keys()
+
     @property
     def installing(self) -> bool:
         """Whether a snapshot has been accepted whose Ready has not been advanced yet."""
