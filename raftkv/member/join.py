@@ -72,10 +72,15 @@ def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
         )
     own = sorted(config.initial_advertise_peer_urls)
     member = next(member for member in all_members(known) if sorted(member.peerURLs) == own)
+    check_never_started(config, member)
+    return Identity(cluster_id=known.cluster_id, member_id=member.ID, cluster_token=known.cluster_token)
+
+
+def check_never_started(config: Config, member: rpc_pb2.Member) -> None:
+    """Raise DataLost if this member, which has no data, is listed with the name that it publishes at a start."""
     if member.name:
         problem = f"member {member.ID:x} has already been bootstrapped, but there is no data in {config.data_dir}"
         raise DataLost(problem, f"{problem}: {FORGOTTEN}")
-    return Identity(cluster_id=known.cluster_id, member_id=member.ID, cluster_token=known.cluster_token)
 
 
 def check_not_removed(config: Config, membership: Membership, identity: Identity) -> None:

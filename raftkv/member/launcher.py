@@ -29,6 +29,7 @@ from raftkv.member.host_names import with_listed_urls
 from raftkv.member.identity import DataLost, Identity, check_settings, first_members
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.peer_port import PeerPort
+from raftkv.member.rejoin import Rejoiner
 from raftkv.member.repair import other_urls
 from raftkv.member.run import Run
 from raftkv.mvcc import Store
@@ -150,7 +151,8 @@ class Launcher:
         host = self._host
         config = await with_listed_urls(self._config, host.look_up)
         call = host.caller()
-        if config.initial_cluster_state == "existing":
+        joins = config.initial_cluster_state == "existing"
+        if joins:
             config, known = await join.ask_members(config, call, host.look_up)
             self._identity = join.joined_identity(config, known)
             founders, members = known.founders, join.all_members(known)
@@ -159,7 +161,19 @@ class Launcher:
             self._identity, founders = first_members(config)
             voters = founders
         await self._peers.serve(self.identity, known_peers)
-        await rejoin_check.check_rejoin(config, self.identity, voters, call, also_check)
+        rejoiner = Rejoiner(config, call, lambda: self._peers.announced)
+
+        async def current_voters() -> Sequence[rpc_pb2.Member]:
+            nonlocal members
+            newer = await rejoiner.leaders_members(self.identity)
+            listed = () if newer is None else newer.members
+            if own := next((one for one in listed if self.identity.member_id == one.ID), None):
+                join.check_never_started(config, own)
+                members = listed
+            return [one for one in members if not one.isLearner]
+
+        refresh = current_voters if joins else None
+        await rejoin_check.check_rejoin(config, self.identity, voters, call, also_check, refresh)
 
         def create() -> OpenData:
             store = self._open_store_without_log()

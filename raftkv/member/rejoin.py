@@ -111,6 +111,11 @@ class Rejoiner:
             self._waiting(f"no member responds at {', '.join(self._peers())}. {_NO_MAJORITY}")
             await asyncio.sleep(self._options.election_seconds / 2)
 
+    async def leaders_members(self, identity: Identity) -> KnownMembers | None:
+        """Return the member list of the leader of this member's cluster, or None if no leader responds."""
+        answers = await self._ask(self._options.request_seconds, identity)
+        return next((known for known in answers.values() if known.leading), None)
+
     async def was_replaced(self, former: Identity, membership: Membership) -> bool:
         """Return whether a member that has learned of its removal was replaced, rather than removed by an operator.
 
@@ -120,7 +125,8 @@ class Rejoiner:
         if membership.is_removed(member):
             return _has_successor(member, membership.lineages.values())
         while True:
-            answers = (await self._ask(self._options.request_seconds, former)).values()
+            # This member's URLs may have been given to a new member, which may be the leader.
+            answers = (await self._ask(self._options.request_seconds, former, also=self._own)).values()
             if any(_has_successor(member, known.lineages) for known in answers):
                 return True
             # The list of any other member may be too old to contain this one.

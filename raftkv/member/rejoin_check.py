@@ -65,16 +65,17 @@ async def check_rejoin(
     voters: Sequence[Member],
     call: CallUrl,
     also_check: Callable[[], Awaitable[None]] | None = None,
+    current_voters: Callable[[], Awaitable[Sequence[Member]]] | None = None,
 ) -> None:
     """Ask the other voters until this member, which has no data, may take part, however long it takes.
 
-    `also_check` is called in each round, and may raise.
+    `also_check` is called in each round, and may raise. `current_voters` is called after each round that was not
+    enough, because the missing voters may have been removed or moved meanwhile.
 
     Raises:
         DataLost: this member has taken part before.
     """
     cluster_id, member_id = identity.cluster_id, identity.member_id
-    peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
     timeout = replica_options(config).request_seconds
     # Where members replace themselves, no operator looks at an empty directory before the member starts.
     cautious = config.auto_rejoin and config.initial_cluster_state == "new"
@@ -97,6 +98,7 @@ async def check_rejoin(
     pause, longest = PAUSE_SECONDS
     log_at = clock() + LOG_SECONDS[0]
     while True:
+        peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
         # Wait for all members: a quick `blank` must not overtake a slow `took_part`.
         outcomes = dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))
         answers = {peer: answer for peer, answer in outcomes.items() if isinstance(answer, Acquaintance)}
@@ -119,3 +121,5 @@ async def check_rejoin(
             logger.warning("waiting for other members before the first start: %s%s", reason, advice)
         await asyncio.sleep(pause)
         pause = min(2 * pause, longest)
+        if current_voters is not None:
+            voters = await current_voters()

@@ -1,0 +1,82 @@
+"""A member that waits for the others must notice when their list changes meanwhile."""
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from google.protobuf.message import Message
+
+from raftkv.member import rejoin_check
+from raftkv.pb import rpc_pb2
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.options import MEMBER_CHANGES, REJOINS, Options
+from tests.simulation.calls import call, put
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    cluster = SimulatedCluster(Options(seed=1, faults=REJOINS | {MEMBER_CHANGES}))
+    for number in range(3):
+        cluster.start(number)
+    cluster.run_for(10.0)
+    put(cluster, 0, b"key", b"value")
+    yield cluster
+    cluster.close()
+
+
+def change(cluster: SimulatedCluster, method: str, request: Message) -> bytes:
+    response = call(cluster, 0, f"/etcdserverpb.Cluster/{method}", request.SerializeToString())
+    cluster.run_for(6.0)
+    return response
+
+
+def add_learner(cluster: SimulatedCluster, url: str) -> int:
+    """Add a learner, start its process, and return its ID."""
+    response = change(cluster, "MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True))
+    member = rpc_pb2.MemberAddResponse.FromString(response).member.ID
+    cluster.join(member, cluster.processes()[0].known_members())
+    cluster.run_for(6.0)
+    return member
+
+
+@pytest.mark.parametrize("fate", ["removed", "moved"])
+def test_a_first_start_does_not_wait_for_voters_that_are_gone(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, fate: str
+) -> None:
+    check_rejoin, changed = rejoin_check.check_rejoin, False
+
+    async def after_the_changes(*arguments: Any) -> None:
+        while not changed:
+            await asyncio.sleep(0.1)
+        await check_rejoin(*arguments)
+
+    monkeypatch.setattr(rejoin_check, "check_rejoin", after_the_changes)
+    founders = list(cluster.members)
+    add_learner(cluster, "http://m3:2380")
+    if fate == "removed":
+        for member in founders[1:]:
+            change(cluster, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member))
+    else:
+        for number, member in enumerate(founders):
+            url = f"http://moved{number}:2380"
+            change(cluster, "MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=[url]))
+            cluster.machines[number].move(url)
+            cluster.run_for(6.0)
+    changed = True
+    assert cluster.run_until(lambda: cluster.process(3) is not None, 30.0)
+
+
+def test_a_removed_member_stops_although_the_leader_has_its_url(cluster: SimulatedCluster) -> None:
+    cluster.kill(2, power=True)
+    cluster.run_for(6.0)
+    change(cluster, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=list(cluster.members)[2]))
+    successor = add_learner(cluster, cluster.machines[2].url)
+    change(cluster, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=successor))
+    leader = cluster.leader()
+    assert leader is not None
+    transfer = rpc_pb2.MoveLeaderRequest(targetID=successor).SerializeToString()
+    call(cluster, leader.number, "/etcdserverpb.Maintenance/MoveLeader", transfer)
+    cluster.start(2)
+    assert cluster.process(2) is not None
+    assert cluster.run_until(lambda: cluster.machines[2].running is None, 30.0)
