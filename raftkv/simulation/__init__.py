@@ -8,6 +8,7 @@
     machine     one member: assembled from the production code, killed and restarted
     cluster     all members, and the invariants that are checked after every event
     archivers   the continuous backup, with its `bucket`; `archive_checks` restores it
+    replay      the state that follows from the committed log, which the checks expect
     limits      small limits for the store
     faults      what goes wrong, and when; also `staged` and `store_faults`
     clients     random operations, and the history of their results

@@ -1,7 +1,7 @@
 """Checks that the archive catches up (I40), has no needless gap (I41), and restores what the log says (I38)."""
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -12,13 +12,13 @@ from raftkv.auth import stored_auth
 from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
 from raftkv.lease import LeaseStore
-from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import Entry, EntryKind
+from raftkv.pb import rpc_pb2
 from raftkv.simulation.archivers import AMPLE_BYTES, Archivers, restorable
 from raftkv.simulation.bucket import MemoryBucket
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.disk import FaultyDisk
 from raftkv.simulation.options import generator
+from raftkv.simulation.replay import replay_steps
 
 CATCH_UP_SECONDS = 60.0
 REVISIONS, CUTS, TIMES = 3, 4, 1
@@ -85,7 +85,7 @@ class ArchiveChecks:
         """
         self.keep()
         self._archivers.stop()
-        self._states = list(_states(self._model, self._cluster.invariants.committed))
+        self._states = list(_states(self._cluster, self._model))
         for bucket in self._kept:
             try:
                 self._check_archive(bucket)
@@ -142,10 +142,13 @@ class ArchiveChecks:
     def _compare(self, replay: Replay, target: Target, spans: list[Span]) -> None:
         store, moment = replay.store, replay.moment
         if target.revision is None:
-            expected = [state for state in self._states if state.entry == moment.index][-1]
+            matching = [state for state in self._states if state.entry == moment.index]
         else:
             end = min(span.last.index for span in spans if span.last.index >= moment.index)
-            expected = [state for state in self._states if state.revision == target.revision and state.entry <= end][-1]
+            matching = [state for state in self._states if state.revision == target.revision and state.entry <= end]
+        if not matching:
+            raise Violation(f"I38: the restore of {target} has reached {moment}, which the log does not lead to")
+        expected = matching[-1]
         if target.offset(moment) > 0:
             raise Violation(f"I38: the restore of {target} has reached {moment}")
         everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
@@ -159,22 +162,12 @@ class ArchiveChecks:
             raise Violation(f"I38: the restore of {target} has {found}; the log says {expected}")
 
 
-def _states(model: Model, entries: Sequence[Entry]) -> Iterator[State]:
-    """Apply entries to a new model, in steps of at most one revision. Yield the state after each step."""
+def _states(cluster: SimulatedCluster, model: Model) -> Iterator[State]:
+    """Apply the committed entries to a new model, and yield its state after each step."""
     roles: set[str] = set()
-    for entry in entries:
-        proposals = log_pb2.Batch.FromString(entry.data).proposals if entry.kind is EntryKind.NORMAL else ()
-        for step in [step for proposal in proposals for step in _steps(proposal)] or [log_pb2.Proposal()]:
-            model.apply(entry.index, entry.term, log_pb2.Batch(proposals=[step]).SerializeToString())
-            if step.HasField("role_add"):
-                roles.add(step.role_add.name)
-            roles.discard(step.role_delete.role)
-            leases = {lease_id: sorted(lease.keys) for lease_id, lease in model.leases.items()}
-            yield State(entry.index, model.revision, model.compacted, leases, sorted(roles))
-
-
-def _steps(proposal: log_pb2.Proposal) -> list[log_pb2.Proposal]:
-    """Split an expiry, in which each lease has its own revision."""
-    expiry = proposal.lease_expiry
-    singles = [log_pb2.LeaseExpiry(term=expiry.term, grants=expiry.grants, ids=[one]) for one in expiry.ids]
-    return [log_pb2.Proposal(lease_expiry=single) for single in singles] or [proposal]
+    for step in replay_steps(cluster, model):
+        if step.HasField("role_add"):
+            roles.add(step.role_add.name)
+        roles.discard(step.role_delete.role)
+        leases = {lease_id: sorted(lease.keys) for lease_id, lease in model.leases.items()}
+        yield State(model.index, model.revision, model.compacted, leases, sorted(roles))

@@ -493,7 +493,7 @@ class RandomWatcher(_Client):
         self._request.start_revision = max(self._segment.reached + 1, self._segment.start)
         exchange = Exchange(self.caller, self.member, WATCH, self._receive, self._stream_ended)
         exchange.send(rpc_pb2.WatchRequest(create_request=self._request).SerializeToString())
-        loop.call_later(2.0 + rng.expovariate(0.1), self._stream_ended, None, "enough")
+        loop.call_later(2.0 + rng.expovariate(0.1), self._leave, self._ended)
         loop.call_later(1.0, self._request_progress, exchange, self._ended)
         if rng.random() < 0.2:
             exchange.hold()
@@ -501,6 +501,12 @@ class RandomWatcher(_Client):
         await self._ended
         exchange.close()
         self.member = self.cluster.any_member(rng)
+
+    def _leave(self, ended: "asyncio.Future[None]") -> None:
+        # The timer of an earlier stream may end the current one, so that streams end at every stage. That must stop
+        # when the watcher has to finish: short streams leave many timers, which keep all later streams short.
+        if ended is self._ended or not self.clients.final_revision:
+            self._stream_ended(None, "enough")
 
     def _request_progress(self, exchange: Exchange, ended: "asyncio.Future[None]") -> None:
         if self.clients.stopping and self.drained():

@@ -7,7 +7,7 @@ import os
 import traceback
 import warnings
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,7 +18,7 @@ from raftkv.checkers.model import Model
 from raftkv.checkers.violation import Violation
 from raftkv.mvcc.hashing import hash_history
 from raftkv.pb import rpc_pb2
-from raftkv.raft import EntryKind, Message
+from raftkv.raft import Message
 from raftkv.replica.replica import Replica
 from raftkv.simulation.archive_checks import ArchiveChecks
 from raftkv.simulation.clients import Clients
@@ -28,9 +28,9 @@ from raftkv.simulation.faults import Fault, Nemesis, OnFault, plan_faults
 from raftkv.simulation.limits import limited
 from raftkv.simulation.liveness import BeyondRepair, describe_members, excuse
 from raftkv.simulation.machine import Process
-from raftkv.simulation.members import MembershipModel
 from raftkv.simulation.options import LEADER_DEATH, LONG_STALL, SMALL_DISK, Options, generator
 from raftkv.simulation.repair_checks import mark_of
+from raftkv.simulation.replay import replay_members, replay_steps
 from raftkv.simulation.scheduler import SECOND
 from raftkv.simulation.space import SpaceTrial
 from raftkv.simulation.stalls import StallTrial
@@ -249,39 +249,50 @@ class Simulation:
 
     def _await_agreement(self) -> None:
         if not self.cluster.run_until(self._converged, CONVERGE_SECONDS):
-            raise Violation(f"I23 liveness: members do not agree: {self._positions()}")
-
-    def _positions(self) -> list[tuple[int, int, int]]:
-        return [(replica.node.term, replica.node.log.last_index, replica.state.index) for replica in self._replicas()]
+            raise Violation(f"I23 liveness: members do not agree: {next(self._disagreements())}")
 
     def _converged(self) -> bool:
-        positions = self._positions()
-        return (
-            self._all_members_run()
-            and len(set(positions)) == 1
-            and positions[0][1] == positions[0][2]
-            and not any(replica.node.recovering for replica in self._replicas())
-            and not any(len(replica.parts.proposals) for replica in self._replicas())
-        )
+        return not any(self._disagreements())
 
-    def _all_members_run(self) -> bool:
-        """Whether all current members run, and no others except removed ones that cannot learn of their removal."""
-        replicas = self._replicas()
-        running = sorted(replica.node.id for replica in replicas)
-        if any(running != [member.ID for member in replica.state.membership.members] for replica in replicas):
-            return False
-        if any(one.promote for replica in replicas for one in replica.state.membership.lineages.values()):
-            return False
-        removed = [process for process in self.cluster.processes() if process.replica not in replicas]
-        # A removed member that finds none of the current ones cannot disturb them either.
-        return all(process.transport.find(member) is None for process in removed for member in running)
+    def _disagreements(self) -> Iterator[str]:
+        """Yield the reasons why the cluster has not come to rest."""
+        cluster, serving = self.cluster, self.cluster.serving()
+        running = {process.replica.node.id for process in serving}
+        if not running:
+            yield "no member runs"
+        for process in serving:
+            replica, membership = process.replica, process.replica.state.membership
+            listed = {member.ID for member in membership.members}
+            for member in sorted(listed - running):
+                machine = cluster.machine_of(member)
+                state = machine.running.state.value if machine and machine.running else "not running"
+                yield f"member {process.number} lists {member:x}, which is {state}"
+            for member in sorted(running - listed):
+                yield f"member {process.number} does not list {member:x}, which runs"
+            for heir in membership.lineages.values():
+                if heir.promote:
+                    yield f"member {process.number} waits for the promotion of {heir.member:x}"
+            if replica.node.recovering:
+                yield f"member {process.number} is recovering"
+            if waiting := len(replica.parts.proposals):
+                yield f"member {process.number} waits for {waiting} proposals"
+        positions = {
+            one.number: (one.replica.node.term, one.replica.node.log.last_index, one.replica.state.index)
+            for one in serving
+        }
+        if len({*positions.values()}) > 1 or any(last != applied for _, last, applied in positions.values()):
+            yield f"their terms, last indexes and applied indexes are {positions}"
+        for process in cluster.processes():
+            # A removed member that finds none of the current ones cannot learn of its removal, or disturb them.
+            if process not in serving and any(process.transport.find(member) is not None for member in running):
+                yield f"member {process.number} was removed and can reach the others, but still runs"
 
     # Checks
 
     def _check(self) -> None:
         """Run all checks on a cluster that has recovered."""
         self._check_safety()
-        model = self._replay_members()
+        model = replay_members(self.cluster)
         for learner in sorted(model.learners & model.owed_a_vote):
             raise Violation(f"I23 liveness: {learner:x} has replaced a voter, but is not promoted")
         self._check_files()
@@ -328,22 +339,9 @@ class Simulation:
 
     def replay(self, index: int | None = None) -> Model:
         """Return the state that follows from the committed entries up to an index, by default from all."""
-        model, members = Model(), self._replay_members(0)
-        for entry in self.cluster.invariants.committed[:index]:
-            model.apply(entry.index, entry.term, entry.data if entry.kind is EntryKind.NORMAL else b"")
-            members.apply(entry)
-            for member in members.removed:
-                model.remove_member(member)
-        return model
-
-    def _replay_members(self, index: int | None = None) -> MembershipModel:
-        cluster = self.cluster
-        founders = list(cluster.members.items())[: self.options.nodes]
-        model = MembershipModel(
-            {member: cluster.machines[number].config.initial_advertise_peer_urls for member, number in founders}
-        )
-        for entry in cluster.invariants.committed[:index]:
-            model.apply(entry)
+        model = Model()
+        for _ in replay_steps(self.cluster, model, index):
+            pass
         return model
 
     def _check_states(self, processes: list[Process], model: Model) -> None:
@@ -375,7 +373,7 @@ class Simulation:
 
     def _check_members(self, processes: list[Process], index: int) -> None:
         """Check the configuration (I10) and the peer URLs (I22) of members that have applied an index."""
-        model = self._replay_members(index)
+        model = replay_members(self.cluster, index)
         for process in processes:
             found = process.replica.state.membership.conf_state
             if (set(found.voters), set(found.learners)) != (model.voters, model.learners):

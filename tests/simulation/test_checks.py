@@ -364,6 +364,10 @@ def lagging_member(simulation: Simulation) -> None:
     follower(simulation).replica.parts.applier.suspend()
 
 
+def stopped_member(simulation: Simulation) -> None:
+    simulation.cluster.kill(0, power=True)
+
+
 def lagging_watcher(simulation: Simulation) -> None:
     simulation.cluster.network.cuts.update((-101, number) for number in range(3))
     simulation.cluster.client_loop.run_in(simulation.clients.watch, 100)
@@ -374,7 +378,8 @@ def lagging_watcher(simulation: Simulation) -> None:
     [
         (lasting_lease, "I17"),
         (no_quorum, "I23 liveness: no put was acknowledged"),
-        (lagging_member, "I23 liveness: members do not agree"),
+        (lagging_member, "I23 liveness: members do not agree: their terms, last indexes and applied indexes"),
+        (stopped_member, r"I23 liveness: members do not agree: member 1 lists \w+, which is not running"),
         (lagging_watcher, r"I23 liveness: watchers \[100\]"),
     ],
 )
@@ -520,6 +525,37 @@ def test_an_unchanged_archive_passes_its_checks(archiving: Simulation) -> None:
     checks = ArchiveChecks(archiving.cluster, archivers(archiving))
     checks.run()
     assert checks.statistics()["restores"]
+
+
+def test_the_removal_of_a_member_ends_its_alarm_in_the_checks_of_the_archive(archiving: Simulation) -> None:
+    cluster, full, number = archiving.cluster, follower(archiving).replica, leader(archiving).number
+    alarm = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=full.node.id, alarm=rpc_pb2.NOSPACE)
+    removal = rpc_pb2.MemberRemoveRequest(ID=full.node.id)
+    call(cluster, number, "/etcdserverpb.Cluster/MemberRemove", removal.SerializeToString())
+    before_removal = len(cluster.invariants.committed) - 2
+    # For the model alone: the member has raised the alarm just before its removal.
+    entry = cluster.invariants.committed[before_removal]
+    batch = log_pb2.Batch.FromString(entry.data)
+    batch.proposals.add(alarm=alarm).caller.member = True
+    for _ in range(2 * LOOK_BACK):
+        put(cluster, number, b"key", b"third")
+    cluster.invariants.committed[before_removal] = replace(entry, data=batch.SerializeToString())
+    ArchiveChecks(cluster, archivers(archiving)).run()
+
+
+def test_timers_of_earlier_streams_do_not_keep_a_watcher_from_finishing(simulation: Simulation) -> None:
+    cluster, clients = simulation.cluster, simulation.clients
+    # A refused stream ends at once, and leaves its timer behind.
+    for number in range(3):
+        cluster.kill(number, power=False)
+    for number in range(100, 120):
+        cluster.client_loop.run_in(clients.watch, number)
+    cluster.run_for(60.0)
+    for number in range(3):
+        cluster.start(number)
+    clients.stop()
+    clients.watch_until(put(cluster, 0, b"key", b"third"))
+    assert cluster.run_until(lambda: all(watcher.drained() for watcher in clients.watchers), 8.0)
 
 
 # Replacements
