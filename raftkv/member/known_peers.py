@@ -70,7 +70,7 @@ class KnownPeers:
         """Read the file. `mend` must be called before `in` or `remember`.
 
         Raises:
-            OSError: it cannot be read, for a reason other than its absence or an I/O error.
+            OSError: it cannot be synced, or cannot be read for a reason other than its absence or an I/O error.
         """
         self._disk = disk
         self._directory = directory
@@ -87,6 +87,9 @@ class KnownPeers:
             if error.errno != errno.EIO:
                 raise
             self._problem = "unreadable"
+        else:
+            # A process that was killed may have replaced the file, but not synced the directory.
+            disk.sync_directory(directory)
         self._noted = set(self._durable)
         self._writing = asyncio.Lock()
 
