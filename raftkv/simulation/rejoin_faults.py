@@ -23,6 +23,12 @@ PATIENT_ELECTIONS = 4
 _ENDPOINT = -272
 
 
+def _with_damaged_header(segment: bytes) -> bytes:
+    """Return a segment that is certain to be refused, because a header is never torn. A copy that could be opened would
+    turn the return of the old volume into a rollback that nobody notices."""
+    return segment[:28] + bytes(byte ^ 0xFF for byte in segment[28:29]) + segment[29:]
+
+
 class RejoinFaults(LogFaults):
     """The faults after which members replace themselves."""
 
@@ -59,9 +65,8 @@ class RejoinFaults(LogFaults):
         kept = rng.choice(((), (), (machine.data_dir.store,), (machine.data_dir.store, machine.data_dir.wal)))
         for directory in kept:
             for path, image in old.synced_files(directory).items():
-                # The header of a segment is never torn.
                 file = machine.disk.create(path, 0)
-                file.write(0, image[:20] + bytes(8) + b"?" + image[29:] if path.endswith(".wal") else image)
+                file.write(0, _with_damaged_header(image) if path.endswith(".wal") else image)
                 file.sync()
             machine.disk.sync_directory(directory)
         chance = rng.random()
