@@ -396,6 +396,9 @@ class SimulatedCluster:
             self.lost_change = lost_change(node, self.invariants, self.machine_of)
         return bool(self.lost_change)
 
+    def message_accepted(self, message: Message) -> None:
+        self.invariants.accepted(message)
+
     def message_sent(self, message: Message) -> None:
         """Check a Raft message, and pass it to faults and to the trace."""
         try:

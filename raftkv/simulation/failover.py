@@ -8,6 +8,7 @@ import random
 
 from raftkv.checkers.violation import Violation
 from raftkv.pb import rpc_pb2
+from raftkv.raft import InstallSnapshot, Message
 from raftkv.simulation.stalls import PATIENCE_SECONDS, PUT, StallTrial
 
 RANGE = "/etcdserverpb.KV/Range"
@@ -67,15 +68,40 @@ class FailoverTrial(StallTrial):
             self._send(leader.number, PUT)
             cluster.run_for(0.005)
             cluster.network.cuts.subtract(links)
+        behind: set[int] = set()
+
+        def sent(message: Message) -> None:
+            if isinstance(message, InstallSnapshot) and message.term > term:
+                behind.add(cluster.members[message.to])
+
+        cluster.on_message.arm(sent)
         cluster.kill(leader.number, power=False)
         calls = {(number, path): self._send(number, path) for number in followers for path in REQUESTS}
         cluster.run_for(GAP_SECONDS)
+        cluster.on_message.disarm()
+        if behind:
+            self._await_snapshots(calls, behind)
         for (number, path), call in calls.items():
             if not call.done() or call.result() is None:
-                raise Violation(
-                    f"I31 failover: {path} at member {number} has not succeeded {GAP_SECONDS} s after the leader died"
-                )
+                when = "after the snapshots" if behind else f"{GAP_SECONDS} s after the leader died"
+                raise Violation(f"I31 failover: {path} at member {number} has not succeeded {when}")
         self._check_term(term + 1, "after the leader died")
+
+    def _await_snapshots(self, calls: "dict[tuple[int, str], asyncio.Task[bytes | None]]", behind: set[int]) -> None:
+        """Wait for the calls, after a leader was elected in time but has compacted entries that some followers lack.
+
+        The majority may need those followers, and a transfer takes as long as the store is large. Their puts are sent
+        again if they fail: a snapshot hides whether it contains a proposal, so its outcome is unknown.
+        """
+
+        def wait() -> None:
+            self._cluster.run_until(lambda: all(call.done() for call in calls.values()), PATIENCE_SECONDS)
+
+        wait()
+        for number in sorted(behind):
+            if (call := calls.get((number, PUT))) is not None and call.done() and call.result() is None:
+                calls[number, PUT] = self._send(number, PUT)
+        wait()
 
     def _send(self, number: int, path: str) -> "asyncio.Task[bytes | None]":
         loop, calls = self._cluster.client_loop, []

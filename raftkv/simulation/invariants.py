@@ -88,6 +88,8 @@ class Invariants:
         self._leaders: dict[int, NodeId] = {}
         self._entries: dict[tuple[int, int], tuple[Entry, int]] = {}
         self._terms: dict[NodeId, int] = {}
+        self._took_part: set[NodeId] = set()
+        """Members whose term has reached another member."""
         self._votes: dict[tuple[NodeId, int], NodeId] = {}
         self._led: dict[NodeId, tuple[int, int]] = {}
         self._leading: dict[NodeId, Replica] = {}
@@ -103,6 +105,11 @@ class Invariants:
         disk, node = process.machine.disk, process.replica.node
         before = self._last_start.get(node.id)
         self._last_start[node.id] = disk, disk.mishaps, node.losses
+        if before is not None and before[0] is not disk and node.id not in self._took_part:
+            # Its earlier volume has had no effect, so no member can tell this start from a first one.
+            self._terms.pop(node.id, None)
+            self._acknowledged.pop(node.id, None)
+            self._votes = {key: vote for key, vote in self._votes.items() if key[0] != node.id}
         if before is not None and before[:2] == (disk, disk.mishaps) and node.losses > before[2]:
             raise Violation(f"I42: {node.id:x} is recovering, although only its process has crashed")
 
@@ -128,6 +135,11 @@ class Invariants:
                 f"I6 vote durability: {sender:x} votes for {vote:x} in term {term}, "
                 f"after voting for {self._votes[sender, term]:x}"
             )
+
+    def accepted(self, message: Message) -> None:
+        """Record that a message has reached its receiver."""
+        if type(message) in _REVEALING and not (isinstance(message, VOTES) and message.pre_vote):
+            self._took_part.add(message.sender)
 
     def died(self, member: NodeId) -> None:
         """Forget a member whose process has died, until it is restarted."""

@@ -116,6 +116,9 @@ class Supervisor(Peers, Protocol):
     def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
         """Record that a member has stopped by itself, or has refused to start."""
 
+    def message_accepted(self, message: Message) -> None:
+        """Record that a message is about to reach the replica of its receiver."""
+
     def after_iteration(self, process: "Process") -> None:
         """Check a process after an iteration of its event loop."""
 
@@ -537,6 +540,7 @@ class Process:
     def _accepted(self, message: Message) -> None:
         if not self.machine.rolled_back:
             self.machine.heard.setdefault(message.to, set()).add(message.sender)
+            self._supervisor.message_accepted(message)
         if self.replacements is not None:
             self.replacements.received(message)
 
