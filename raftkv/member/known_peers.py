@@ -1,4 +1,5 @@
 """The members whose messages this one has ever accepted: recorded durably before the first message, and never removed.
+It also has the members whose witness this one is (`raftkv.member.witnesses`).
 
 This record distinguishes a member that starts for the first time from one that has lost its data
 (`raftkv.member.rejoin_check`). It has a file of its own, written at most once for each other member: 16 hexadecimal

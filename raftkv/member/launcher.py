@@ -4,6 +4,7 @@ A member without data first asks the others whether it may take part (`raftkv.me
 creates its data.
 """
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -32,6 +33,7 @@ from raftkv.member.peer_port import PeerPort
 from raftkv.member.rejoin import Rejoiner
 from raftkv.member.repair import other_urls
 from raftkv.member.run import Run
+from raftkv.member.witnesses import Witnesses, needs_witnesses
 from raftkv.mvcc import Store
 from raftkv.observe.failpoints import failpoint
 from raftkv.pb import rpc_pb2
@@ -94,12 +96,21 @@ class Launcher:
         """Start a replica, and let it answer on the peer port."""
         closing = self._run.closing
 
-        async def remember(member: NodeId) -> None:
+        witnessed = asyncio.Event()
+        search: asyncio.Task[None] | None = None
+
+        async def record(member: NodeId) -> None:
             try:
                 await data.known_peers.remember(member)
             except OSError as error:
                 replica.lifecycle.fail(error)
                 raise errors.Stopped from error
+
+        async def remember(member: NodeId) -> None:
+            await record(member)
+            await witnessed.wait()
+            if search is not None and (search.cancelled() or search.exception()):
+                raise errors.Stopped
 
         replica, network = self._host.assemble(
             self.identity, data.wal, data.contents, data.store, data.membership, remember
@@ -107,11 +118,16 @@ class Launcher:
         closing.push_async_callback(replica.parts.incoming.close)
         closing.push_async_callback(replica.close)
         closing.push_async_callback(replica.parts.outgoing.close)
-        self._peers.attach(replica, network)
+        self._peers.attach(replica, network, record)
         if data.contents is not None:
             await self._peers.serve(self.identity, data.known_peers)
         # Closed first: the server of the peer port waits for the streams of other members to end.
         closing.push_async_callback(network.close)
+        if replica.blank and needs_witnesses(self.identity.member_id, data.membership):
+            search = self._run.task(Witnesses(self.identity, data.membership, self._host.caller()).find())
+            search.add_done_callback(lambda _: witnessed.set())
+        else:
+            witnessed.set()
         network.start()
         replica.start()
         self._run.task(hold_first_election(replica.node, network.is_connected, replica.parts.wakeup.set))

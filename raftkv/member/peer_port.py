@@ -9,7 +9,7 @@ from raftkv.gateway import Router, peer_pages
 from raftkv.http import ServerLoad
 from raftkv.member import rejoin_check
 from raftkv.member.assembly import REJOIN, answer_rejoin, known_members
-from raftkv.member.host import Listening, Network
+from raftkv.member.host import Listening, Network, Remember
 from raftkv.member.identity import Identity
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.run import Run
@@ -21,6 +21,7 @@ from raftkv.replica.member_changes import PEER_MEMBERS
 from raftkv.replica.replica import Replica
 from raftkv.replica.vote_exchange import PEER_VOTE
 from raftkv.rpc import App, Context, Method, Multiplexer, Requests
+from raftkv.rpc.framing import decode
 from raftkv.status import Code, StatusError
 
 PEER_MESSAGE_BYTES = 512 << 20
@@ -42,17 +43,21 @@ class PeerPort:
         self._run = run
         self._replica: Replica | None = None
         self._network: Network | None = None
+        self._record: Remember | None = None
         self.announced: set[str] = set()
         """Peer URLs that other members have announced while this one had no replica."""
 
-    def attach(self, replica: Replica, network: Network) -> None:
-        """Let a replica answer from now on, and stop serving before anything that the run has opened so far closes."""
-        self._replica, self._network = replica, network
+    def attach(self, replica: Replica, network: Network, record: Remember) -> None:
+        """Let a replica answer from now on, and stop serving before anything that the run has opened so far closes.
+
+        `record` makes this member the witness of another one.
+        """
+        self._replica, self._network, self._record = replica, network, record
         self._run.closing.callback(self._detach)
         self._run.closing.push_async_callback(self._listeners.stop)
 
     def _detach(self) -> None:
-        self._replica = self._network = None
+        self._replica = self._network = self._record = None
 
     async def serve(self, identity: Identity, heard: KnownPeers, instead: Mapping[str, Method] | None = None) -> None:
         """Serve the calls of other members. Until `attach`, only introductions and the methods in `instead` are
@@ -124,7 +129,14 @@ class PeerPort:
     async def _answer_introduction(
         self, authenticator: PeerAuthenticator, heard: KnownPeers, request: bytes, context: Context
     ) -> bytes:
-        """Tell a member without data whether it has taken part before."""
+        """Tell a member without data whether it has taken part before, or become the witness of a new member."""
         sender = authenticator.sender(context)
+        if decode(peer_pb2.Introduction, request).has_data:
+            if self._replica is None or self._record is None:
+                raise errors.Stopped
+            membership = self._replica.state.membership
+            await self._record(sender)
+            answer = peer_pb2.Acquaintance(members=membership.members, changed_at=membership.changed_at)
+            return answer.SerializeToString()
         blank = self._replica is None or self._replica.blank
-        return peer_pb2.Acquaintance(blank=blank, took_part=not blank and sender in heard).SerializeToString()
+        return peer_pb2.Acquaintance(blank=blank, took_part=sender in heard).SerializeToString()

@@ -4,11 +4,11 @@ A member that has lost its data has forgotten its votes and acknowledgements. If
 a leader without entries that this member helped to commit. So it first asks the other members. Each answers one of
 
 - `blank`: I have neither a term nor a log, so I have never counted a vote or an acknowledgement;
-- `took_part`: I have accepted messages from you (this is recorded durably before the first message, and never removed);
-- neither: I have never accepted a message from you.
+- `took_part`: I am your witness, or have accepted messages from you (this is recorded durably, and never removed);
+- both, or neither.
 
-One `took_part` is enough to refuse the start. Otherwise `may_start` decides whether enough members have answered, or
-`may_found` with --auto-rejoin; docs/decisions/0001 explains the rules.
+One `took_part` of a member that is not blank refuses the start. Otherwise `may_start` decides whether enough members
+have answered, or `may_found` with --auto-rejoin; docs/decisions/0001 explains the rules.
 """
 
 import asyncio
@@ -38,14 +38,14 @@ LOG_SECONDS = (3.0, 10.0)
 
 
 def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
-    """Whether a member of `voters` may take part without data, given the answers of others, none with `took_part`.
+    """Whether a member of `voters` may take part without data, given answers of which none refuses it.
 
-    Every majority that includes this member has `majority - 1` other members, and each of them would know it. So this
-    member has never been in a majority if more than `voters - majority` others deny knowing it. It may also start if a
-    majority, including itself, is blank, because then nothing has ever been committed.
+    A member that has taken part has `majority - 1` witnesses (`raftkv.member.witnesses`). So this one has not if more
+    than `voters - majority` others deny knowing it. It may also start if a majority, including itself, is blank,
+    because then nothing has ever been committed.
     """
     majority = voters // 2 + 1
-    if len(answers) > voters - majority:
+    if sum(not answer.took_part for answer in answers) > voters - majority:
         return True
     return len(answers) >= majority - 1 and all(answer.blank for answer in answers)
 
@@ -103,7 +103,7 @@ async def check_rejoin(
         outcomes = dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))
         answers = {peer: answer for peer, answer in outcomes.items() if isinstance(answer, Acquaintance)}
         for peer, answer in sorted(answers.items()):
-            if answer.took_part:
+            if answer.took_part and not answer.blank:
                 problem = (
                     f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
                     "knows that it took part in this cluster"

@@ -46,6 +46,7 @@ from raftkv.replica.room import Room
 from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.snapshot_transfer import IncomingSnapshots
 from raftkv.rpc import Context, Method, Requests
+from raftkv.rpc.framing import decode
 from raftkv.status import Code, StatusError
 from raftkv.storage import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables, unused_generation
 from raftkv.wal import Log, WalContents
@@ -221,9 +222,15 @@ class StoreRepair:
     # The peer port
 
     async def _answer_introduction(self, request: bytes, context: Context) -> bytes:
-        """Tell a member without data whether it has taken part before. This repair may need it for a majority."""
+        """Tell a member without data whether it has taken part before, or become the witness of a new member. This
+        repair may need it for a majority."""
         sender, blank = self._contacts.called(context), self._voter.blank
-        took_part = not blank and self._heard.may_have_heard(sender)
+        if decode(peer_pb2.Introduction, request).has_data:
+            try:
+                await in_thread(self._thread, lambda: self._heard.remember_now(sender))
+            except OSError as error:
+                raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot record member {sender:x}: {error}") from error
+        took_part = self._heard.may_have_heard(sender)
         return peer_pb2.Acquaintance(blank=blank, took_part=took_part).SerializeToString()
 
     async def _refuse_messages(self, batches: Requests, context: Context) -> bytes:

@@ -167,16 +167,22 @@ class LeaseRenewResponse(_message.Message):
     def __init__(self, ttls: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Introduction(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("has_data",)
+    HAS_DATA_FIELD_NUMBER: _ClassVar[int]
+    has_data: bool
+    def __init__(self, has_data: bool = ...) -> None: ...
 
 class Acquaintance(_message.Message):
-    __slots__ = ("blank", "took_part")
+    __slots__ = ("blank", "took_part", "members", "changed_at")
     BLANK_FIELD_NUMBER: _ClassVar[int]
     TOOK_PART_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
     blank: bool
     took_part: bool
-    def __init__(self, blank: bool = ..., took_part: bool = ...) -> None: ...
+    members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
+    changed_at: int
+    def __init__(self, blank: bool = ..., took_part: bool = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ...) -> None: ...
 
 class MessageBatch(_message.Message):
     __slots__ = ("messages",)

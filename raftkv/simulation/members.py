@@ -169,7 +169,7 @@ class Operator:
         elif self._growing and not learners:
             # The URL is reused until the list of members shows that an earlier attempt succeeded.
             taken = {url for member in members for url in member.peerURLs}
-            # The process of a removed member may still wait to join. At the same URL it would become the new member too.
+            # The process of a removed member may still wait to join. At the same URL, it would get the new ID too.
             taken.update(machine.url for machine in self._cluster.machines)
             urls = (f"http://m{machine}:2380" for machine in count(len(self._cluster.machines)))
             free = islice((url for url in urls if url not in taken), number, None)

@@ -150,6 +150,8 @@ BLANK, STRANGER = Acquaintance(blank=True), Acquaintance()
         (5, [BLANK, BLANK], True),
         (5, [BLANK, STRANGER], False),
         (5, [BLANK, STRANGER, STRANGER], True),
+        (5, [Acquaintance(blank=True, took_part=True), STRANGER, STRANGER], False),
+        (5, [Acquaintance(blank=True, took_part=True), BLANK], True),
     ],
 )
 def test_a_member_starts_after_enough_answers(voters: int, answers: list[Acquaintance], allowed: bool) -> None:

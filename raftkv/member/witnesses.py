@@ -1,0 +1,102 @@
+"""Before a new member takes part, enough voters must know that it has started.
+
+`raftkv.member.rejoin_check` lets a member without data start if enough voters deny knowing it. But votes and
+acknowledgements go only to the candidate or the leader, so the rest of a majority need never hear from this member. It
+therefore asks voters to record it, as its witnesses, and accepts no Raft message until they have.
+"""
+
+import asyncio
+import logging
+from collections.abc import Collection, Sequence
+
+from google.protobuf.message import DecodeError
+
+from raftkv.member.contacts import ASK_SECONDS, CallUrl
+from raftkv.member.identity import Identity
+from raftkv.member.rejoin_check import INTRODUCE, LOG_SECONDS, PAUSE_SECONDS
+from raftkv.pb.peer_pb2 import Acquaintance, Introduction
+from raftkv.peer.authentication import call_metadata
+from raftkv.raft import NodeId
+from raftkv.replica.membership import Membership
+from raftkv.status import StatusError
+
+logger = logging.getLogger(__name__)
+
+
+def needs_witnesses(member: NodeId, membership: Membership) -> bool:
+    """Return whether a blank member needs witnesses. With up to two other members, a first start asks all of them."""
+    return len(_other_peers(member, membership)) > 2
+
+
+def _other_peers(member: NodeId, membership: Membership) -> dict[NodeId, Sequence[str]]:
+    # A member that has rejoined finds its former ID at its own URLs, until it has applied the replacement.
+    peers = membership.peers
+    own = set(peers.get(member, ()))
+    return {peer: urls for peer, urls in peers.items() if peer != member and own.isdisjoint(urls)}
+
+
+def are_enough(others: Collection[NodeId], witnesses: Collection[NodeId]) -> bool:
+    """Return whether a member and its witnesses are a majority, together with the `others` that vote. Then every set of
+    denials that `may_start` accepts would have to include a witness."""
+    return sum(voter in witnesses for voter in others) >= (len(others) + 1) // 2
+
+
+class Witnesses:
+    """The search for the witnesses of one member."""
+
+    def __init__(self, identity: Identity, membership: Membership, call: CallUrl) -> None:
+        self._identity = identity
+        self._call = call
+        self._own_urls = set(membership.peers.get(identity.member_id, ()))
+        self._urls = _other_peers(identity.member_id, membership)
+        self._others = set(membership.conf_state.voters) - {identity.member_id}
+        """The other voters in the newest member list so far. A member that joins begins with the founders."""
+        self._changed_at = membership.changed_at
+        self._found: set[NodeId] = set()
+        self._asking: dict[NodeId, asyncio.Task[None]] = {}
+        self._answered = asyncio.Event()
+
+    async def find(self) -> None:
+        """Ask the other members until enough voters have recorded this one, however long it takes."""
+        loop = asyncio.get_running_loop()
+        reminder = loop.create_task(self._remind())
+        try:
+            while not are_enough(self._others, self._found):
+                for peer in sorted(self._urls.keys() - self._asking.keys() - {self._identity.member_id}):
+                    self._asking[peer] = loop.create_task(self._ask(peer))
+                await self._answered.wait()
+                self._answered.clear()
+        finally:
+            for task in (reminder, *self._asking.values()):
+                task.cancel()
+
+    async def _remind(self) -> None:
+        await asyncio.sleep(LOG_SECONDS[0])
+        while True:
+            missing = ", ".join(f"{voter:x}" for voter in sorted(self._others - self._found))
+            logger.warning("waiting for a majority to record this new member: no answer from %s", missing)
+            await asyncio.sleep(LOG_SECONDS[1])
+
+    async def _ask(self, peer: NodeId) -> None:
+        pause, longest = PAUSE_SECONDS
+        while (answer := await self._introduce(peer)) is None:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, longest)
+        self._found.add(peer)
+        if answer.changed_at > self._changed_at:
+            self._changed_at = answer.changed_at
+            self._urls.update(
+                (one.ID, one.peerURLs) for one in answer.members if self._own_urls.isdisjoint(one.peerURLs)
+            )
+            self._others = {member.ID for member in answer.members if not member.isLearner} - {self._identity.member_id}
+        self._answered.set()
+
+    async def _introduce(self, peer: NodeId) -> Acquaintance | None:
+        metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
+        request = Introduction(has_data=True).SerializeToString()
+        for url in self._urls[peer]:
+            try:
+                return Acquaintance.FromString(await self._call(url, INTRODUCE, request, metadata, timeout=ASK_SECONDS))
+            except (StatusError, OSError, DecodeError):
+                continue
+        return None

@@ -1,0 +1,76 @@
+"""The records that keep a wiped member from voting, in staged runs."""
+
+import contextlib
+from collections.abc import Iterator
+
+import pytest
+
+from raftkv.member.known_peers import KnownPeers, note_heard
+from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.simulation.disk import FaultyDisk, PowerCut
+from raftkv.simulation.options import Options
+from tests.simulation.calls import put
+
+
+@pytest.fixture
+def five() -> Iterator[SimulatedCluster]:
+    """Five founders, of which the first has not started yet. It has the highest ID, so it does not campaign early."""
+    with contextlib.closing(SimulatedCluster(Options(seed=7, nodes=5, faults=frozenset()))) as cluster:
+        for number in range(1, 5):
+            cluster.start(number)
+        assert cluster.run_until(lambda: cluster.leader() is not None, 20.0)
+        put(cluster, 1, b"key", b"value")
+        yield cluster
+
+
+def test_a_wiped_member_is_refused_while_the_only_leader_that_it_knew_is_down(five: SimulatedCluster) -> None:
+    leader, machine = five.leader(), five.machines[0]
+    assert leader is not None
+    five.start(0)
+    put(five, 0, b"key", b"acknowledged")
+    five.kill(0, power=True)
+    five.kill(leader.number, power=True)
+    machine.mount(FaultyDisk())
+
+    five.start(0)
+    five.run_for(10.0)
+
+    assert (machine.starts, five.stops > 0) == (1, True)
+
+
+def test_a_new_member_takes_part_only_when_it_has_witnesses(five: SimulatedCluster) -> None:
+    leader, machine = five.leader(), five.machines[0]
+    assert leader is not None
+    five.start(0)
+    assert five.run_until(lambda: machine.process is not None, 10.0, step=0.00001)
+    links = [(0, number) for number in range(1, 5) if number != leader.number]
+    five.network.cuts.update(links)
+    five.run_for(10.0)
+    assert machine.process is not None
+    assert machine.process.replica.blank
+
+    five.kill(0, power=True)
+    five.start(0)
+    five.run_for(10.0)
+    assert machine.process.replica.blank
+
+    five.network.cuts.subtract(links[:1])
+    five.run_for(10.0)
+    put(five, 0, b"key", b"acknowledged")
+
+
+@pytest.mark.parametrize("operations", range(6))
+def test_what_a_start_reads_from_the_list_survives_a_power_failure(operations: int) -> None:
+    for seed in range(10):
+        disk = FaultyDisk(str(seed))
+        note_heard(disk, "/member", [1])
+        disk.cut_power(after=operations)
+        with contextlib.suppress(PowerCut):
+            note_heard(disk, "/member", [1, 2])
+        disk.calm()
+        disk.kill()
+        known = 2 in KnownPeers(disk, "/member")
+
+        disk.crash()
+
+        assert (2 in KnownPeers(disk, "/member")) == known
