@@ -10,6 +10,7 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
 
@@ -53,18 +54,18 @@ def missing() -> str:
     return ""
 
 
-def build() -> None:
-    """Build the programs with Go. No other process may do so at the same time."""
+def build(version: str = VERSION, target: Path = DIRECTORY, programs: Iterable[str] = MODULES) -> None:
+    """Build programs of etcd with Go, into the new directory `target`. No other process may do so at the same time."""
     CACHE.mkdir(parents=True, exist_ok=True)
-    print(f"building etcd {VERSION} in {DIRECTORY}; this takes about two minutes …", file=sys.stderr)
-    packages = {name: f"go.etcd.io/etcd/{module}/v3" for name, module in MODULES.items()}
+    print(f"building etcd {version} in {target}; this takes about two minutes …", file=sys.stderr)
+    packages = {name: f"go.etcd.io/etcd/{MODULES[name]}/v3" for name in programs}
     with tempfile.TemporaryDirectory(dir=CACHE) as directory:
-        commands = [["mod", "init", "tests"], ["get", *(f"{package}@{VERSION}" for package in packages.values())]]
+        commands = [["mod", "init", "tests"], ["get", *(f"{package}@{version}" for package in packages.values())]]
         commands += [["build", "-o", f"bin/{name}{_SUFFIX}", package] for name, package in packages.items()]
         for command in commands:
             subprocess.run(["go", *command], cwd=directory, capture_output=True, text=True, check=True)
         # All programs appear at once.
-        Path(directory, "bin").rename(DIRECTORY)
+        Path(directory, "bin").rename(target)
 
 
 @cache

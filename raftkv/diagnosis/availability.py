@@ -4,11 +4,9 @@ from collections.abc import Iterator
 
 from raftkv.client.causes import NO_RESPONSE
 from raftkv.diagnosis.facts import Facts, MemberFacts
+from raftkv.diagnosis.remedies import Remedy, advise
 from raftkv.diagnosis.report import Finding
 from raftkv.diagnosis.wording import listed, plural
-
-REPLACE = "replace it: remove it, add it again, start it with an empty data directory, and promote it."
-"""The end of an advice whose commands are `member remove` and `member add --learner`."""
 
 
 def voters(facts: Facts) -> list[MemberFacts]:
@@ -50,7 +48,7 @@ def quorum(facts: Facts) -> Iterator[Finding]:
         # The others may be healthy, so a restore must not be suggested.
         summary = "No given endpoint serves writes or linearizable reads. The cluster may have lost its quorum."
         evidence = [f"The member list is not available ({facts.unlisted}), so only the given endpoints were asked."]
-        advice = "Delete no data. Ask all members, and bring back those that are down or cut off."
+        advice = advise(Remedy.ASK_ALL)
         yield Finding("critical", "no-quorum", [], summary, evidence, advice, ["raftctl doctor --endpoints ENDPOINTS"])
         return
     running, total = [one.name for one in voters(facts) if one.seen.responds], len(voters(facts))
@@ -66,8 +64,7 @@ def quorum(facts: Facts) -> Iterator[Finding]:
         [],
         "The cluster has no quorum: writes and linearizable reads fail.",
         evidence,
-        "Bring back the other members or the network between them, and delete no data. Only if a majority is lost for "
-        "good, restore a new cluster from the most advanced member. Writes that it has not received are then lost.",
+        advise(Remedy.BRING_BACK_QUORUM, Remedy.RESTORE_NEWEST),
         [f"raftctl snapshot save rescue.db --endpoints {newest}", "raftctl snapshot restore --help"],
     )
 
@@ -81,7 +78,7 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
         if not one.member.client_urls:
             evidence = [f"It was added with the peer URLs {','.join(one.member.peer_urls)}, and has no name yet."]
             commands = [_remove(one)] if has_quorum(facts) else []
-            advice = "Start it with --initial-cluster-state existing" + (", or remove it." if commands else ".")
+            advice = advise(Remedy.START_ADDED, *([Remedy.REMOVE_ADDED] if commands else []))
             summary = f"Member {name} was added, but has never started."
             yield Finding("warning", "not-started", [name], summary, evidence, advice, commands)
             continue
@@ -89,7 +86,7 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
         evidence = [f"{seen.endpoint or name}: {seen.error.partition(': if it uses TLS')[0]}."]
         if _only_hidden(facts, one):
             evidence.append(f"{listed(other.name for other in facts.listeners(one))} received its Raft messages.")
-            advice = "Check its --advertise-client-urls, its certificate and the firewall, or name another endpoint."
+            advice = advise(Remedy.OPEN_CLIENT_URL, Remedy.NAME_ENDPOINT)
             summary = f"{name} takes part in the cluster, but cannot be reached from here."
             command = "raftctl member list -w table"
             yield Finding("warning", "unreachable", [name], summary, evidence, advice, [command])
@@ -98,7 +95,7 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
         if leader is None and any(_only_hidden(facts, other) for other in facts.members):
             # Followers send Raft messages only to the leader, so the members that were reached cannot tell.
             evidence.append("The leader was not reached either, and only it knows whether a follower works.")
-            advice = "Ask the leader, or run this command where all client URLs can be reached."
+            advice = advise(Remedy.ASK_LEADER)
             summary = f"{name} cannot be reached from here, and may or may not be running."
             command = "raftctl member list -w table"
             yield Finding("warning", "unreachable", [name], summary, evidence, advice, [command])
@@ -107,16 +104,16 @@ def silent_members(facts: Facts) -> Iterator[Finding]:
             evidence.append(f"The leader, {leader.name}, received nothing from it for {facts.seconds:g} s.")
         if seen.error == NO_RESPONSE:
             code, summary = "unresponsive", f"{name} does not respond: it is paused or hung, or its machine is gone."
-            advice = "Check its machine, and resume or restart the process."
+            remedy = Remedy.RESUME
         else:
             code, summary = "down", f"{name} is down."
-            advice = "Read the end of its log, and start it again."
+            remedy = Remedy.START_AGAIN
         if has_quorum(facts):
-            advice += f" If it is lost for good, {REPLACE}"
+            advice = advise(remedy, Remedy.REPLACE_LOST)
             add = f"raftctl member add {name} --learner --peer-urls {','.join(one.member.peer_urls)}"
             yield Finding("warning", code, [name], summary, evidence, advice, [_remove(one), add])
         else:
-            yield Finding("critical", code, [name], summary, evidence, advice)
+            yield Finding("critical", code, [name], summary, evidence, advise(remedy))
 
 
 def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
@@ -134,15 +131,12 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
             peers = seen.after.samples("etcd_network_active_peers")
             if not all(up for _, up in peers):
                 evidence.append(f"It is connected to {sum(up for _, up in peers):.0f} of {plural(len(peers), 'peer')}.")
-            advice = (
-                f"Check the network, the firewall and the peer certificates between {','.join(one.member.peer_urls)} "
-                "and the other peer URLs, in both directions. It catches up by itself afterwards."
-            )
+            advice = advise(Remedy.RECONNECT, urls=",".join(one.member.peer_urls))
             summary = f"{name} is cut off from the other members."
             yield Finding("warning", "isolated", [name], summary, evidence, advice, ["raftctl member list -w table"])
         else:
             evidence = [*failure, *(f"/readyz: {reason}." for reason in seen.unready)]
-            advice = "Check its log, disk and processor load. Restart it if it does not recover."
+            advice = advise(Remedy.RESTART)
             summary = f"{name} knows the leader, but serves no linearizable reads."
             check = f"raftctl endpoint health --endpoints {seen.endpoint}"
             yield Finding("warning", "not-serving", [name], summary, evidence, advice, [check])
@@ -155,7 +149,7 @@ def membership(facts: Facts) -> Iterator[Finding]:
         if one.member.is_learner and one.seen.responds and not one.seen.absent and follows:
             summary = f"{one.name} is a learner: it does not vote, and serves no linearizable reads."
             commands = [f"raftctl member promote {one.member.id:x}"]
-            yield Finding("note", "learner", [one.name], summary, [], "Promote it once it has caught up.", commands)
+            yield Finding("note", "learner", [one.name], summary, [], advise(Remedy.PROMOTE), commands)
     # The status has the version of etcd, which is the same in all versions of raftkv.
     published = {one.name: one.seen.published_version for one in facts.members if one.seen.published_version}
     versions = published or {one.name: one.seen.status.version for one in facts.members if one.seen.status}
@@ -163,7 +157,8 @@ def membership(facts: Facts) -> Iterator[Finding]:
         evidence = [f"{name} runs {version}." for name, version in versions.items()]
         if level := max(one.seen.after.total("raftkv_protocol_level") for one in facts.members):
             evidence.append(f"Protocol level {level:g} is in force.")
-        yield Finding("note", "versions", [], "The members run different versions.", evidence, "Finish the upgrade.")
+        summary = "The members run different versions."
+        yield Finding("note", "versions", [], summary, evidence, advise(Remedy.FINISH_UPGRADE))
     for seen in facts.strangers:
         # An endpoint that is silent may be another name of a member that was reported already.
         if seen.id or all(one.seen.responds for one in facts.members):
@@ -171,5 +166,5 @@ def membership(facts: Facts) -> Iterator[Finding]:
                 f"Member {seen.id:x} responds there, and is not in the member list." if seen.id else f"{seen.error}."
             ]
             summary = f"The endpoint {seen.endpoint} leads to no member of this cluster."
-            advice = "Correct the endpoints of your clients."
+            advice = advise(Remedy.CORRECT_ENDPOINTS)
             yield Finding("warning", "endpoint", [], summary, evidence, advice, ["raftctl member list -w table"])

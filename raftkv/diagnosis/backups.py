@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from raftkv.diagnosis.facts import Facts, MemberFacts
+from raftkv.diagnosis.remedies import Remedy, advise
 from raftkv.diagnosis.report import Finding
 from raftkv.diagnosis.wording import duration, listed, plural, size
 
@@ -34,8 +35,7 @@ def old_backup(facts: Facts) -> Iterator[Finding]:
         [],
         f"The backup is {duration(age)} old. Later changes would be lost with the cluster.",
         evidence,
-        "Read the cause in the leader's log, and make --backup-url reachable and writable for every member. "
-        "Archiving then resumes by itself. A large first copy may only need more time. Until then, save a snapshot:",
+        advise(Remedy.OPEN_ARCHIVE, Remedy.SAVE_SNAPSHOT),
         ["raftctl snapshot save backup.db"],
     )
 
@@ -50,7 +50,7 @@ def members_without_backup(facts: Facts) -> Iterator[Finding]:
         if facts.leader and facts.leader.name in others:
             evidence.append(f"{facts.leader.name} is the leader, so nothing is being archived.")
         summary = f"--backup-url is missing on {listed(others)}."
-        advice = "Give all members the same --backup-… flags, restarting one member at a time. Then verify:"
+        advice = advise(Remedy.SAME_BACKUP_FLAGS)
         yield Finding("warning", "backup-partial", others, summary, evidence, advice, ["raftctl doctor"])
 
 

@@ -5,8 +5,9 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterator
 
 from raftkv.client import Status
-from raftkv.diagnosis.availability import REPLACE, has_quorum
-from raftkv.diagnosis.facts import Facts, MemberFacts, Observation
+from raftkv.diagnosis.availability import has_quorum
+from raftkv.diagnosis.facts import NEEDS_ROOT, Facts, MemberFacts, Observation
+from raftkv.diagnosis.remedies import Remedy, advise
 from raftkv.diagnosis.report import Finding, Severity
 from raftkv.diagnosis.wording import listed, plural, size
 
@@ -18,6 +19,7 @@ NEVER_COMPACTED, NOT_COMPACTED = 100_000, 1_000_000
 """Number of retained revisions that is reported if there has been no compaction, and if there has been one."""
 KEPT_REVISIONS = 1000
 """Number of revisions that a suggested compaction leaves for watchers."""
+_SHRINK_OR_RAISE = (Remedy.COMPACT, Remedy.DELETE_KEYS, Remedy.RAISE_QUOTA)
 
 
 def quota_bytes(seen: Observation) -> int | None:
@@ -50,7 +52,6 @@ def space(facts: Facts) -> Iterator[Finding]:
     alarmed = _alarmed(facts, "NOSPACE")
     nearly_full: list[tuple[str, str]] = []
     commands: list[str] = []
-    free = "Find what takes the space, and delete keys or compact. Otherwise raise --quota-backend-bytes."
     for one in facts.members:
         name, seen, status = one.name, one.seen, one.seen.status
         used, quota = size_bytes(seen), quota_bytes(seen)
@@ -61,13 +62,13 @@ def space(facts: Facts) -> Iterator[Finding]:
         near = quota is not None and used >= NEARLY_FULL * quota
         if one.member.id in alarmed:
             alarmed.remove(one.member.id)
-            yield _full(one, usage, near=near, advice=free, commands=["raftctl du", _compact(status), defragment])
+            yield _full(one, usage, near=near, commands=["raftctl du", _compact(status), defragment])
         elif near:
             nearly_full.append((name, usage))
             commands = [*(commands or ["raftctl du", _compact(status)]), *([] if seen.is_raftkv else [defragment])]
         elif (unused := status.db_size - status.db_size_in_use) > max(FREE_BYTES, status.db_size_in_use):
             evidence = [f"{size(unused)} of its {size(status.db_size)} are unused."]
-            advice = "Return the space to the file system. A member of etcd serves no requests meanwhile."
+            advice = advise(Remedy.DEFRAGMENT)
             yield Finding(
                 "note", "fragmented", [name], f"The store of {name} is mostly empty.", evidence, advice, [defragment]
             )
@@ -75,12 +76,12 @@ def space(facts: Facts) -> Iterator[Finding]:
         name = next((one.name for one in facts.members if one.member.id == member), f"{member:x}")
         summary = f"{name} ran out of space, so the whole cluster refuses puts."
         evidence = ["Its NOSPACE alarm is active, and it did not report its size."]
-        advice = f"Make room on that member{', or remove it' if has_quorum(facts) else ''}. Then clear the alarm."
+        advice = advise(Remedy.MAKE_ROOM, *([Remedy.REMOVE_FULL] if has_quorum(facts) else []))
         yield Finding("critical", "full", [name], summary, evidence, advice, ["raftctl alarm disarm"])
     if nearly_full:
         names, evidence = map(list, zip(*nearly_full, strict=True))
         summary = f"The quota is nearly used up on {listed(names)}. Once it is, the cluster refuses puts."
-        yield Finding("warning", "quota", names, summary, evidence, free, commands)
+        yield Finding("warning", "quota", names, summary, evidence, advise(*_SHRINK_OR_RAISE), commands)
 
 
 def missing_space(facts: Facts) -> Iterator[Finding]:
@@ -98,27 +99,26 @@ def missing_space(facts: Facts) -> Iterator[Finding]:
         if one.seen.after.total("raftkv_kept_directories"):
             evidence.append("It has files in member/kept, which take a part of the space.")
         # Rounded up with a margin, because the store may grow until the next attempt.
-        advice = (
-            f"Free {math.ceil(missing[purpose] / 2**20) + 1} MiB or more on the file system of its data directory, or "
-            "enlarge it. The member then continues by itself within a minute."
-        )
-        if quota := max(filter(None, (quota_bytes(other.seen) for other in facts.members)), default=0):
-            advice += f" Plan for four times the quota plus 1 GiB, which is {size(4 * quota + 2**30)}."
+        mib = math.ceil(missing[purpose] / 2**20) + 1
+        quota = max(filter(None, (quota_bytes(other.seen) for other in facts.members)), default=0)
+        plan = [Remedy.PLAN_DISK] if quota else []
+        advice = advise(Remedy.FREE_MISSING, *plan, mib=mib, size=size(4 * quota + 2**30))
         yield Finding(severity, "no-room", [one.name], summary, evidence, advice, ["df -h DATA_DIR"])
 
 
-def _full(one: MemberFacts, usage: str, *, near: bool, advice: str, commands: list[str]) -> Finding:
+def _full(one: MemberFacts, usage: str, *, near: bool, commands: list[str]) -> Finding:
+    remedies: list[Remedy] = [*_SHRINK_OR_RAISE]
     summary = f"{one.name} has reached its quota, so the whole cluster refuses puts."
     if not near and one.seen.is_raftkv:
         summary = f"The disk of {one.name} is full, so the whole cluster refuses puts."
-        advice = "Free space on the file system of its data directory."
+        remedies = [Remedy.FREE_DISK]
         commands = ["df -h DATA_DIR", *(commands if one.seen.status and one.seen.status.db_size > FREE_BYTES else [])]
     elif not near:
         summary = f"{one.name} ran out of space earlier, so the whole cluster still refuses puts."
-        advice, commands = "It has room again. Clear the alarm.", []
+        remedies, commands = [Remedy.DISARM], []
     if one.seen.is_raftkv:
-        advice += " The member then clears its alarm, unless that was raised by hand."
-    commands = [*commands, "raftctl alarm disarm"]
+        remedies += [Remedy.WAIT_FOR_DISARM, *([] if near else [Remedy.DISARM_BY_HAND])]
+    advice, commands = advise(*remedies), [*commands, "raftctl alarm disarm"]
     return Finding("critical", "full", [one.name], summary, ["Its NOSPACE alarm is active.", usage], advice, commands)
 
 
@@ -137,7 +137,7 @@ def compaction(facts: Facts) -> Iterator[Finding]:
             [],
             "The history is rarely compacted." if compacted else "The history has never been compacted.",
             [f"The store retains {plural(retained, 'revision')} for {plural(keys, 'key')}."],
-            "Compact it now, and start the members with --auto-compaction-retention 1h unless a client compacts.",
+            advise(Remedy.COMPACT_REGULARLY),
             [_compact(seen.status)],
         )
 
@@ -176,8 +176,10 @@ def differences(facts: Facts) -> Iterator[Finding]:
         yield _differs(facts, found, evidence, alarmed=bool(alarmed))
     elif facts.unhashed:
         summary = f"The hashes of the members were not compared: {facts.unhashed}."
-        advice = "Compare them when the cluster can bear the load."
-        yield Finding("note", "not-compared", [], summary, [], advice, ["raftctl doctor --hash"])
+        advice, command = advise(Remedy.HASH_LATER), "raftctl doctor --hash"
+        if facts.unhashed == NEEDS_ROOT:
+            advice, command = advise(Remedy.HASH_AS_ROOT), f"{command} --user root"
+        yield Finding("note", "not-compared", [], summary, [], advice, [command])
 
 
 def _differs(facts: Facts, suspects: list[MemberFacts], evidence: list[str], *, alarmed: bool) -> Finding:
@@ -186,24 +188,21 @@ def _differs(facts: Facts, suspects: list[MemberFacts], evidence: list[str], *, 
     if len(suspects) == 1:
         (one,) = suspects
         summary = f"The data of {one.name} differs from that of the other members."
-        advice = f"Stop it, keep a copy of its data directory, and {REPLACE}"
+        advice = advise(Remedy.REPLACE_DIFFERING)
         commands = [
             f"raftctl member remove {one.member.id:x}",
             f"raftctl member add {one.name} --learner --peer-urls {','.join(one.member.peer_urls)}",
         ]
         if not quorum:
-            advice = "Keep a copy of its data directory. Bring back the quorum, and then run this command again."
+            advice = advise(Remedy.QUORUM_FIRST)
             commands = []
         elif one.seen.is_raftkv and not alarmed:
-            advice = f"Restart it, so that it compares its state and is repaired. If that does not help, {REPLACE}"
+            advice = advise(Remedy.RESTART_TO_REPAIR, Remedy.REPLACE_UNREPAIRED)
         commands += ["raftctl alarm disarm"] * (alarmed and quorum)
     else:
         # A replaced member would copy the leader, which may be wrong. And without the alarm, clients would read it.
         summary = "The members have different data, and it is not clear which is right."
-        advice = (
-            "Keep a copy of every data directory, and clear no alarm. Save a snapshot of each member, compare them, "
-            "and restore all members from the one that you want to keep."
-        )
+        advice = advise(Remedy.RESTORE_CHOSEN)
         commands = [
             *(f"raftctl snapshot save {one.name}.db --endpoints {one.seen.endpoint}" for one in responding),
             "raftctl snapshot restore --help",

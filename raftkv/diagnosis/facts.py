@@ -10,6 +10,10 @@ from raftkv.diagnosis.pages import Metrics
 
 MIN_READS = 5
 """Number of reads from which the fastest one says something about a link."""
+CA_CERTIFICATE = "CA certificate"
+"""The `Certificate.use` of the authority that the client trusts."""
+NEEDS_ROOT = "only a user with the role root may request hashes"
+"""The value of `Facts.unhashed` if the members have refused the user."""
 _ALARM = re.compile(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
 
 

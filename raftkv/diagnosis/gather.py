@@ -14,7 +14,17 @@ from raftkv.client import AsyncClient, ClientError, ClientTls, Member, NotConnec
 from raftkv.client.causes import NO_RESPONSE
 from raftkv.client.endpoints import HTTPS, target
 from raftkv.diagnosis import pages, wording
-from raftkv.diagnosis.facts import MIN_READS, Certificate, Facts, MemberFacts, Observation, Read, Sample
+from raftkv.diagnosis.facts import (
+    CA_CERTIFICATE,
+    MIN_READS,
+    NEEDS_ROOT,
+    Certificate,
+    Facts,
+    MemberFacts,
+    Observation,
+    Read,
+    Sample,
+)
 from raftkv.status import Code
 
 OBSERVE_SECONDS = 3.0
@@ -162,7 +172,7 @@ class Observer:
             try:
                 seen.hash = await self._client.admin.hash_keys(_url(seen.endpoint), revision=revision, timeout=timeout)
             except errors.PermissionDenied:
-                return "only a user with the role root may request hashes"
+                return NEEDS_ROOT
             except ClientError as error:
                 return f"{seen.endpoint} returned no hash: {_cause(error)}"
             return ""
@@ -184,7 +194,7 @@ class Observer:
 
     def _own_certificates(self) -> list[Certificate]:
         tls, found = self._tls or ClientTls(), []
-        for use, file in (("client certificate", tls.certificate), ("CA certificate", tls.ca)):
+        for use, file in (("client certificate", tls.certificate), (CA_CERTIFICATE, tls.ca)):
             with contextlib.suppress(OSError, ValueError):
                 if file:
                     chain = x509.load_pem_x509_certificates(Path(file).read_bytes())

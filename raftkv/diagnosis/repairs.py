@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from raftkv.diagnosis.availability import has_quorum, voters, works
 from raftkv.diagnosis.facts import Facts
+from raftkv.diagnosis.remedies import Remedy, advise
 from raftkv.diagnosis.report import Finding, Severity
 from raftkv.diagnosis.wording import listed, plural
 
@@ -15,17 +16,14 @@ def absent_members(facts: Facts) -> Iterator[Finding]:
         name, seen = one.name, one.seen
         if not (seen.absent or (seen.joining and seen.knows_leader)) or seen.waits_for_space:
             continue
-        code, summary, advice = "starting", f"{name} is still starting.", "Its log shows the progress."
+        code, summary = "starting", f"{name} is still starting."
         if seen.joining:
             code, summary = "joining", f"{name} is catching up for the first time, and serves no data until then."
         elif seen.after.total("raftkv_member_state", state="rejoining"):
             code, summary = "rejoining", f"{name} has lost its data, and is rejoining with a new ID."
         elif seen.after.total("raftkv_member_state", state="repairing"):
             code, summary = "repairing", f"{name} is replacing its store with that of another member."
-        if code != "starting":
-            advice = (
-                "It returns by itself if a majority is healthy. Until then, stop no other member and delete nothing."
-            )
+        advice = advise(Remedy.WAIT_FOR_START if code == "starting" else Remedy.WAIT_FOR_RETURN)
         evidence = [f"/readyz: {reason.rpartition('raftkv: ')[2].rstrip('.')}." for reason in seen.unready]
         check = f"raftctl endpoint health --endpoints {seen.endpoint}"
         yield Finding(severity, code, [name], summary, evidence, advice, [check])
@@ -47,22 +45,22 @@ def shortened_logs(facts: Facts) -> Iterator[Finding]:
             "A power failure during a write can cause this, and so can a failing disk.",
             "Until a leader has sent the entries again, its vote counts only if all voters agree.",
         ]
-        if waits and learners:
-            evidence.append(f"That includes a learner whose promotion had begun, so also start {listed(learners)}.")
+        remedies = [Remedy.START_LEARNERS] if waits and learners else []
+        values = {"name": one.name, "learners": listed(learners) if learners else ""}
         if waits and missing and one in present:
-            names = listed([other.name for other in missing])
-            advice = (
-                f"Bring back {names}, which loses nothing. Only if that is impossible, stop {one.name}, accept the "
-                "loss on its machine, and start it again. Acknowledged writes that the new leader lacks are then gone."
-            )
+            values["voters"] = listed(other.name for other in missing)
+            remedies += [Remedy.BRING_BACK_VOTERS, Remedy.ACCEPT_LOSS]
             commands = ["raftkv wal accept-loss DATA_DIR"]
             if silent := [other for other in missing if not other.seen.responds]:
-                advice += f" Once there is a leader, remove {listed([other.name for other in silent])} for good."
+                values["silent"] = listed(other.name for other in silent)
+                remedies.append(Remedy.REMOVE_SILENT)
                 commands += [f"raftctl member remove {other.member.id:x}" for other in silent]
-            summary = f"No leader can be elected without {names}: {problem}"
-            yield Finding("critical", "recovering", [one.name], summary, evidence, advice, commands)
+            summary = f"No leader can be elected without {values['voters']}: {problem}"
+            yield Finding(
+                "critical", "recovering", [one.name], summary, evidence, advise(*remedies, **values), commands
+            )
         else:
-            advice = "It recovers by itself once it has caught up with a leader. Until then, stop no other member."
+            advice = advise(*remedies, Remedy.WAIT_FOR_RECOVERY, **values)
             yield Finding("warning", "recovering", [one.name], problem, evidence, advice, ["raftctl doctor"])
 
 
@@ -73,21 +71,18 @@ def damaged_stores(facts: Facts) -> Iterator[Finding]:
         name, metrics = one.name, one.seen.after
         if metrics.total("raftkv_store_damaged"):
             evidence = ["A file cannot be read or fails its checksum. The member's log names it."]
-            advice = (
-                "It fetches a store as soon as a majority can confirm one. A sole member cannot: follow the advice in "
-                "its log, or stop it and salvage what is intact."
-            )
+            advice = advise(Remedy.WAIT_FOR_REPAIR, Remedy.SALVAGE)
             summary = f"The store of {name} is damaged, and has not been repaired yet."
             yield Finding("critical", "damaged", [name], summary, evidence, advice, ["raftctl snapshot salvage --help"])
         if count := metrics.total("raftkv_kept_directories", kind="differed"):
             summary = f"{name} once differed from the majority although its checksums were valid."
             evidence = [f"It keeps {plural(count, 'old store')} in member/kept, and stops if it differs again."]
-            advice = "That store may have had the better data. Inspect it on the member's machine, then move it away."
+            advice = advise(Remedy.MOVE_KEPT_STORE)
             yield Finding("warning", "kept-store", [name], summary, evidence, advice, show)
         if count := metrics.total("raftkv_kept_directories", kind="damaged") + metrics.total(
             "raftkv_kept_directories", kind="lost"
         ):
             summary = f"{name} has found its data damaged before."
             evidence = [f"It keeps the files of {plural(count, 'incident')} in member/kept."]
-            advice = "Check the health of its disk. The kept files may be deleted."
+            advice = advise(Remedy.DELETE_KEPT_FILES)
             yield Finding("note", "kept-files", [name], summary, evidence, advice, show)

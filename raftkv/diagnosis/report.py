@@ -3,6 +3,8 @@
 from dataclasses import dataclass, field
 from typing import Literal
 
+from raftkv.diagnosis.remedies import Advice
+
 Severity = Literal["critical", "warning", "note"]
 """critical: requests fail or data is at risk. warning: act soon. note: not a problem."""
 SEVERITIES: tuple[Severity, ...] = ("critical", "warning", "note")
@@ -19,7 +21,7 @@ class Finding:
     """Names of the members concerned; empty: the whole cluster."""
     summary: str
     evidence: list[str]
-    advice: str
+    advice: Advice
     commands: list[str] = field(default_factory=list)
     """Commands that follow the advice, in order."""
 

@@ -4,7 +4,8 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
 from raftkv.diagnosis import availability, backups, data, repairs, speed
-from raftkv.diagnosis.facts import Facts, MemberFacts
+from raftkv.diagnosis.facts import CA_CERTIFICATE, Facts, MemberFacts
+from raftkv.diagnosis.remedies import Remedy, advise
 from raftkv.diagnosis.report import SEVERITIES, Finding, MemberReport, Report
 from raftkv.diagnosis.wording import duration, listed, plural
 
@@ -21,6 +22,7 @@ def certificates(facts: Facts) -> Iterator[Finding]:
         left = found.ends - facts.now
         if left < min(EXPIRY_SECONDS, EXPIRY_SHARE * (found.ends - found.begins)):
             when = f"expires in {duration(left)}" if left > 0 else f"expired {duration(-left)} ago"
+            own = Remedy.RENEW_CA if found.use == CA_CERTIFICATE else Remedy.RENEW_CLIENT
             source = f"openssl s_client -connect {found.place.partition('://')[2]} </dev/null | openssl x509"
             yield Finding(
                 "warning" if left > 0 else "critical",
@@ -28,7 +30,7 @@ def certificates(facts: Facts) -> Iterator[Finding]:
                 names,
                 f"The {found.use} of {names[0] if names else 'this client'} {when}.",
                 [f"{found.place}: valid until {datetime.fromtimestamp(found.ends, UTC):%Y-%m-%d %H:%M} UTC."],
-                "Issue a new one and replace the file. Members load their own certificates without a restart. Verify:",
+                advise(Remedy.RENEW_MEMBER if names else own),
                 [f"{source if names else f'openssl x509 -in {found.place}'} -noout -enddate"],
             )
 
@@ -37,12 +39,12 @@ def blind_spots(facts: Facts) -> Iterator[Finding]:
     """Report what could not be examined, so that silence is not taken for health."""
     if names := [one.name for one in facts.members if one.seen.responds and not one.seen.after]:
         summary = f"Disks, elections and compaction were not examined on {listed(names)}."
-        advice = "Serve /metrics on the client port, as members do by default."
+        advice = advise(Remedy.BYPASS_PROXY, Remedy.ONE_CLIENT_PORT)
         yield Finding("note", "no-metrics", names, summary, ["There was no response to /metrics."], advice)
     for one in facts.members:
         if one.seen.serves and not one.seen.status:
             summary = f"The size, alarms and progress of {one.name} were not examined."
-            advice, commands = "Older versions of etcd report them only to root.", ["raftctl doctor --user root"]
+            advice, commands = advise(Remedy.STATUS_AS_ROOT), ["raftctl doctor --user root"]
             yield Finding("note", "no-status", [one.name], summary, [f"Status: {one.seen.error}."], advice, commands)
 
 

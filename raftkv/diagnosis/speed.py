@@ -4,10 +4,12 @@ A busy machine delays some requests, but a slow disk or link delays all of them.
 and the majority of the syncs, and never the slowest.
 """
 
+import math
 from collections.abc import Iterator
 from statistics import median
 
 from raftkv.diagnosis.facts import MIN_READS, Facts, MemberFacts, Observation
+from raftkv.diagnosis.remedies import Remedy, advise
 from raftkv.diagnosis.report import Finding, Severity
 from raftkv.diagnosis.wording import duration, plural
 
@@ -22,6 +24,8 @@ LAG_SECONDS = 1.0
 """Time after its commit by which every member should have applied an entry."""
 ELECTIONS, ELECTION_SECONDS = 4, 900.0
 """Number of leader changes that is too many for this time."""
+MAX_HEARTBEAT_MS = 5000
+"""Longest heartbeat interval that is suggested: a tenth of the longest election timeout that members accept."""
 
 
 def sync_seconds(seen: Observation) -> float | None:
@@ -61,8 +65,9 @@ def disks(facts: Facts) -> Iterator[Finding]:
     """Report disks that are stalled or slow."""
     for one in facts.members:
         name, seen, total = one.name, one.seen, one.seen.after.total
-        advice = "Give it an SSD of its own, where a sync takes less than 10 ms. On its machine, iostat shows the load."
-        commands = [*_hand_over(facts, one), "iostat -x 1"]
+        hand_over = _hand_over(facts, one)
+        advice = advise(*([Remedy.HAND_OVER] if hand_over else []), Remedy.FASTER_DISK)
+        commands = [*hand_over, "iostat -x 1"]
         if seen.stalled:
             evidence = ["A write to its disk has taken longer than an election timeout.", *seen.sends_away]
             yield Finding(
@@ -77,7 +82,7 @@ def disks(facts: Facts) -> Iterator[Finding]:
             )
         ):
             summary = f"The disk of {name} has been slow, but there were no writes to show whether it still is."
-            advice = "Look again while clients write."
+            advice = advise(Remedy.OBSERVE_WRITES)
             evidence = [f"Since its start, {slow}"]
             yield Finding("note", "slow-disk", [name], summary, evidence, advice, ["raftctl doctor --observe 30s"])
 
@@ -104,7 +109,7 @@ def lag(facts: Facts) -> Iterator[Finding]:
                 f"It lacks {entries:,} of the entries that were committed over {LAG_SECONDS:g} s before.",
                 f"Its applied index rose by {applied:,} in {facts.seconds:g} s, to {status.raft_applied_index:,}.",
             ]
-            advice = "After a start it catches up by itself. Otherwise check its disk, processor and link."
+            advice = advise(Remedy.WAIT_FOR_CATCH_UP, Remedy.FIND_BOTTLENECK)
             commands = ["raftctl endpoint status --cluster -w table"]
             summary = f"{one.name} lags behind: its watches and serializable reads are stale."
             yield Finding("warning", "lagging", [one.name], summary, evidence, advice, commands)
@@ -136,17 +141,19 @@ def links(facts: Facts) -> Iterator[Finding]:
     def waits_for_disk(seen: Observation) -> bool:
         return bool(seen.stalled or _slow_now(seen) or _entries_behind(seen, leader.seen))
 
+    # A round trip within the heartbeat interval is intended. etcd does not report its interval.
+    limit = max(SLOW_SECONDS, leader.seen.after.total("raftkv_heartbeat_interval_seconds")) + _load_seconds(facts)
     for one in facts.members:
         seconds = _peer_seconds(one.seen) - (0 if one is leader else _peer_seconds(leader.seen))
         involved = facts.members if one is leader else [one, leader]
-        if seconds < SLOW_SECONDS + _load_seconds(facts) or any(waits_for_disk(other.seen) for other in involved):
+        if seconds < limit or any(waits_for_disk(other.seen) for other in involved):
             continue
         other = "a majority" if one is leader else f"the leader, {leader.name},"
         evidence = [f"Even its fastest linearizable read waited {duration(seconds)} for that round trip."]
-        advice = (
-            "Check the network between the peer URLs, and whether the members are overloaded. If the distance is "
-            "intended, set --heartbeat-interval to the round trip and --election-timeout to ten times that."
-        )
+        # A quarter more, rounded up to 100 ms, so that jitter does not bring the finding back.
+        heartbeat = min(100 * math.ceil(12.5 * seconds), MAX_HEARTBEAT_MS)
+        # The timeout is raised first, because followers with the old one would not wait for the rarer heartbeats.
+        advice = advise(Remedy.FASTER_LINK, Remedy.FIT_TIMERS, election=10 * heartbeat, heartbeat=heartbeat)
         summary = f"The link between {one.name} and {other} is slow."
         yield Finding(
             "warning", "slow-link", [one.name], summary, evidence, advice, ["raftctl endpoint health --cluster"]
@@ -176,7 +183,6 @@ def elections(facts: Facts) -> Iterator[Finding]:
             [],
             "The leader has changed often. Each election interrupts writes.",
             [text for _, text in found],
-            "Unless members were restarted, look for a slow disk, a slow link or a starved processor over a longer "
-            "time. If there is none, raise --election-timeout on all members.",
+            advise(Remedy.FIND_ELECTION_CAUSE, Remedy.RAISE_ELECTION_TIMEOUT),
             ["raftctl doctor --observe 1m"],
         )

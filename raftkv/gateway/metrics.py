@@ -128,6 +128,8 @@ class Metrics:
         yield counter("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", parts.ticker.late_heartbeats)
         yield gauge("raftkv_log_recovering", "1 while the log may lack acknowledged entries.", node.recovering)
         yield counter("raftkv_log_losses_total", "Times that the end of the log was dropped.", node.losses)
+        heartbeat_seconds = self._config.heartbeat_interval_ms / 1000
+        yield gauge("raftkv_heartbeat_interval_seconds", "The value of --heartbeat-interval.", heartbeat_seconds)
         yield gauge("raftkv_disk_stalled", "Whether the disk is stalled.", int(parts.node.disk.stalled))
         yield counter("etcd_server_slow_apply_total", "Slow batches of proposals.", parts.slow_requests.applies)
         yield counter("etcd_server_slow_read_indexes_total", "Repeated ReadIndex rounds.", parts.reads.slow_rounds)

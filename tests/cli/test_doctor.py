@@ -11,11 +11,12 @@ import pytest
 
 from raftkv import errors, system
 from raftkv.client import Client
+from raftkv.diagnosis.remedies import Remedy
 from raftkv.storage import MANIFEST
 from raftkv.testing import Cluster, MemberGroup, until
 from tests.cluster.store_files import flip_bit
 from tests.support.certificates import Authority
-from tests.support.remedies import doctor, writing
+from tests.support.remedies import advised, doctor, writing
 from tests.support.servers import ETCD, KINDS, SLOW_KINDS, serve, serve_members
 from tests.support.zygote import raftctl
 
@@ -107,9 +108,11 @@ def test_a_repair_is_named_and_so_are_the_files_that_it_keeps(cluster: Cluster) 
     (finding,) = doctor(cluster.endpoints)["findings"]
     assert (finding["code"], finding["members"]) == ("repairing", [victim.name])
     assert finding["evidence"][0].startswith("/readyz: this member is being repaired: ")
+    advised(cluster.endpoints, "repairing", Remedy.WAIT_FOR_RETURN)
     cut.undo()
     cluster.wait_ready()
     assert [one["code"] for one in doctor(cluster.endpoints, "--observe=1s")["findings"]] == ["kept-files"]
+    advised(cluster.endpoints, "kept-files", Remedy.DELETE_KEPT_FILES)
     shutil.rmtree(victim.data / "member/kept")
     assert doctor(cluster.endpoints, "--observe=1s")["findings"] == []
 

@@ -1,6 +1,5 @@
 """Real members that have lost the end of their logs (docs/decisions/0027)."""
 
-import json
 import shlex
 import shutil
 import subprocess
@@ -13,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from raftkv.diagnosis.remedies import Remedy
 from raftkv.disk import OsDisk
 from raftkv.raft import EntryKind
 from raftkv.system import SIGCONT, SIGKILL
@@ -21,6 +21,7 @@ from raftkv.testing.waiting import until
 from raftkv.wal import format as fmt
 from raftkv.wal.reader import Reader
 from tests.support.crashes import reboot
+from tests.support.remedies import advised, wait_gone
 from tests.support.zygote import raftctl
 
 VALUE = b"an acknowledged value"
@@ -120,8 +121,7 @@ def test_doctor_names_the_wait_after_a_power_failure_and_its_commands_end_it(clu
     for member in (torn, intact):
         cluster.restart(member)
     endpoints = ("--endpoints", f"{torn.direct_endpoint},{intact.direct_endpoint}")
-    report = json.loads(raftctl("doctor", *endpoints, "-w", "json", "--observe", "1s").stdout)
-    (finding,) = (one for one in report["findings"] if one["code"] == "recovering")
+    finding = advised(endpoints[1], "recovering", Remedy.ACCEPT_LOSS, Remedy.REMOVE_SILENT)
     assert (finding["severity"], finding["members"]) == ("critical", [torn.name])
     assert finding["summary"].startswith(f"No leader can be elected without {gone.name}")
     accept, remove = (shlex.split(command.replace("DATA_DIR", str(torn.data))) for command in finding["commands"])
@@ -131,6 +131,20 @@ def test_doctor_names_the_wait_after_a_power_failure_and_its_commands_end_it(clu
     assert [get(member) for member in (torn, intact)] == [VALUE] * 2
     until(lambda: raftctl(*remove[1:], *endpoints).status == 0, "the missing voter is removed")
     put(intact)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("remedy", [Remedy.BRING_BACK_VOTERS, Remedy.WAIT_FOR_RECOVERY])
+def test_a_member_recovers_after_a_power_failure_once_all_voters_run(cluster: Cluster, remedy: Remedy) -> None:
+    put(cluster.leader())
+    torn, intact = cut_writes(cluster)
+    reboot(torn)
+    for member in (torn, intact) if remedy is Remedy.BRING_BACK_VOTERS else (torn,):
+        cluster.restart(member)
+    advised(torn.direct_endpoint, "recovering", remedy)
+    cluster.start()
+    wait_gone(cluster.endpoints, "recovering")
+    assert [get(member) for member in cluster.members] == [VALUE] * 3
 
 
 @pytest.mark.parametrize("holder_returns", [True, False])
@@ -217,6 +231,7 @@ def test_an_election_waits_for_a_promoted_member_that_holds_the_last_copy(tmp_pa
         damaged.start()
         until(lambda: "start all voters" in damaged.log() or "has recovered" in damaged.log(), "there is an outcome")
         assert f"{promoted.id:x}" in damaged.log().partition("start all voters")[2]
+        assert promoted.name in advised(damaged.direct_endpoint, "recovering", Remedy.START_LEARNERS)["advice"]
         promoted.start()
         assert [get(damaged), get(promoted)] == [VALUE] * 2
         wait_recovered(damaged)

@@ -11,11 +11,13 @@ from typing import Any
 import pytest
 
 from raftkv.client import Client
+from raftkv.diagnosis.remedies import Remedy
 from raftkv.storage import MANIFEST
 from raftkv.testing import until
 from tests.cluster.http_pages import get
 from tests.cluster.store_files import flip_bit, flush, store_of
 from tests.support.processes import Cluster, Process, cluster, wait_log
+from tests.support.remedies import advised, wait_gone
 from tests.support.small_disk import DISK_MIB, fill, mounted
 from tests.support.zygote import raftctl
 
@@ -89,6 +91,7 @@ def test_a_snapshot_that_does_not_fit_is_refused_until_the_advised_space_is_free
     with three.client(small) as client:
         assert accepts_puts(client)
         until(lambda: "no room for a snapshot" in get(small, "/readyz?verbose")[1], "/readyz has the reason")
+        advised(three.endpoints, "no-room", Remedy.FREE_MISSING)
         os.truncate(disk / "ballast", (disk / "ballast").stat().st_size - advised_mib(three) * MIB)
         until(lambda: has_all_keys(small), "the member catches up")
         assert accepts_puts(client)
@@ -124,3 +127,14 @@ def test_a_repair_that_does_not_fit_waits_until_the_disk_is_enlarged(three: Clus
         assert accepts_puts(client)
     subprocess.run(["mount", "-o", f"remount,size={DISK_MIB + advised_mib(three)}m", str(disk)], check=True)
     until(lambda: has_all_keys(small), "the member is repaired")
+
+
+@pytest.mark.soak
+def test_a_disk_of_the_planned_size_has_room(three: Cluster, disk: Path) -> None:
+    small = three.members[1]
+    fill(disk, 70 * MIB)
+    small.start()
+    (gib,) = re.findall(r"which is ([\d.]+) GiB", advised(three.endpoints, "no-room", Remedy.PLAN_DISK)["advice"])
+    subprocess.run(["mount", "-o", f"remount,size={float(gib) * 1024:.0f}m", str(disk)], check=True)
+    until(lambda: has_all_keys(small), "the member catches up")
+    wait_gone(three.endpoints, "no-room")

@@ -13,10 +13,12 @@ import pytest
 
 from raftctl.failure import INCOMPLETE
 from raftkv.client import Client, ClientError, Delete, Key, Put
+from raftkv.diagnosis.remedies import Remedy
 from raftkv.storage.files import SALVAGE_REMEDY
 from tests.cluster.store_files import flip_bit, flush, segments
 from tests.support import raftctl as programs
 from tests.support.processes import Cluster, Process, wait_log
+from tests.support.remedies import advised
 from tests.support.restoring import raftctl, restored
 from tests.support.salvaging import fingerprint
 from tests.support.terminal import FULL_BAR, run_on_terminal
@@ -127,8 +129,7 @@ def test_a_member_whose_backup_fails_is_salvaged(tmp_path: Path) -> None:
         damage_value(member)
         assert SALVAGE_REMEDY in raftctl("--endpoints", member.endpoint, "snapshot", "save", file).stderr.decode()
         wait_log(member, f"Otherwise {SALVAGE_REMEDY}")
-        doctor = raftctl("--endpoints", member.endpoint, "doctor", "-w", "json")
-        assert b"raftctl snapshot salvage" in doctor.stdout
+        assert advised(member.endpoint, "damaged", Remedy.SALVAGE)["commands"] == ["raftctl snapshot salvage --help"]
         with member.client() as client:
             client.put("acknowledged", "last")
         member.kill()

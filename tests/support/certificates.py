@@ -28,18 +28,29 @@ class Authority:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _name(name)
         self.file = directory / f"{name}.pem"
-        signer = parent or self
-        builder = _builder(self._name, signer._name, self._key, DAY)
+        self._parent = parent
+        self.renew()
+
+    def renew(self, left: datetime.timedelta = DAY) -> None:
+        """Write the authority's certificate, always with the same key. It is valid for the time `left`."""
+        signer = self._parent or self
+        builder = _builder(self._name, signer._name, self._key, left)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         self.file.write_bytes(builder.sign(signer._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
     def issue(
-        self, name: str, hosts: Sequence[str] = HOSTS, *, expired: bool = False, file: str = ""
+        self,
+        name: str,
+        hosts: Sequence[str] = HOSTS,
+        *,
+        expired: bool = False,
+        left: datetime.timedelta = DAY,
+        file: str = "",
     ) -> tuple[Path, Path]:
         """Issue a certificate and return the paths of the certificate and its key. Existing files are replaced, the key
         first."""
         key = ec.generate_private_key(ec.SECP256R1())
-        builder = _builder(_name(name), self._name, key, -DAY if expired else DAY)
+        builder = _builder(_name(name), self._name, key, -DAY if expired else left)
         names: list[x509.GeneralName] = [_general_name(host) for host in hosts]
         if names:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)

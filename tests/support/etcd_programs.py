@@ -1,6 +1,7 @@
 """Runs the programs of etcd 3.7, for comparison. `benchmarks.servers.etcd_build` provides them."""
 
 import contextlib
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -9,15 +10,25 @@ from typing import Any
 
 import pytest
 
-from benchmarks.servers.etcd_build import find, missing
+from benchmarks.servers.etcd_build import CACHE, build, find, missing
 from raftkv.testing import MemberGroup, MemberProcess, Program
 
-__all__ = ["ETCD", "etcd_cluster", "find", "missing", "required", "run", "serving"]
+__all__ = ["ETCD", "etcd_cluster", "find", "missing", "older", "required", "run", "serving"]
 
 ETCD = Program([find("etcd")])
 
 required = pytest.mark.etcd
 """Builds the programs before a test if necessary, and skips the test if that is not possible (tests/conftest.py)."""
+
+
+def older(version: str) -> Program:
+    """Return the server of an older release, such as v3.6.5. It is built once per machine, in about two minutes."""
+    directory = CACHE / f"etcd-{version}"
+    if not directory.exists():
+        if shutil.which("go") is None:
+            pytest.skip(f"etcd {version} cannot be built: install Go")
+        build(version, directory, ["etcd"])
+    return Program([str(directory / "etcd")])
 
 
 def run(name: str, *arguments: str | Path) -> bytes:

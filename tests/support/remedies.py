@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from raftkv.client import Client, ClientError
+from raftkv.diagnosis.remedies import Remedy
 from raftkv.testing import MemberGroup, MemberProcess, until
 from tests.support.processes import STABLE_LEADER, Cluster, cluster
 from tests.support.raftctl import Result
@@ -147,6 +148,29 @@ def _findings(endpoints: str, code: str, flags: Iterable[str]) -> list[dict[str,
 def finding(endpoints: str, code: str, *flags: str) -> dict[str, Any]:
     """Wait until the doctor reports a finding, and return it."""
     return until(lambda: _findings(endpoints, code, flags), f"the doctor reports {code}")[0]
+
+
+def remedies_in(advice: str) -> list[Remedy]:
+    """Return the remedies of which an advice consists. It must have no other words."""
+    found = []
+    for remedy in Remedy:
+        pattern = re.sub(r"\\{\w+\\}", ".+?", re.escape(remedy.value))
+        advice, count = re.subn(f"{pattern}(?= |$)", "", advice)
+        found += [remedy] * count
+    assert not advice.strip(), f"{advice.strip()!r} is not a Remedy, so no test is known to follow it"
+    return found
+
+
+def advised(endpoints: str, code: str, *remedies: Remedy, flags: Iterable[str] = ()) -> dict[str, Any]:
+    """Wait until the doctor reports a finding with these remedies, and return it. The caller must follow them.
+
+    tests/unit/diagnosis/followed.py looks for the tests that call this.
+    """
+
+    def found() -> list[dict[str, Any]]:
+        return [one for one in _findings(endpoints, code, flags) if {*remedies} <= {*remedies_in(one["advice"])}]
+
+    return until(found, f"the doctor reports {code} with {[remedy.name for remedy in remedies]}")[0]
 
 
 def wait_gone(endpoints: str, code: str, *flags: str) -> None:

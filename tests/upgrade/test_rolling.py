@@ -13,13 +13,14 @@ import pytest
 from raftkv import __version__
 from raftkv.client import Client, ClientError
 from raftkv.diagnosis.pages import Metrics
+from raftkv.diagnosis.remedies import Remedy
 from raftkv.levels import SUPPORTED_LEVEL as OLD
 from raftkv.testing import Program, until
 from raftkv.testing.program import RAFTKV
 from tests.cluster.http_pages import get
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
 from tests.support.raftctl import ROOT
-from tests.support.zygote import raftctl
+from tests.support.remedies import advised, wait_gone
 from tests.upgrade.newer import KEY, VERSION
 
 NEWER = Program.python("tests.upgrade.newer", PYTHONPATH=str(ROOT))
@@ -101,7 +102,7 @@ def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> Non
             step(second, NEWER)
             check_refused(first)
             assert versions(second) == sorted([__version__, VERSION, VERSION])
-            doctor = raftctl("doctor", "--endpoints", running.endpoints).stdout.decode()
+            doctor = " ".join(advised(running.endpoints, "versions", Remedy.FINISH_UPGRADE)["evidence"])
             assert f"m0 runs raftkv {VERSION}" in doctor
             assert f"m2 runs raftkv {__version__}" in doctor
 
@@ -121,6 +122,7 @@ def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> Non
                 until(lambda member=member: level(member) == NEW, f"{member} has the new level", START_SECONDS)
                 with member.client() as client:
                     client.put(KEY, member.name)
+            wait_gone(running.endpoints, "versions")
 
         for member in running.members:
             with member.client() as client:

@@ -13,12 +13,12 @@ from raftkv.diagnosis.pages import Metrics
 from raftkv.diagnosis.report import Finding
 from raftkv.diagnosis.rules import judge
 from raftkv.pb import rpc_pb2
-from tests.support.raftctl import ROOT
+from tests.support.remedies import remedies_in
+from tests.unit.diagnosis.followed import CODES, followed
 
 NOW, DAY, GIB = 1e9, 86400, 1 << 30
 SYNCS = "etcd_disk_wal_fsync_duration_seconds"
 CHANGES = "etcd_server_leader_changes_seen_total"
-DOCUMENTED = set(re.findall(r"^\| `([a-z-]+)` \|", (ROOT / "docs/guides/troubleshooting.md").read_text(), re.MULTILINE))
 
 
 class World:
@@ -97,7 +97,8 @@ class World:
 
     def findings(self) -> list[Finding]:
         found = judge(self.facts()).findings
-        assert {one.code for one in found} <= DOCUMENTED
+        assert {one.code for one in found} <= CODES
+        assert not {(one.code, remedy) for one in found for remedy in remedies_in(one.advice)} - followed()
         return found
 
     def found(self) -> list[str]:
@@ -303,6 +304,15 @@ def test_a_slow_link_is_told_from_a_busy_leader(world: World) -> None:
     assert world.found() == []
 
 
+@pytest.mark.parametrize(("seconds", "heartbeat"), [(0.11, 200), (0.6, 800), (4.5, 5000)])
+def test_a_link_is_not_slow_once_the_advised_timers_are_set(world: World, seconds: float, heartbeat: int) -> None:
+    world.seen[3].reads = [Read(seconds)] * 7
+    (finding,) = world.findings()
+    assert re.findall(r"\d+", finding.advice) == [str(10 * heartbeat), str(heartbeat)]
+    world.metric(1, "raftkv_heartbeat_interval_seconds", heartbeat / 1000)
+    assert world.found() == []
+
+
 def test_followers_are_not_blamed_for_the_round_of_the_leader(world: World) -> None:
     for n in world.numbers:
         world.seen[n].reads = [Read(0.25)] * 7
@@ -446,10 +456,10 @@ def test_a_learner_that_is_down_is_named_while_recovering_voters_have_no_leader(
     world.members[3] = replace(world.members[3], is_learner=True)
     world.metric(1, "raftkv_log_recovering", 1)
     world.kill(3)
-    assert "also start m3" not in str(world.findings())
+    assert "Start m3" not in str(world.findings())
     world.isolate(1)
     world.isolate(2)
-    assert "also start m3" in str(world.findings())
+    assert "Start m3" in str(world.findings())
 
 
 def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: World) -> None:
