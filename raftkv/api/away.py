@@ -85,5 +85,5 @@ def served_when_joining(path: str, headers: Headers) -> bool:
 
 
 def served_when_stalled(path: str, headers: Headers) -> bool | Callable[[bytes], bool]:
-    """Return `CallScreen.serves` for a member that has a leader, but a stalled disk. Renewals do not need that disk."""
+    """Return `CallScreen.serves` for a member that has a leader, but a stalled or full disk. Renewals need no disk."""
     return path == KEEP_ALIVE or is_local(path)

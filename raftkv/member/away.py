@@ -35,7 +35,7 @@ class ClientDiversion:
             return
         if outage is Outage.CUT_OFF:
             self.begin(outage.value, served_when_cut_off, errors.NoLeader, partial(_without_leader, leadership))
-        elif outage is Outage.STALLED:
+        elif outage in (Outage.STALLED, Outage.NO_ROOM):
             self.begin(outage.value, served_when_stalled)
             ended.remove(KEEP_ALIVE)
         else:

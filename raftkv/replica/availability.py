@@ -22,6 +22,7 @@ class Outage(Enum):
 
     CUT_OFF = "this member is cut off from the leader"
     STALLED = "this member's disk is stalled"
+    NO_ROOM = "this member's disk has no room to catch up"
     DAMAGED = "this member needs a repair"
 
 
@@ -77,6 +78,9 @@ class Availability:
         cut_off, left_behind = self._is_cut_off(), self._is_left_behind()
         self._term = node.term
         outage = Outage.CUT_OFF if cut_off else Outage.STALLED if left_behind else None
+        # This needs no delay: the member applies nothing until somebody frees space.
+        if outage is None and self._disk.shortage:
+            outage = Outage.NO_ROOM
         # If the others cannot form a quorum, they are no better off.
         if outage is not None and not node.conf_state.has_quorum({*node.conf_state.voters} - {node.id}):
             outage = None

@@ -92,6 +92,8 @@ def test_a_snapshot_that_does_not_fit_is_refused_until_the_advised_space_is_free
         assert accepts_puts(client)
         until(lambda: "no room for a snapshot" in get(small, "/readyz?verbose")[1], "/readyz has the reason")
         advised(three.endpoints, "no-room", Remedy.FREE_MISSING)
+        # Otherwise every third call of a client with all endpoints would time out.
+        assert "raftkv_sending_clients_away 1" in get(small, "/metrics")[1]
         os.truncate(disk / "ballast", (disk / "ballast").stat().st_size - advised_mib(three) * MIB)
         until(lambda: has_all_keys(small), "the member catches up")
         assert accepts_puts(client)

@@ -118,6 +118,15 @@ def test_stalled_disks_are_no_outage_if_no_member_is_better_off(size: int, stall
     assert world.changes == []
 
 
+@pytest.mark.parametrize(("size", "changes"), [(3, [(2, Outage.NO_ROOM), (2, None)]), (2, [])])
+def test_a_lack_of_room_is_an_outage_if_the_others_are_a_quorum(size: int, changes: list[object]) -> None:
+    world = World(size)
+    for shortage in ("no room for a snapshot", ""):
+        world.disks[2].report(full=False, damaged=False, shortage=shortage)
+        world.run(1)
+    assert world.changes == changes
+
+
 def test_one_of_two_members_has_nobody_to_send_clients_to() -> None:
     world = World(2)
     world.cut = {2}
