@@ -11,22 +11,24 @@ from raftkv.testing import until
 from raftkv.testing.program import RAFTKV
 from tests.cluster.store_files import flip_bit, flush
 from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster, free_ports, wait_log
-from tests.support.remedies import add_and_start, attempt, check_healthy, one, quoted, restore_all, run, three, write
+from tests.support.remedies import (
+    add_and_start,
+    attempt,
+    check_healthy,
+    follower,
+    one,
+    quoted,
+    refusal,
+    restore_all,
+    run,
+    three,
+    write,
+)
 from tests.support.servers import ETCD, serve_members
 
 __all__ = ["one", "three"]
 """Fixtures, which pytest finds by their names."""
 soak = pytest.mark.soak
-
-
-def follower(running: Cluster) -> Process:
-    return running.serving_members(running.leader())[0]
-
-
-def refusal(member: Process) -> str:
-    member.start()
-    assert member.wait() == 1, member.log()
-    return member.log().splitlines()[-1]
 
 
 # Losses of data. Each function gets a running member, and leaves it stopped.

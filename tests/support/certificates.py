@@ -21,20 +21,25 @@ HOSTS = ("localhost", "127.0.0.1")
 class Authority:
     """Issues certificates as pairs of files, NAME.pem and NAME.key."""
 
-    def __init__(self, directory: Path, name: str = "ca", parent: "Authority | None" = None) -> None:
-        """Create a root, or an intermediate authority of `parent`."""
+    def __init__(
+        self, directory: Path, name: str = "ca", parent: "Authority | None" = None, *, identifiers: bool = False
+    ) -> None:
+        """Create a root, or an intermediate authority of `parent`. `identifiers` adds key identifiers."""
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = _name(name)
         self.file = directory / f"{name}.pem"
         self._parent = parent
+        self._identifiers = identifiers
         self.renew()
 
     def renew(self, left: datetime.timedelta = DAY) -> None:
         """Write the authority's certificate, always with the same key. It is valid for the time `left`."""
         signer = self._parent or self
         builder = _builder(self._name, signer._name, self._key, left)
+        if self._identifiers:
+            builder = _with_identifiers(builder, self._key, signer._key)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         self.file.write_bytes(builder.sign(signer._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
 
@@ -46,11 +51,19 @@ class Authority:
         expired: bool = False,
         left: datetime.timedelta = DAY,
         file: str = "",
+        usages: Sequence[x509.ObjectIdentifier] = (),
+        identifiers: bool = False,
+        self_signed: bool = False,
     ) -> tuple[Path, Path]:
         """Issue a certificate and return the paths of the certificate and its key. Existing files are replaced, the key
         first."""
         key = ec.generate_private_key(ec.SECP256R1())
-        builder = _builder(_name(name), self._name, key, -DAY if expired else left)
+        issuer, signing_key = (_name(name), key) if self_signed else (self._name, self._key)
+        builder = _builder(_name(name), issuer, key, -DAY if expired else left)
+        if identifiers:
+            builder = _with_identifiers(builder, key, signing_key)
+        if usages:
+            builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         names: list[x509.GeneralName] = [_general_name(host) for host in hosts]
         if names:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
@@ -61,7 +74,7 @@ class Authority:
                 serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
             )
         )
-        certificate.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+        certificate.write_bytes(builder.sign(signing_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
         return certificate, key_file
 
     def client_tls(self, name: str) -> ClientTls:
@@ -102,6 +115,14 @@ def _builder(
         .not_valid_before(NOW - 2 * DAY)
         .not_valid_after(NOW + lifetime)
     )
+
+
+def _with_identifiers(
+    builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey, signing_key: ec.EllipticCurvePrivateKey
+) -> x509.CertificateBuilder:
+    subject = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    authority = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key())
+    return builder.add_extension(subject, critical=False).add_extension(authority, critical=False)
 
 
 def _name(name: str) -> x509.Name:

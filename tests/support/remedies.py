@@ -14,8 +14,8 @@ import pytest
 
 from raftkv.client import Client, ClientError
 from raftkv.diagnosis.remedies import Remedy
-from raftkv.testing import MemberGroup, MemberProcess, until
-from tests.support.processes import STABLE_LEADER, Cluster, cluster
+from raftkv.testing import MemberGroup, MemberProcess, Program, until
+from tests.support.processes import STABLE_LEADER, Cluster, Process, cluster
 from tests.support.raftctl import Result
 from tests.support.zygote import raftctl
 
@@ -36,6 +36,18 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
     with cluster(tmp_path, 3, *STABLE_LEADER) as running:
         write(running)
         yield running
+
+
+def follower(running: Cluster) -> Process:
+    """Return a running member that does not lead."""
+    return running.serving_members(running.leader())[0]
+
+
+def refusal(member: MemberProcess, program: Program | None = None) -> str:
+    """Start a member that must exit with an error, and return its last line."""
+    member.start(program)
+    assert member.wait() == 1, member.log()
+    return member.log().splitlines()[-1]
 
 
 def attempt(running: MemberGroup, command: str) -> Result:
