@@ -183,7 +183,11 @@ def merge(bucket: Bucket, run: list[Stretch]) -> None:
         for one, data in zip(run, parts, strict=True):
             check_blocks(one.name, data)
     except ArchiveError as error:
-        logger.error("%s; check the backup with `raftctl backup verify`", error)
+        logger.error(
+            "%s. If there is none, move the object out of the archive, and the leader takes a new full copy. Then "
+            "check the backup with `raftctl backup verify`",
+            error,
+        )
         return
     bucket.put(Stretch(run[0].timeline, CHANGES, run[0].first, run[-1].last).name, b"".join(parts))
     bucket.delete([one.name for one in run])

@@ -213,8 +213,8 @@ def disk_error(error: OSError, path: str) -> StartError:
     remedies = {
         errno.ENOSPC: "free some space, or choose another --data-dir",
         errno.EDQUOT: "raise the quota, or choose another --data-dir",
-        errno.EACCES: "grant this user write permission, or choose another --data-dir",
-        errno.EPERM: "grant this user write permission, or choose another --data-dir",
+        errno.EACCES: "let this user read and write the whole data directory, or choose another --data-dir",
+        errno.EPERM: "remove any immutable attribute (`chattr -R -i`), or choose another --data-dir",
         errno.EROFS: "mount the file system writable, or choose another --data-dir",
         errno.ENOLCK: "enable locks on the file server, or choose another --data-dir",
         errno.EMFILE: MORE_FILES,

@@ -46,9 +46,9 @@ CALLERS_SECONDS = 2.0
 """Time within which running members try again to open their streams to this one."""
 _CALL_ERRORS = (StatusError, OSError, DecodeError)
 _NO_MAJORITY = (
-    "Nothing has been deleted. Start the other members. If this member's data was only moved or not mounted, put it "
-    "back and restart it. If a majority is lost for good, restart a member that has its data with --force-new-cluster, "
-    "or restore a backup (`raftctl snapshot restore`)"
+    "Nothing has been deleted. Start the other members. If this member's data was only moved or not mounted, stop the "
+    "member, put the data back (never an older copy), and start it again. If a majority is lost for good, restart a "
+    "member that has its data with --force-new-cluster, or restore a backup (`raftctl snapshot restore`)"
 )
 
 
