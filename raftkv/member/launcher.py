@@ -88,7 +88,7 @@ class Launcher:
         """
         host = self._host
         known_peers = await host.blocking(partial(KnownPeers, host.disk, self._data_dir.path))
-        if self._data_dir.has_log(host.disk):
+        if await host.blocking(partial(self._data_dir.has_log, host.disk)):
             return await host.blocking(partial(self._later_start, known_peers, force=force))
         return await self._first_start(known_peers, also_check)
 

@@ -159,7 +159,7 @@ class MemberLifecycle:
         await self._count_kept()
         await self._host.blocking(partial(rejoin.check_not_interrupted, disk, data_dir))
         also_check = None
-        if self._may_rejoin and not data_dir.has_log(disk):
+        if self._may_rejoin and not await self._host.blocking(partial(data_dir.has_log, disk)):
             await self._check_first_start()
             also_check = self._rejoiner().check_first_start
         # After the first replica, the cluster may have grown again.
@@ -309,7 +309,8 @@ class MemberLifecycle:
             StartError: there is no other member, or `StoreRepair.run` has raised it.
         """
         host, data_dir, disk = self._host, self._data_dir, self._host.store_disk
-        if not data_dir.has_log(disk):
+        if not await host.blocking(partial(data_dir.has_log, disk)):
+            # The files were deleted while the member ran.
             raise DataLost(f"{damage.problem}, and the log is missing", str(DamagedStore(damage)))
         wal, contents = await host.blocking(self._launcher.open_log)
         urls = await host.blocking(partial(other_urls, disk, self._config, data_dir, contents))

@@ -249,7 +249,7 @@ class Machine:
         self.is_sound()
         member = process.identity.member_id
         if (self.disk, member) in self.condemned:
-            self.supervisor.fail(f"I45: {member:x} runs again, although it has noticed that its data was rolled back")
+            self.supervisor.fail(f"I44: {member:x} runs again, although it has noticed that its data was rolled back")
         if member != self.rolled_back:
             self.rolled_back = 0
         if member not in self.supervisor.replaced and not self.rolled_back:

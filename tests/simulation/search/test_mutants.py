@@ -89,7 +89,7 @@ QUICKLY_FOUND = [
     ("new-leaders-assume-silence", 40, "lost-volume", ("I33",)),
     ("forgets-to-promote", 60, "lost-volume", ("I23",)),
     ("rejoins-with-the-old-id", 60, "lost-volume", ("I4", "I5", "I6", "I24", "I32")),
-    ("forgets-rollbacks", 20, "rolled-back-volume", ("I45",)),
+    ("forgets-rollbacks", 20, "rolled-back-volume", ("I44",)),
     ("accepts-removed-members", 40, CHANGES, ("I10", "I23")),
     ("ignores-announced-addresses", 40, "address-changes,crash,isolation", ("I23",)),
     ("snapshots-keep-old-members", 40, CHANGES, ("I5", "I10", "I24")),
