@@ -18,6 +18,8 @@ T = TypeVar("T")
 
 MORE_FILES = "raise the limit on open files (`ulimit -n`, or LimitNOFILE in a systemd unit)"
 """The remedy for EMFILE and ENFILE, which are not the fault of the disk."""
+RETRY_SECONDS = (0.1, 0.3, 0.9)
+"""Pauses before a start repeats a read that has failed."""
 _PAGE_BYTES = 4096
 
 
@@ -77,6 +79,9 @@ class Disk(Protocol):
 
         While they stay the same, reads return every completed write, even one that a dead process has not synced.
         """
+
+    def pause(self, seconds: float) -> None:
+        """Block before a failed operation is repeated. A simulated disk returns at once."""
 
 
 class OsFile:
@@ -212,17 +217,22 @@ class OsDisk:
     def boot_id(self) -> bytes | None:
         return system.boot_id()
 
+    def pause(self, seconds: float) -> None:
+        time.sleep(seconds)
 
-def with_second_try(read: Callable[[], T]) -> T:
-    """Return the result of `read`, which is repeated once if an I/O error (EIO) has made it fail.
 
-    A start gives up the files that it cannot read, and one passing error must not cause that.
+def with_retries(disk: Disk, read: Callable[[], T]) -> T:
+    """Return the result of `read`, which is repeated after each of `RETRY_SECONDS` while it fails with EIO. Blocks.
+
+    A start gives up the files that it cannot read, and a brief outage of the disk must not cause that.
     """
-    try:
-        return read()
-    except Exception as error:
-        if not any(isinstance(one, OSError) and one.errno == errno.EIO for one in (error, error.__cause__)):
-            raise
+    for seconds in RETRY_SECONDS:
+        try:
+            return read()
+        except Exception as error:
+            if not any(isinstance(one, OSError) and one.errno == errno.EIO for one in (error, error.__cause__)):
+                raise
+        disk.pause(seconds)
     return read()
 
 

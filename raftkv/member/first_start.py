@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from raftkv.config import Config, StartError
 from raftkv.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN
-from raftkv.disk import Disk, with_second_try
+from raftkv.disk import Disk, with_retries
 from raftkv.member.data_dir import DataDir, disk_error
 from raftkv.member.identity import DataLost, Identity
 from raftkv.mvcc import Store
@@ -108,7 +108,7 @@ def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, s
         if contents is not None:
             check_store_exists(disk, data_dir)
         index = 0 if contents is None else contents.snapshot[0]
-        backend = with_second_try(lambda: open_backend(disk, data_dir.store, index))
+        backend = with_retries(disk, lambda: open_backend(disk, data_dir.store, index))
     except StoreDamaged as error:
         raise DamagedStore(error) from error
     except UnsupportedFormat as error:

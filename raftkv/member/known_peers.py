@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 import google_crc32c
 
-from raftkv.disk import Disk, with_second_try
+from raftkv.disk import Disk, with_retries
 from raftkv.pb import log_pb2
 from raftkv.raft import EntryKind, NodeId
 from raftkv.replica.membership import Membership
@@ -79,7 +79,7 @@ class KnownPeers:
         self._path = os.path.join(directory, FILE)
         self._problem = ""
         try:
-            self._durable = _decode(with_second_try(lambda: disk.read(self._path)))
+            self._durable = _decode(with_retries(disk, lambda: disk.read(self._path)))
         except FileNotFoundError:
             self._problem = "missing"
         except ValueError:

@@ -211,6 +211,9 @@ class FaultyDisk:
     def boot_id(self) -> bytes | None:
         return self._boot_id
 
+    def pause(self, seconds: float) -> None:
+        """Do nothing: no virtual time passes within a job."""
+
     # Faults
 
     def used_bytes(self, directory: str = "") -> int:

@@ -13,7 +13,7 @@ import errno
 import struct
 from typing import NamedTuple
 
-from raftkv.disk import Disk, with_second_try
+from raftkv.disk import Disk, with_retries
 from raftkv.wal import format as fmt
 
 NAME = "extent"
@@ -51,7 +51,7 @@ def read(disk: Disk, directory: str) -> Extent | None:
         OSError: it cannot be read, for a reason other than its absence or an I/O error.
     """
     try:
-        data = with_second_try(lambda: disk.read(f"{directory}/{NAME}"))
+        data = with_retries(disk, lambda: disk.read(f"{directory}/{NAME}"))
     except OSError as error:
         if error.errno not in (errno.ENOENT, errno.EIO):
             raise

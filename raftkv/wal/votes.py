@@ -11,7 +11,7 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from raftkv.disk import Disk, File, with_second_try
+from raftkv.disk import Disk, File, with_retries
 from raftkv.wal import format as fmt
 from raftkv.wal.format import LostVote, UnsupportedLog
 
@@ -88,7 +88,7 @@ def read_copies(disk: Disk, directory: str) -> list[Copy]:
 
 def _read_copy(disk: Disk, path: str) -> Copy:
     try:
-        vote = decode(path, with_second_try(lambda: disk.read(path)))
+        vote = decode(path, with_retries(disk, lambda: disk.read(path)))
     except FileNotFoundError:
         return Copy(path, None, "missing")
     except OSError as error:
