@@ -14,6 +14,7 @@ import re
 from collections.abc import Iterable
 from contextlib import closing
 
+from raftkv.config import StartError
 from raftkv.disk import Disk
 
 logger = logging.getLogger(__name__)
@@ -70,6 +71,16 @@ class Kept:
         disk.sync_directory(directory)
         self._remove_old()
         return directory
+
+    def check_differences(self) -> None:
+        """Raise StartError if more than one store that differed has been moved here."""
+        differed = [path for path in self.directories(DIFFERED) if path != self.unfinished(DIFFERED)]
+        if len(differed) > 1:
+            raise StartError(
+                "this member has differed from a majority again, so its hardware or raftkv is at fault. Its stores "
+                f"are in {' and '.join(differed)}. Check its memory, and report the problem. To allow another "
+                "repair, move these directories away"
+            )
 
     def files(self, directory: str) -> list[str]:
         """Return the paths of the files that are kept in a directory. There are none after `make_room`."""

@@ -157,6 +157,7 @@ class MemberLifecycle:
         """Open or create the data, and start a replica. The errors are those of `Launcher.open`."""
         disk, data_dir = self._host.disk, self._data_dir
         await self._count_kept()
+        await self._host.blocking(Kept(disk, data_dir.path).check_differences)
         await self._host.blocking(partial(rejoin.check_not_interrupted, disk, data_dir))
         also_check = None
         if self._may_rejoin and not await self._host.blocking(partial(data_dir.has_log, disk)):

@@ -186,12 +186,7 @@ class StoreRepair:
     def _check_history(self) -> None:
         if self._kept.unfinished(DIFFERED):
             keep_differing_store(self._disk, self._data_dir, "it differed from a majority")
-        if len(differed := self._kept.directories(DIFFERED)) > 1:
-            raise StartError(
-                "this member has differed from a majority again, so its hardware or raftkv is at fault. Its stores "
-                f"are in {' and '.join(differed)}. Check its memory, and report the problem. To allow another "
-                "repair, move these directories away"
-            )
+        self._kept.check_differences()
 
     async def _fetch(self, url: str, source: NodeId, *, as_leader: bool) -> str | None:
         """Ask one member for its store, and wait for the end of the transfer. Return what went wrong, if anything."""

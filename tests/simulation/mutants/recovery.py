@@ -217,7 +217,7 @@ def deletes_differing_stores(original: Any) -> Any:
     return lambda self, kind, paths, reason: original(self, kind, [p for p in paths if not p.endswith(".seg")], reason)
 
 
-@replaces(StoreRepair, "_check_history")
+@replaces(Kept, "check_differences")
 def repairs_repeated_differences(original: Any) -> Any:
     """A member that differs for the second time is repaired again."""
     return lambda self: None
