@@ -76,7 +76,7 @@ class ClientPort:
         self._waiting: asyncio.TimerHandle | None = None
         """Ends the time for which connections wait at a start."""
         self._replica_metrics: Callable[[], bytes] = starting_metrics
-        self._checks = HealthChecks(self._replica_with_data, lambda: current.absence or "this member is not listening")
+        self._checks = HealthChecks(self._replica_with_data, self._absence)
         current.subscribe(self._follow_state)
 
     async def start(self, monitors: Listeners) -> None:
@@ -88,6 +88,12 @@ class ClientPort:
 
     def _replica_with_data(self) -> ReplicaApi | None:
         return None if self._serving is None or self._current.absence else self._serving[0].api
+
+    def _absence(self) -> str:
+        """Return why the member is not ready. If its disk keeps it from catching up, waiting will not help."""
+        absence = self._current.absence or "this member is not listening"
+        problem = "" if self._serving is None else self._serving[0].api.status.disk_problem
+        return f"{absence}: {problem}" if problem else absence
 
     def _follow_state(self) -> None:
         state = self._current.state
