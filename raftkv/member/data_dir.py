@@ -4,7 +4,7 @@ As in etcd, all data of a member is in the subdirectory `member`, so that script
 delete it have the effect that they intend (docs/decisions/0018). Other programs may keep files beside it.
 
 One process at a time may change that subdirectory (`raftkv.member.directory_lock`). A refused start leaves the disk
-unchanged: everything this process created is removed again, unless it has also created a log.
+unchanged: everything this process created is removed again, unless it has also created a log or a mark.
 """
 
 import contextlib
@@ -19,6 +19,8 @@ from raftkv.disk import MORE_FILES, Disk, OsDisk
 from raftkv.member import directory_lock
 
 MEMBER = "member"
+TOOK_PART = "took-part"
+"""The mark of a member without data (`raftkv.member.marks`). A directory with only this file counts as empty."""
 _FIXTURES = "fixtures"
 _IGNORED = frozenset({"lost+found"})
 """Entries of a newly created file system."""
@@ -160,7 +162,7 @@ class DataDir:
             raise StartError(self._etcd_problem(also_ours=os.path.lexists(self.store)))
 
     def _check_contents(self) -> None:
-        names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE}
+        names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART}
         self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
         self.was_empty = not names
         if MEMBER in names:

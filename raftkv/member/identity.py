@@ -50,6 +50,10 @@ class DataLost(StartError):
         self.former = former
 
 
+class TookPart(DataLost):
+    """The member has no data, but another member knows that it has run before."""
+
+
 def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
     """Derive this member's identity and all founders from the settings of a first start.
 

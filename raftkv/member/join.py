@@ -13,7 +13,7 @@ from raftkv.config.settings import Config, StartError, check_first_start
 from raftkv.member.assembly import replica_options
 from raftkv.member.contacts import CallUrl
 from raftkv.member.host_names import RESOLVE_SECONDS, LookUp, with_known_urls
-from raftkv.member.identity import DataLost, Identity
+from raftkv.member.identity import DataLost, Identity, TookPart
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.replica.member_changes import PEER_MEMBERS
 from raftkv.replica.membership import Membership
@@ -77,10 +77,10 @@ def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
 
 
 def check_never_started(config: Config, member: rpc_pb2.Member) -> None:
-    """Raise DataLost if this member, which has no data, is listed with the name that it publishes at a start."""
+    """Raise TookPart if this member, which has no data, is listed with the name that it publishes at a start."""
     if member.name:
         problem = f"member {member.ID:x} has already been bootstrapped, but there is no data in {config.data_dir}"
-        raise DataLost(problem, f"{problem}: {FORGOTTEN}")
+        raise TookPart(problem, f"{problem}: {FORGOTTEN}")
 
 
 def check_not_removed(config: Config, membership: Membership, identity: Identity) -> None:

@@ -17,14 +17,14 @@ import logging
 from functools import partial
 from typing import Any, NamedTuple
 
-from raftkv.config import Config
+from raftkv.config import Config, StartError
 from raftkv.member import marks, rejoin
 from raftkv.member.assembly import confirm_levels, publish, watch_for_damage
 from raftkv.member.data_dir import DataDir, disk_error
 from raftkv.member.first_start import DamagedStore
 from raftkv.member.host import Host
 from raftkv.member.host_names import spelled_like
-from raftkv.member.identity import DataLost, Identity
+from raftkv.member.identity import DataLost, Identity, TookPart
 from raftkv.member.kept import Kept
 from raftkv.member.known_peers import KnownPeers
 from raftkv.member.launcher import Launcher
@@ -33,9 +33,9 @@ from raftkv.member.repair import StoreRepair, keep_differing_store, other_urls
 from raftkv.member.repair_status import RepairStatus
 from raftkv.member.run import Run
 from raftkv.member.states import START_WAIT_SECONDS, CurrentState, State
-from raftkv.raft import LostEntries
+from raftkv.raft import ConflictingHistories, LostEntries
 from raftkv.replica.compaction import AutoCompactor
-from raftkv.replica.failures import Replaced, StateDiffers
+from raftkv.replica.failures import Replaced, StateDiffers, explain
 from raftkv.replica.replica import Replica
 from raftkv.storage import StoreDamaged
 
@@ -118,6 +118,9 @@ class MemberLifecycle:
                     await self._recover(cause)
                 state, cause = await self._serve(await self._open())
             except Exception as error:
+                # StateDiffers is raised here only for a store that has its mark already.
+                if isinstance(error, TookPart | ConflictingHistories):
+                    await self._mark(error)
                 state, cause = self._after_refusal(error)
             if state is State.STOPPED or self._stopping:
                 self._current.enter(State.STOPPED, cause)
@@ -139,6 +142,8 @@ class MemberLifecycle:
             return _Next(State.REPAIRING, error)
         if isinstance(error, DataLost) and self._may_rejoin:
             return _Next(State.REJOINING, error)
+        if isinstance(error, ConflictingHistories):
+            return _Next(State.STOPPED, StartError(explain(error, self.identity.member_id)))
         return _Next(State.STOPPED, disk_error(error, self._config.data_dir) if isinstance(error, OSError) else error)
 
     def _after_failure(self, replica: Replica) -> _Next:
@@ -159,6 +164,8 @@ class MemberLifecycle:
         await self._count_kept()
         await self._host.blocking(Kept(disk, data_dir.path).check_differences)
         await self._host.blocking(partial(rejoin.check_not_interrupted, disk, data_dir))
+        if self._config.initial_cluster_state == "new":
+            await self._host.blocking(partial(marks.check_may_found, disk, data_dir))
         also_check = None
         if self._may_rejoin and not await self._host.blocking(partial(data_dir.has_log, disk)):
             await self._check_first_start()
@@ -203,6 +210,8 @@ class MemberLifecycle:
 
         error = await asyncio.shield(replica.lifecycle.failed)
         if marks.needs_mark(error):
+            # A replica that has failed still answers serializable reads.
+            self._current.withhold_data("this member has found that its data is wrong")
             await self._mark(error)
         self._relapses = self._relapses + 1 if clock() - began < HEALTHY_SECONDS + stay_seconds else 0
         return self._after_failure(replica)
@@ -268,8 +277,6 @@ class MemberLifecycle:
 
     async def _mark(self, error: BaseException) -> None:
         """Write a mark, however long that takes. If the member exited without it, a restart would use the data."""
-        # A replica that has failed still answers serializable reads.
-        self._current.withhold_data("this member has found that its data is wrong")
         for attempt in itertools.count():
             try:
                 return await self._host.blocking(partial(marks.write_mark, self._host.disk, self._data_dir, error))
@@ -307,7 +314,7 @@ class MemberLifecycle:
         """Try to replace the store. If no member provides one, the old store is still there.
 
         Raises:
-            StartError: there is no other member, or `StoreRepair.run` has raised it.
+            StartError: there is no other member. The errors of `StoreRepair.run` are passed on too.
         """
         host, data_dir, disk = self._host, self._data_dir, self._host.store_disk
         if not await host.blocking(partial(data_dir.has_log, disk)):

@@ -1,36 +1,47 @@
-"""Marks: files that say that a log or a store must not be used again.
+"""Marks: files that say that a log, a store or an empty directory must not be used again.
 
-A running member can find out that its data is wrong although every checksum is valid. Nothing in the data shows that,
-so the next start would use it as before. The member therefore writes a mark before it exits, rejoins or repairs itself.
+A member can learn from the others that its data is wrong although every checksum is valid. Nothing in the data shows
+that, and the others may be down at the next start. The member therefore writes a mark before it exits, rejoins or
+repairs itself.
 
     member/wal/rolled-back   the leader has shown that the log lacks entries that this member has acknowledged
+    member/wal/conflicts     another member contradicts this one about a term or about committed entries
     member/store/differs     the state in the store differs from that of a majority
+    member/took-part         there is no log, but another member knows that this one has run before
 
-A mark is in the same directory as the unusable files, so it is moved or replaced together with them. Only its
-existence counts; its text is for operators. All functions block, and raise OSError.
+The mark of a log or a store is in its directory, so it is moved or replaced together with it. Only the existence of a
+mark counts; its text is for operators. All functions block, and raise OSError.
 """
 
 import contextlib
 import os
 
+from raftkv.config import StartError
 from raftkv.disk import Disk
-from raftkv.member.data_dir import DataDir
-from raftkv.member.identity import DataLost, Identity
-from raftkv.raft import LostEntries
-from raftkv.replica.failures import StateDiffers, replacement
+from raftkv.member.data_dir import TOOK_PART, DataDir
+from raftkv.member.identity import DataLost, Identity, TookPart
+from raftkv.member.join import FORGOTTEN
+from raftkv.raft import ConflictingHistories, LostEntries
+from raftkv.replica.failures import StateDiffers, explain, replacement
 
 ROLLED_BACK = "rolled-back"
+CONFLICTS = "conflicts"
 DIFFERS = "differs"
 
 
 def needs_mark(error: BaseException) -> bool:
-    """Return whether a replica has stopped for a reason that the next start could not find in the data."""
-    return isinstance(error, LostEntries | StateDiffers)
+    """Return whether an error is a problem that the next start could not find in the data."""
+    return isinstance(error, LostEntries | ConflictingHistories | StateDiffers | TookPart)
 
 
 def write_mark(disk: Disk, data_dir: DataDir, error: BaseException) -> None:
-    """Durably mark the log or the store, for an error that `needs_mark`."""
-    directory, name = (data_dir.wal, ROLLED_BACK) if isinstance(error, LostEntries) else (data_dir.store, DIFFERS)
+    """Durably write the mark for an error that `needs_mark`."""
+    if isinstance(error, TookPart):
+        directory, name = data_dir.path, TOOK_PART
+    elif isinstance(error, StateDiffers):
+        directory, name = data_dir.store, DIFFERS
+    else:
+        directory, name = data_dir.wal, ROLLED_BACK if isinstance(error, LostEntries) else CONFLICTS
     # An empty file also fits on a full disk.
     with contextlib.closing(disk.create(os.path.join(directory, name), 0)) as file:
         disk.sync_directory(directory)
@@ -43,9 +54,13 @@ def check_marks(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
     """Check that neither the log nor the store is marked. `identity` is that in the log.
 
     Raises:
-        DataLost: the log is marked.
+        StartError: the log conflicts with that of another member. It may be the better one, so it is not given up.
+        DataLost: the log was rolled back.
         StateDiffers: the store is marked.
     """
+    if CONFLICTS in disk.list(data_dir.wal):
+        conflict = ConflictingHistories(f"an earlier run has recorded that in {os.path.join(data_dir.wal, CONFLICTS)}")
+        raise StartError(explain(conflict, identity.member_id))
     if ROLLED_BACK in disk.list(data_dir.wal):
         problem = f"this member has lost data: {data_dir.wal} is older than what it has acknowledged"
         remedy = f"put back its current data, or {replacement(identity.member_id)}"
@@ -54,9 +69,19 @@ def check_marks(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
         raise StateDiffers("the state of this member has differed from that of a majority")
 
 
+def check_may_found(disk: Disk, data_dir: DataDir) -> None:
+    """Raise DataLost if a directory without a log is marked, so that its member must not start as a founder.
+
+    A member that joins an existing cluster needs no such check. That cluster may have given it a new ID.
+    """
+    if TOOK_PART in disk.list(data_dir.path) and not data_dir.has_log(disk):
+        problem = f"there is no data in {data_dir.root}, but an earlier start has learned that this member took part"
+        raise DataLost(problem, f"{problem}: {FORGOTTEN}. If that cluster is gone for good, delete {data_dir.path}")
+
+
 def remove_marks(disk: Disk, data_dir: DataDir) -> None:
-    """Durably remove all marks. This is safe only for the sole member of a cluster, whose data is the truth."""
-    for directory, name in ((data_dir.wal, ROLLED_BACK), (data_dir.store, DIFFERS)):
+    """Durably remove the marks of log and store. This is safe only for a sole member, whose data is the truth."""
+    for directory, name in ((data_dir.wal, ROLLED_BACK), (data_dir.wal, CONFLICTS), (data_dir.store, DIFFERS)):
         if name in disk.list(directory):
             disk.remove(os.path.join(directory, name))
             disk.sync_directory(directory)

@@ -20,7 +20,7 @@ from raftkv.member.assembly import REJOIN, replica_options
 from raftkv.member.contacts import CallUrl
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap, open_store
-from raftkv.member.identity import DataLost, Identity
+from raftkv.member.identity import DataLost, Identity, TookPart
 from raftkv.member.join import check_level
 from raftkv.member.kept import DIFFERED, LOST, Kept
 from raftkv.member.repair import keep_differing_store
@@ -96,7 +96,8 @@ class Rejoiner:
             started = own is not None and bool(own.name)
             founding = own is not None and not known.lineages and any(own.ID == one.ID for one in known.founders)
             if started or (config.initial_cluster_state == "new" and not founding):
-                raise DataLost(f"there is no data in {config.data_dir}, but cluster {known.cluster_id:x} is running")
+                problem = f"there is no data in {config.data_dir}, but cluster {known.cluster_id:x} is running"
+                raise TookPart(problem) if started else DataLost(problem)
 
     async def wait_for_cluster(self) -> None:
         """Before a first start, give a running cluster the chance to be found.

@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError
 from raftkv.config import Config
 from raftkv.member.assembly import replica_options
 from raftkv.member.contacts import CallUrl
-from raftkv.member.identity import DataLost, Identity
+from raftkv.member.identity import Identity, TookPart
 from raftkv.member.join import FORGOTTEN
 from raftkv.pb.peer_pb2 import Acquaintance, Introduction
 from raftkv.pb.rpc_pb2 import Member
@@ -73,7 +73,7 @@ async def check_rejoin(
     enough, because the missing voters may have been removed or moved meanwhile.
 
     Raises:
-        DataLost: this member has taken part before.
+        TookPart: this member has taken part before.
     """
     cluster_id, member_id = identity.cluster_id, identity.member_id
     timeout = replica_options(config).request_seconds
@@ -108,7 +108,7 @@ async def check_rejoin(
                     f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
                     "knows that it took part in this cluster"
                 )
-                raise DataLost(problem, f"{problem}: {FORGOTTEN}")
+                raise TookPart(problem, f"{problem}: {FORGOTTEN}")
         if also_check is not None:
             await also_check()
         if enough(len(peers) + 1, answers.values()):

@@ -38,7 +38,7 @@ from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId
 from raftkv.replica.background import Blocking, in_thread
 from raftkv.replica.changes import hash_state
 from raftkv.replica.corruption import CALL_SECONDS
-from raftkv.replica.failures import explain, replacement
+from raftkv.replica.failures import replacement
 from raftkv.replica.membership import decode_conf_state, encode_conf_state, stored_members
 from raftkv.replica.protocols import Volume
 from raftkv.replica.repairs import PEER_SEND_STORE
@@ -135,7 +135,8 @@ class StoreRepair:
 
         Raises:
             DataLost: this member was removed from its cluster.
-            StartError: it has differed before, has committed entries that the others lack, or is too old for them.
+            ConflictingHistories: it has committed entries that the others lack.
+            StartError: it has differed before, or is too old for the others.
             OSError, WalError: the disk fails.
         """
         await in_thread(self._thread, self._check_history)
@@ -285,10 +286,9 @@ class StoreRepair:
             return False
         committed = max(self._contents.hard_state[2], self._contents.compacted())
         if metadata.index <= committed:
-            conflict = ConflictingHistories(
+            self._failure = ConflictingHistories(
                 f"the others are at entry {metadata.index}, but {committed} is committed here"
             )
-            self._failure = StartError(explain(conflict, self._identity.member_id))
             return False
         return True
 
