@@ -75,9 +75,30 @@ def test_a_member_that_lost_its_data_does_not_start(three: Cluster) -> None:
     assert line.startswith(f"raftkv: member {wiped.name} (")
     assert "it took part in this cluster" in line
     assert "remove the member" in line
-    assert not wiped.data.exists()
+    assert [path.name for path in (wiped.data / "member").iterdir()] == ["took-part"]
     with three.client() as client:
         assert client.get("key") is not None
+
+
+def test_a_refused_member_does_not_found_a_new_cluster_at_its_next_start(new_three: Cluster) -> None:
+    """The only member that knows it is down by then, and the third one has never started."""
+    knowing, wiped, blank = new_three.members
+    knowing.start()
+    wiped.start()
+    new_three.wait_ready(knowing, wiped)
+    wiped.kill()
+    shutil.rmtree(wiped.data)
+    wiped.start()
+    assert wiped.wait() == 1
+    knowing.kill()
+    blank.start()
+    wiped.start()
+    assert wiped.wait() == 1
+    assert f"If that cluster is gone for good, delete {wiped.data}/member" in wiped.log().splitlines()[-1]
+
+    shutil.rmtree(wiped.data / "member")
+    wiped.start()
+    new_three.wait_ready(wiped, blank)
 
 
 def put_on_the_leader_and_one_follower(running: Cluster) -> tuple[Process, Process, Process]:

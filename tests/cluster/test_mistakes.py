@@ -100,6 +100,9 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
 
         command = quoted(last_words(stopped[0]), "raftctl snapshot salvage")
         running.kill()
+        # No other member is there to show the conflict again.
+        stopped[0].start()
+        assert "conflicting histories: an earlier run" in last_words(stopped[0])
         for member in running.members:
             done = attempt(running, command.replace("DATA_DIR FILE", f"{member.data} {tmp_path}/{member.name}.db"))
             # The old member may first have found that its state differs.

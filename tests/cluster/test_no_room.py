@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -117,6 +118,15 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
         assert former not in [member.id for member in client.admin.members()]
         assert accepts_puts(client)
     assert [path.name for path in (small.data / "member/kept/0001-lost").iterdir()] == ["reason.txt"]
+
+
+def test_a_joining_member_names_the_space_that_it_lacks(three: Cluster, disk: Path) -> None:
+    small = three.members[1]
+    shutil.rmtree(small.data / "member")
+    fill(disk, 135 * MIB)
+    small.start()
+    wait_log(small, "the disk has no room for a snapshot")
+    until(lambda: re.search("is joining.*no room for a snapshot", get(small, "/readyz")[1]), "/readyz has the reason")
 
 
 def test_a_repair_that_does_not_fit_waits_until_the_disk_is_enlarged(three: Cluster, disk: Path) -> None:

@@ -322,6 +322,27 @@ def test_a_member_that_differs_is_repaired_once_and_then_stops(tmp_path: Path, f
         check_returned(members, victim, 2)
 
 
+def test_a_member_that_has_differed_twice_does_not_rejoin_either(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, "--auto-rejoin") as members:
+        fill(members)
+        victim = follower_of(members)
+        former = victim.member_id
+        victim.stop()
+        change(victim)
+        victim.start()
+        check_returned(members, victim)
+        victim.stop()
+        change(victim)
+        victim.start()
+        assert victim.wait() == 1
+        shutil.rmtree(victim.data / "member/wal")
+        victim.start()
+        assert victim.wait() == 1
+        assert "has differed from a majority again" in victim.log().splitlines()[-1]
+        with members.leader().client() as client:
+            assert former in [member.id for member in client.admin.members()]
+
+
 def test_a_store_that_differs_is_kept_with_the_writes_since_its_last_flush(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, *STABLE_LEADER) as members:
         fill(members)

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from raftkv.checkers.violation import Violation
+from raftkv.member import marks
 from raftkv.member.kept import DIFFERED, Kept
 from raftkv.member.known_peers import KnownPeers, note_heard
 from raftkv.member.log_voter import LogVoter
@@ -362,6 +363,8 @@ def test_a_store_that_is_older_than_the_log_is_refused(
         cluster.run_for(10.0)
     assert cluster.repair_checks.repairs == 0
     assert files.items() <= machine.disk.synced_files(machine.data_dir.store).items()
+    # Otherwise a later start would accept a store, once the others have passed this log's commit index.
+    assert marks.CONFLICTS in machine.disk.list(machine.data_dir.wal)
 
 
 def test_a_store_that_no_majority_confirms_is_not_installed(

@@ -150,7 +150,7 @@ def test_an_io_error_at_any_operation_is_reported_and_leaves_one_flush(kind: typ
             except (OSError, StoreDamaged) as raised:
                 error = str(raised)
             # Values that could not be read together are read again, one by one.
-            assert "Input/output error" in error or (name, error) == ("read", "")
+            assert "Input/output error" in error or (kind, name, error) == (Rewriting, "read", "")
             getattr(scenario.disk, ending)()
             scenario.check_reopened(completed=not error)
 

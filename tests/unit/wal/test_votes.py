@@ -98,6 +98,20 @@ def test_an_unreadable_copy_counts_as_lost(monkeypatch: pytest.MonkeyPatch) -> N
     assert restart(disk) == ((2, 7), "wal/vote.0 is unreadable: rewriting it from the other copy")
 
 
+def test_a_start_outlasts_a_brief_outage_of_the_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk, _ = voted()
+    read, pauses = disk.read, list[float]()
+
+    def read_after_a_second(path: str) -> bytes:
+        if path in COPIES and sum(pauses) < 1.0:
+            disk.fail("read", errno.EIO)
+        return read(path)
+
+    monkeypatch.setattr(disk, "read", read_after_a_second)
+    monkeypatch.setattr(disk, "pause", pauses.append)
+    assert restart(disk) == ((2, 7), None)
+
+
 def test_a_vote_outlives_the_end_of_the_log() -> None:
     disk, wal = voted()
     before = disk.read(SEGMENT)
