@@ -48,7 +48,7 @@ SIMULATOR = (
     "checkers/history checkers/linearizability checkers/model checkers/responses",
     "simulation/calls simulation/clients simulation/cluster simulation/disk simulation/invariants",
     "simulation/machine simulation/network simulation/observed_wal simulation/run simulation/scheduler",
-    "simulation/transport",
+    "simulation/rejoin_checks simulation/repair_checks simulation/transport simulation/trigger",
 )
 """Additional modules that a simulation uses. replica/snapshot_files and simulation/members are missing because mypyc
 2.4 compiles them incorrectly."""
