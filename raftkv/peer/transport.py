@@ -434,6 +434,7 @@ class _Stream:
     async def _run(self) -> None:
         transport, attempt = self._transport, 0
         backoff, longest = BACKOFF_SECONDS
+        last_problems: dict[str, str] = {}
         while True:
             url = self.url = self.urls[attempt % len(self.urls)]
             target = urlsplit(url).netloc
@@ -447,7 +448,9 @@ class _Stream:
                 logger.warning("the stream to member %x failed", self.peer, exc_info=True)
                 problem = str(error)
             was_connected, self._call = self.connected, None
-            level = logging.INFO if was_connected or attempt <= len(self.urls) else logging.DEBUG
+            # A peer that was down may return with another problem, such as a wrong certificate.
+            level = logging.INFO if was_connected or last_problems.get(url) != problem else logging.DEBUG
+            last_problems[url] = problem
             logger.log(level, "no stream to member %x at %s: %s", self.peer, target, problem)
             transport.failures[self.peer] += 1
             self._report()

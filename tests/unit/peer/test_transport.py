@@ -101,6 +101,30 @@ def test_the_transport_reconnects_to_a_restarted_peer() -> None:
     run(scenario())
 
 
+def test_each_new_reason_for_a_missing_stream_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    def logged(reason: str) -> list[int]:
+        lines = [(record.levelno, record.getMessage()) for record in caplog.records]
+        return [level for level, text in lines if text.startswith("no stream to member 2") and reason in text]
+
+    async def scenario() -> None:
+        async with hosts(1, 2) as (a, b):
+            await connect(a, b)
+            await b.stop()
+            while logging.DEBUG not in logged(""):
+                await asyncio.sleep(0.01)
+            stranger = Host(2, port=b.port, cluster_id=CLUSTER + 1)
+            try:
+                await stranger.start({})
+                while len(logged("FAILED_PRECONDITION")) < 2:
+                    await asyncio.sleep(0.01)
+            finally:
+                await stranger.stop()
+
+    with caplog.at_level(logging.DEBUG, "raftkv.peer"):
+        run(scenario())
+    assert logged("FAILED_PRECONDITION")[:2] == [logging.INFO, logging.DEBUG]
+
+
 def test_each_outage_is_reported_once() -> None:
     async def scenario() -> None:
         async with hosts(1, 2) as (a, b):
