@@ -49,8 +49,8 @@ class Witnesses:
         self._call = call
         self._own_urls = set(membership.peers.get(identity.member_id, ()))
         self._urls = _other_peers(identity.member_id, membership)
-        self._others = set(membership.conf_state.voters) - {identity.member_id}
-        """The other voters in the newest member list so far. A member that joins begins with the founders."""
+        self._others = membership.latest_voters - {identity.member_id}
+        """The other voters in the newest member list so far."""
         self._changed_at = membership.changed_at
         self._found: set[NodeId] = set()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
@@ -88,7 +88,10 @@ class Witnesses:
             self._urls.update(
                 (one.ID, one.peerURLs) for one in answer.members if self._own_urls.isdisjoint(one.peerURLs)
             )
-            self._others = {member.ID for member in answer.members if not member.isLearner} - {self._identity.member_id}
+            own = self._identity.member_id
+            # A list without this member is from before its addition, and may lack other voters too.
+            if any(own == one.ID for one in answer.members):
+                self._others = {one.ID for one in answer.members if not one.isLearner} - {own}
         self._answered.set()
 
     async def _introduce(self, peer: NodeId) -> Acquaintance | None:

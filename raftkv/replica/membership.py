@@ -128,7 +128,9 @@ class Membership:
         A member that joins later also gets the current members (`introduced`), because one of them may be the leader.
         """
         self.founders = _unnamed(founders)
-        self._introduced = _unnamed(introduced)
+        self._introduced = tuple(
+            rpc_pb2.Member(ID=member.ID, peerURLs=member.peerURLs, isLearner=member.isLearner) for member in introduced
+        )
         self._members = {member.ID: _copy(member) for member in self.founders}
         self.removed = set()
         self.lineages = {}
@@ -165,6 +167,12 @@ class Membership:
         # The introduction is newer than the part of the log that has been applied.
         known = [*self._members.values(), *self._introduced]
         return {member.ID: member.peerURLs for member in known if member.ID not in self.removed}
+
+    @property
+    def latest_voters(self) -> set[NodeId]:
+        """The voters at the time when this member joined, until it has applied that much of the log; then the current
+        ones."""
+        return {member.ID for member in self._introduced or self._members.values() if not member.isLearner}
 
     def address_book(self, own: NodeId, unapplied: Iterable[Entry]) -> AddressBook:
         """Return the addresses at which the member `own` looks for the others, given the end of its log.
