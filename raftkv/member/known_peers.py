@@ -112,6 +112,11 @@ class KnownPeers:
     def __contains__(self, member: NodeId) -> bool:
         return member in self._noted
 
+    @property
+    def unreadable(self) -> bool:
+        """Whether reading the file has failed with an I/O error, which may pass."""
+        return self._problem == "unreadable"
+
     def may_have_heard(self, member: NodeId) -> bool:
         """Like `in`, for a member without a store, which cannot `mend`. With a damaged file, every member counts."""
         return bool(self._problem) or member in self._noted
@@ -122,7 +127,7 @@ class KnownPeers:
         A damaged file stays as it is, because the next `mend` then records all members. An unreadable one is
         removed for the same purpose: if the error passed, the file would count as complete.
         """
-        if self._problem == "unreadable":
+        if self.unreadable:
             self._disk.remove(self._path)
             self._disk.sync_directory(self._directory)
             self._problem = "missing"

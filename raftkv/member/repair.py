@@ -226,6 +226,9 @@ class StoreRepair:
                 await in_thread(self._thread, lambda: self._heard.remember_now(sender))
             except OSError as error:
                 raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot record member {sender:x}: {error}") from error
+        elif self._heard.unreadable:
+            # The sender would record a `took_part` for good, although the error may pass.
+            raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
         took_part = self._heard.may_have_heard(sender)
         return peer_pb2.Acquaintance(blank=blank, took_part=took_part).SerializeToString()
 

@@ -314,6 +314,24 @@ def test_a_member_in_repair_tells_a_wiped_one_that_it_took_part(quiet: Simulated
     assert peer_pb2.Acquaintance.FromString(asking.result()) == peer_pb2.Acquaintance(took_part=True)
 
 
+def test_a_member_in_repair_does_not_guess_who_took_part_while_its_list_is_unreadable(quiet: SimulatedCluster) -> None:
+    machine = quiet.machines[0]
+    own, other = running(machine).identity, running(quiet.machines[1]).identity
+    quiet.kill(1, power=False)
+    quiet.kill(2, power=False)
+    machine.disk.outage = Outage(f"{machine.data_dir.path}/heard", ("read",), errno.EIO, 1.0, passing=True)
+    restart_damaged(quiet)
+    quiet.run_for(1.0)
+    assert quiet.repairing(0)
+    metadata = call_metadata(own.cluster_id, other.member_id, own.member_id)
+    asking = quiet.client_loop.create_task(
+        machine.call_url(quiet.caller(-1))(machine.url, INTRODUCE, b"", metadata, timeout=1.0)
+    )
+    quiet.run_for(2.0)
+    with pytest.raises(StatusError, match="cannot read which members"):
+        asking.result()
+
+
 def test_the_operator_returns_a_volume_although_the_vote_of_a_member_in_repair_elects_leaders() -> None:
     """These leaders commit nothing, so neither the repair nor the rejoin can end."""
     simulation = Simulation(Options(seed=7, faults=REPAIRS | REJOINS), plan=[])
