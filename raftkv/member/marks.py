@@ -59,8 +59,12 @@ def check_marks(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
         StateDiffers: the store is marked.
     """
     if CONFLICTS in disk.list(data_dir.wal):
-        conflict = ConflictingHistories(f"an earlier run has recorded that in {os.path.join(data_dir.wal, CONFLICTS)}")
-        raise StartError(explain(conflict, identity.member_id))
+        path = os.path.join(data_dir.wal, CONFLICTS)
+        problem = explain(ConflictingHistories("an earlier run has recorded that"), identity.member_id)
+        raise StartError(
+            f"{problem}. If the only cause was a member of an earlier cluster, stop that one for good instead, and "
+            f"delete {path}"
+        )
     if ROLLED_BACK in disk.list(data_dir.wal):
         problem = f"this member has lost data: {data_dir.wal} is older than what it has acknowledged"
         remedy = f"put back its current data, or {replacement(identity.member_id)}"
@@ -76,7 +80,9 @@ def check_may_found(disk: Disk, data_dir: DataDir) -> None:
     """
     if TOOK_PART in disk.list(data_dir.path) and not data_dir.has_log(disk):
         problem = f"there is no data in {data_dir.root}, but an earlier start has learned that this member took part"
-        raise DataLost(problem, f"{problem}: {FORGOTTEN}. If that cluster is gone for good, delete {data_dir.path}")
+        remedy = f"If that cluster is gone for good, delete {data_dir.path}"
+        # A member that rejoins logs only the problem, and would wait forever for that cluster.
+        raise DataLost(f"{problem}. {remedy}", f"{problem}: {FORGOTTEN}. {remedy}")
 
 
 def remove_marks(disk: Disk, data_dir: DataDir) -> None:

@@ -103,6 +103,17 @@ def test_a_restored_cluster_that_meets_a_member_of_the_old_one_is_told_to_delete
         # No other member is there to show the conflict again.
         stopped[0].start()
         assert "conflicting histories: an earlier run" in last_words(stopped[0])
+        # One stray member must not cost the others a restore.
+        for member in restored:
+            mark = member.data / "member/wal/conflicts"
+            if mark.exists():
+                member.start()
+                assert last_words(member).endswith(f"and delete {mark}")
+                mark.unlink()
+            member.start()
+        for member in restored:
+            running.wait_ready(member)
+        running.kill()
         for member in running.members:
             done = attempt(running, command.replace("DATA_DIR FILE", f"{member.data} {tmp_path}/{member.name}.db"))
             # The old member may first have found that its state differs.
