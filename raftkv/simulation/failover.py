@@ -79,13 +79,20 @@ class FailoverTrial(StallTrial):
         calls = {(number, path): self._send(number, path) for number in followers for path in REQUESTS}
         cluster.run_for(GAP_SECONDS)
         cluster.on_message.disarm()
+        current = set(followers) - behind
+        if 2 * len(current) > len(followers) + 1:
+            self._check_calls(calls, current, f"{GAP_SECONDS} s after the leader died")
         if behind:
             self._await_snapshots(calls, behind)
-        for (number, path), call in calls.items():
-            if not call.done() or call.result() is None:
-                when = "after the snapshots" if behind else f"{GAP_SECONDS} s after the leader died"
-                raise Violation(f"I31 failover: {path} at member {number} has not succeeded {when}")
+            self._check_calls(calls, set(followers), "after the snapshots")
         self._check_term(term + 1, "after the leader died")
+
+    def _check_calls(
+        self, calls: "dict[tuple[int, str], asyncio.Task[bytes | None]]", members: set[int], when: str
+    ) -> None:
+        for (number, path), call in calls.items():
+            if number in members and (not call.done() or call.result() is None):
+                raise Violation(f"I31 failover: {path} at member {number} has not succeeded {when}")
 
     def _await_snapshots(self, calls: "dict[tuple[int, str], asyncio.Task[bytes | None]]", behind: set[int]) -> None:
         """Wait for the calls, after a leader was elected in time but has compacted entries that some followers lack.
