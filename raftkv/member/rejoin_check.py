@@ -8,7 +8,8 @@ a leader without entries that this member helped to commit. So it first asks the
 - both, or neither.
 
 One `took_part` of a member that is not blank refuses the start. Otherwise `may_start` decides whether enough members
-have answered, or `may_found` with --auto-rejoin; docs/decisions/0001 explains the rules.
+have answered, or `may_found` with --auto-rejoin, or `may_join` in an existing cluster; docs/decisions/0001 explains the
+rules.
 """
 
 import asyncio
@@ -50,13 +51,20 @@ def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
     return len(answers) >= majority - 1 and all(answer.blank for answer in answers)
 
 
+def may_join(voters: int, answers: Collection[Acquaintance]) -> bool:
+    """Like `may_start`, for a cluster that is known to exist.
+
+    A blank member may have lost its data there, so its denial does not count, and a blank majority is no new cluster.
+    """
+    return sum(not answer.blank for answer in answers) > voters - (voters // 2 + 1)
+
+
 def may_found(voters: int, answers: Collection[Acquaintance]) -> bool:
     """Like `may_start`, for an initial member of a cluster in which any number of members may have lost their data.
 
     A blank member may be one of those, so its denial does not count. The cluster is new only if all members are blank.
     """
-    denials = [answer for answer in answers if not answer.blank]
-    return len(denials) > voters - (voters // 2 + 1) or (len(answers) == voters - 1 and not denials)
+    return may_join(voters, answers) or (len(answers) == voters - 1 and all(answer.blank for answer in answers))
 
 
 async def check_rejoin(
@@ -78,8 +86,9 @@ async def check_rejoin(
     cluster_id, member_id = identity.cluster_id, identity.member_id
     timeout = replica_options(config).request_seconds
     # Where members replace themselves, no operator looks at an empty directory before the member starts.
-    cautious = config.auto_rejoin and config.initial_cluster_state == "new"
-    enough = may_found if cautious else may_start
+    joins = config.initial_cluster_state == "existing"
+    cautious = config.auto_rejoin and not joins
+    enough = may_join if joins else may_found if cautious else may_start
 
     async def ask(peer: NodeId) -> Acquaintance | str:
         """Return the answer of a member, or why there is none."""

@@ -202,6 +202,21 @@ def test_with_auto_rejoin_blank_answers_count_only_if_all_members_are_blank(
     assert may_found(voters, answers) is allowed
 
 
+def test_blank_members_do_not_let_each_other_into_an_existing_cluster() -> None:
+    """Both may have lost their data before they could publish their names."""
+    answers = {"http://b:1": iter([BLANK, BLANK, STRANGER]), "http://c:1": iter([None, STRANGER, STRANGER])}
+
+    async def call(url: str, *arguments: object, timeout: float) -> bytes:
+        if (answer := next(answers[url])) is None:
+            raise ConnectionRefusedError
+        return answer.SerializeToString()
+
+    members = "--initial-cluster=default=http://localhost:2380,b=http://b:1,c=http://c:1"
+    config = parse([members, "--initial-cluster-state=existing"], {})
+    virtual.run(check_rejoin(config, *first_members(parse([members], {})), call))
+    assert not any(list(left) for left in answers.values())
+
+
 def test_a_quick_blank_answer_does_not_overtake_a_slow_one_that_knows_the_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
