@@ -47,8 +47,9 @@ CALLERS_SECONDS = 2.0
 _CALL_ERRORS = (StatusError, OSError, DecodeError)
 _NO_MAJORITY = (
     "Nothing has been deleted. Start the other members. If this member's data was only moved or not mounted, stop the "
-    "member, put the data back (never an older copy), and start it again. If a majority is lost for good, restart a "
-    "member that has its data with --force-new-cluster, or restore a backup (`raftctl snapshot restore`)"
+    "member, put the data back in place of its --data-dir (never an older copy), and start it again. If a majority is "
+    "lost for good, restart a member that has its data with --force-new-cluster, or restore a backup (`raftctl "
+    "snapshot restore`)"
 )
 
 

@@ -60,9 +60,13 @@ def test_data_that_was_not_mounted_is_put_back(tmp_path: Path) -> None:
         member.stop()
         member.data.rename(tmp_path / "volume")
         member.start()
-        wait_log(member, "stop the member, put the data back (never an older copy), and start it again")
+        wait_log(
+            member,
+            "stop the member, put the data back in place of its --data-dir (never an older copy), and start it again",
+        )
         member.stop()
-        assert not member.data.exists(), "`mv` would put the data into this directory"
+        assert [path.name for path in member.data.rglob("*") if path.is_file()] == ["took-part"]
+        shutil.rmtree(member.data)
         (tmp_path / "volume").rename(member.data)
         member.start()
         check_healthy(members, [member, other])

@@ -285,7 +285,7 @@ def test_two_members_without_data_do_not_found_a_new_cluster(three: Cluster) -> 
         member.start()
     for member in lost:
         wait_log(member, "Nothing has been deleted")
-        assert set(files(member)) == {Path("member/lock")}
+        assert set(files(member)) == {Path("member/lock"), Path("member/took-part")}
 
 
 def test_a_founder_whose_flags_name_only_itself_finds_the_cluster_that_has_grown(tmp_path: Path) -> None:
