@@ -156,6 +156,8 @@ def test_an_older_version_refuses_the_data_and_the_cluster_and_destroys_nothing(
 
             shutil.move(member.data, tmp_path / "data")
             assert TOO_NEW in refusal(member)
+            assert {path.name for path in member.data.rglob("*") if path.is_file()} == {"took-part"}
+            shutil.rmtree(member.data)
             shutil.move(tmp_path / "data", member.data)
             run(member, NEWER)
             assert [one.id for one in client.admin.members()] == ids
