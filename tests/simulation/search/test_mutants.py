@@ -50,7 +50,7 @@ QUICKLY_FOUND = [
     ("removes-segments-early", 40, "torn-commit", ("I24",)),
     ("leaves-files-behind", 40, "torn-flush", ("I29",)),
     ("does-not-verify-values", 40, "store-damage", ("I5", "I11", "I14", "I24", "DecodeError")),
-    ("damage-becomes-a-result", 40, "store-damage", ("I5",)),
+    ("damage-becomes-a-result", 40, "store-damage", ("I5", "I26")),
     ("repairs-without-majority", 60, "differing-state", ("I34",)),
     ("repairs-with-older-store", 20, "lasting-damage", ("I34",)),
     ("repairs-forget-votes", 20, "lasting-damage", ("I34",)),
