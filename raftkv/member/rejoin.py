@@ -332,9 +332,8 @@ def start_anew(
 def _make_room_to_keep(disk: Disk, data_dir: DataDir, wanted_bytes: int) -> None:
     """Delete kept files, and then the segments of the replaced member, until this much space is free.
 
-    All segments of a directory are deleted together.
-    On a full disk, not even the directory for the old files could be created. Votes, marks and the manifest stay, and
-    the newest entries go last. After a crash, the rest therefore still counts as damaged or lost.
+    On a full disk, not even the directory for the old files could be created. All segments of a directory are deleted,
+    the oldest first. Votes, marks and the manifest stay, so after a crash the rest still counts as damaged or lost.
     """
     kept = Kept(disk, data_dir.path)
     kept.make_room(wanted_bytes)

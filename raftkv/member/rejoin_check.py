@@ -39,7 +39,7 @@ LOG_SECONDS = (3.0, 10.0)
 
 
 def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
-    """Whether a member of `voters` may take part without data, given answers of which none refuses it.
+    """Whether a member of `voters` may take part without data, if none of the answers refuses it.
 
     A member that has taken part has `majority - 1` witnesses (`raftkv.member.witnesses`). So this one has not if more
     than `voters - majority` others deny knowing it. It may also start if a majority, including itself, is blank,
@@ -85,8 +85,8 @@ async def check_rejoin(
     """
     cluster_id, member_id = identity.cluster_id, identity.member_id
     timeout = replica_options(config).request_seconds
-    # Where members replace themselves, no operator looks at an empty directory before the member starts.
     joins = config.initial_cluster_state == "existing"
+    # Where members replace themselves, no operator looks at an empty directory before the member starts.
     cautious = config.auto_rejoin and not joins
     enough = may_join if joins else may_found if cautious else may_start
 

@@ -106,7 +106,7 @@ class Repairs:
                 if self._node.conf_state.voters == voters:
                     self._fail(damage)
                     return
-                # The majority that has agreed was one of other voters.
+                # The voters have changed, so those that agreed may no longer be a majority.
                 self._leaving = False
                 self._stay()
                 continue

@@ -13,6 +13,7 @@ import pytest
 
 from raftkv.checkers.violation import Violation
 from raftkv.member import marks
+from raftkv.member.identity import Identity
 from raftkv.member.kept import DIFFERED, Kept
 from raftkv.member.known_peers import KnownPeers, note_heard
 from raftkv.member.log_voter import LogVoter
@@ -294,6 +295,18 @@ def test_a_new_voter_starts_while_a_repair_needs_it(quiet: SimulatedCluster) -> 
     assert get(quiet, number, b"key") == VALUE
 
 
+def introduce(cluster: SimulatedCluster, sender: Identity, receiver: Identity) -> asyncio.Task[bytes]:
+    """Ask member 0, the `receiver`, whether `sender` has taken part. Return the finished call."""
+    machine, metadata = cluster.machines[0], call_metadata(receiver.cluster_id, sender.member_id, receiver.member_id)
+
+    async def ask() -> bytes:
+        return await machine.call_url(cluster.caller(-1))(machine.url, INTRODUCE, b"", metadata, timeout=1.0)
+
+    asking = cluster.client_loop.create_task(ask())
+    cluster.run_for(2.0)
+    return asking
+
+
 @pytest.mark.parametrize("damaged_list", [False, True])
 def test_a_member_in_repair_tells_a_wiped_one_that_it_took_part(quiet: SimulatedCluster, damaged_list: bool) -> None:
     move_leader(quiet, 1)
@@ -306,11 +319,7 @@ def test_a_member_in_repair_tells_a_wiped_one_that_it_took_part(quiet: Simulated
     restart_damaged(quiet)
     quiet.run_for(1.0)
     assert quiet.repairing(0)
-    metadata = call_metadata(own.cluster_id, wiped.member_id, own.member_id)
-    asking = quiet.client_loop.create_task(
-        machine.call_url(quiet.caller(-1))(machine.url, INTRODUCE, b"", metadata, timeout=1.0)
-    )
-    quiet.run_for(2.0)
+    asking = introduce(quiet, wiped, own)
     assert peer_pb2.Acquaintance.FromString(asking.result()) == peer_pb2.Acquaintance(took_part=True)
 
 
@@ -323,11 +332,7 @@ def test_a_member_in_repair_does_not_guess_who_took_part_while_its_list_is_unrea
     restart_damaged(quiet)
     quiet.run_for(1.0)
     assert quiet.repairing(0)
-    metadata = call_metadata(own.cluster_id, other.member_id, own.member_id)
-    asking = quiet.client_loop.create_task(
-        machine.call_url(quiet.caller(-1))(machine.url, INTRODUCE, b"", metadata, timeout=1.0)
-    )
-    quiet.run_for(2.0)
+    asking = introduce(quiet, other, own)
     with pytest.raises(StatusError, match="cannot read which members"):
         asking.result()
 
