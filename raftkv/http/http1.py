@@ -261,9 +261,9 @@ class Http1(asyncio.Protocol):
             self._transport.write(data)
 
     def drain(self) -> None:
-        """Close the connection after the current response."""
+        """Close the connection after the current response, or after that to a request which is just arriving."""
         self._draining = True
-        if self._task is None:
+        if self._task is None and self._head_timer is None:
             self._close()
 
     def abort(self) -> None:

@@ -94,7 +94,11 @@ class HttpServer:
         self._listen()
 
     async def stop(self) -> None:
-        """Send GOAWAY, end streaming calls, wait for other requests, and close. Safe to call twice."""
+        """Send GOAWAY, end streaming calls, wait for other requests, and close. Safe to call twice.
+
+        A connection that was just accepted may still send its first request, within a third of the grace period.
+        A member replaces its server when it begins or ends a repair, and a probe must not fail because of that.
+        """
         again, self._stopping = self._stopping, True
         if again or not self._started:
             self._listener.close()
@@ -102,21 +106,20 @@ class HttpServer:
         asyncio.get_running_loop().remove_reader(self._listener)
         if self._retry is not None:
             self._retry.cancel()
-        # Let the task of the connection accepted last start, so that cancelling it closes its socket.
-        await asyncio.sleep(0)
         self._listener.close()
-        while self._handshakes:
-            self._drop_oldest_handshake()
         for connection in tuple(self._connections):
             connection.drain()
         if hasattr(self._app, "stop_streams"):
             self._app.stop_streams()
-        if await self._all_closed():
+        if await self._all_closed(self._grace_seconds / 3):
+            return
+        self._drop_new_connections()
+        if await self._all_closed(self._grace_seconds * 2 / 3):
             return
         logger.warning("cancelling the requests that still run on %s", self.address)
         for connection in tuple(self._connections):
             connection.abort()
-        if not await self._all_closed():
+        if not await self._all_closed(self._grace_seconds):
             logger.error("requests on %s did not end after they were cancelled", self.address)
 
     def send_away(self, away: Away | None) -> None:
@@ -126,10 +129,10 @@ class HttpServer:
             if isinstance(connection, Connection):
                 connection.send_away(away)
 
-    async def _all_closed(self) -> bool:
-        """Wait until all connections are closed. Return False if that takes too long."""
+    async def _all_closed(self, seconds: float) -> bool:
+        """Wait until all connections are closed. Return False if that takes longer than `seconds`."""
         try:
-            async with asyncio.timeout(self._grace_seconds):
+            async with asyncio.timeout(seconds):
                 while self._connections:
                     self._no_connections.clear()
                     await self._no_connections.wait()
@@ -192,6 +195,13 @@ class HttpServer:
         oldest = next(iter(self._handshakes))
         self._handshakes.pop(oldest).cancel()
         self.remove(oldest)
+
+    def _drop_new_connections(self) -> None:
+        while self._handshakes:
+            self._drop_oldest_handshake()
+        for connection in tuple(self._connections):
+            if isinstance(connection, _NewConnection):
+                connection.abort()
 
     def authenticate(self, connection: "_NewConnection", transport: asyncio.Transport) -> str | None:
         """Return the user named by the client's certificate, or an empty string; None to reject the connection."""
@@ -283,7 +293,8 @@ class _NewConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    drain = abort
+    def drain(self) -> None:
+        """Keep waiting for the first bytes. The server then drains the protocol that they select."""
 
 
 def listen(host: str, port: int) -> socket.socket:

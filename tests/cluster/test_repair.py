@@ -2,10 +2,12 @@
 
 import os
 import shutil
+import threading
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -143,6 +145,27 @@ def test_a_crash_during_a_repair_loses_nothing(three: Cluster, step: str) -> Non
     victim.start()
     # After the log has recorded the new store, a start installs it, if the old manifest is still there.
     check_returned(three, victim, repairs + (step != "repair-recorded"))
+
+
+def test_no_probe_is_dropped_when_a_repair_begins_or_ends(three: Cluster) -> None:
+    victim = follower_of(three)
+    repairs, returned = victim.log().count(REPAIRED), threading.Event()
+
+    def probe() -> None:
+        while not returned.is_set():
+            assert page(victim, "/livez")[0] == 200
+
+    with ThreadPoolExecutor(4) as threads:
+        probes = [threads.submit(probe) for _ in range(4)]
+        try:
+            damage_value(victim)
+            with victim.client() as client, pytest.raises(ClientError):
+                client.get("bad")
+            check_returned(three, victim, repairs + 1)
+        finally:
+            returned.set()
+    for one in probes:
+        one.result()
 
 
 def test_livez_succeeds_while_the_new_store_is_opened(three: Cluster) -> None:

@@ -294,7 +294,8 @@ def test_a_draining_connection_responds_before_it_closes() -> None:
             await release.wait()
             await plain(b"ok")(scope, receive, send)
 
-        client, idle = Client(App(late)), Client(App())
+        client, idle = Client(App(late)), Client(App(plain(b"ok")))
+        await idle.ask(GET)
         await client.ask(GET + GET)
         client.connection.drain()
         idle.connection.drain()
