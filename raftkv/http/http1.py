@@ -239,6 +239,8 @@ class Http1(asyncio.Protocol):
             status = event["status"]
             self._bodiless = self._bodiless or status in BODILESS
             headers = list(event.get("headers", ()))
+            if self._draining:
+                headers.append((b"connection", b"close"))
             self._write(h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b"")))
         elif kind == "http.response.body" and self._h11.our_state is h11.SEND_BODY:
             body = event.get("body", b"")
@@ -260,10 +262,15 @@ class Http1(asyncio.Protocol):
         if data:
             self._transport.write(data)
 
+    @property
+    def awaits_request(self) -> bool:
+        """Whether the connection is new, or has received only a part of a request's headers."""
+        return self._head_timer is not None
+
     def drain(self) -> None:
-        """Close the connection after the current response, or after that to a request which is just arriving."""
+        """Close the connection once the current or arriving request has been answered."""
         self._draining = True
-        if self._task is None and self._head_timer is None:
+        if self._task is None and not self.awaits_request:
             self._close()
 
     def abort(self) -> None:

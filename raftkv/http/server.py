@@ -96,8 +96,9 @@ class HttpServer:
     async def stop(self) -> None:
         """Send GOAWAY, end streaming calls, wait for other requests, and close. Safe to call twice.
 
-        A connection that was just accepted may still send its first request, within a third of the grace period.
-        A member replaces its server when it begins or ends a repair, and a probe must not fail because of that.
+        A member replaces its server when it begins or ends a repair, and a probe must not fail because of that. So a
+        connection that was just accepted has a third of the grace period to send an HTTP/1.1 request. A new HTTP/2
+        client gets GOAWAY, and repeats its request on another connection.
         """
         again, self._stopping = self._stopping, True
         if again or not self._started:
@@ -200,7 +201,7 @@ class HttpServer:
         while self._handshakes:
             self._drop_oldest_handshake()
         for connection in tuple(self._connections):
-            if isinstance(connection, _NewConnection):
+            if isinstance(connection, _NewConnection) or (isinstance(connection, Http1) and connection.awaits_request):
                 connection.abort()
 
     def authenticate(self, connection: "_NewConnection", transport: asyncio.Transport) -> str | None:

@@ -135,7 +135,8 @@ class WebSocket(asyncio.Protocol):
 
     def _close(self, code: int) -> None:
         accepted = self._ws.connection is not None
-        self._end(code, events.CloseConnection(code) if accepted else events.RejectConnection(status_code=403))
+        status = 503 if code == _GOING_AWAY else 403
+        self._end(code, events.CloseConnection(code) if accepted else events.RejectConnection(status_code=status))
 
     def _end(self, code: int, last_event: events.Event | None = None) -> None:
         """Close the connection after a last event, and tell the application the status code."""

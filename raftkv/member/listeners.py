@@ -1,5 +1,6 @@
 """Ports of a member: bound before anything is written, served once there is something to serve."""
 
+import asyncio
 import contextlib
 import errno
 import os
@@ -14,6 +15,7 @@ from raftkv.http import HttpServer, ServerLoad, listen, listen_unix
 from raftkv.http.asgi import ASGIApp
 from raftkv.http.away import Away
 from raftkv.http.tls import ListenerTls
+from raftkv.member.run import completed
 
 _REMEDIES = {
     errno.EADDRINUSE: "stop the program that uses it, or choose another",
@@ -102,8 +104,8 @@ class Listeners:
 
     async def stop(self) -> None:
         """Stop serving. Until `unbind`, new connections wait for the next `serve`. Safe to call twice."""
-        while self._servers:
-            await self._servers.pop().stop()
+        servers, self._servers = self._servers, []
+        await completed(asyncio.gather(*(server.stop() for server in servers)))
 
     def unbind(self) -> None:
         """Give up the addresses, each as soon as it is no longer served. Safe to call twice."""

@@ -1,6 +1,7 @@
 """What a stopping server does with connections that it has accepted, but whose first request has not arrived."""
 
 import asyncio
+import re
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,10 @@ from tests.unit.http.sockets import WAIT_SECONDS, connect, read_to_end
 from tests.unit.http.tls_server import tell_user
 
 REQUEST = b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n"
+UPGRADE = (
+    b"GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+)
 
 
 async def start(authority: Authority | None, grace_seconds: float) -> HttpServer:
@@ -31,20 +36,25 @@ async def accepted(server: HttpServer) -> None:
 
 
 @pytest.mark.parametrize(("tls", "early_bytes"), [(False, 0), (False, 10), (True, 0)])
-def test_the_first_request_is_answered(tmp_path: Path, tls: bool, early_bytes: int) -> None:
+@pytest.mark.parametrize(
+    ("sent", "expected"), [(REQUEST, rb"200 .*connection: close"), (UPGRADE, rb"503 ")], ids=["get", "upgrade"]
+)
+def test_the_first_request_is_answered(
+    tmp_path: Path, tls: bool, early_bytes: int, sent: bytes, expected: bytes
+) -> None:
     authority = Authority(tmp_path) if tls else None
 
     async def scenario() -> None:
         server = await start(authority, 3 * WAIT_SECONDS)
         reader, writer = await asyncio.open_connection(*server.address.split(":"))
-        writer.write(REQUEST[:early_bytes])
+        writer.write(sent[:early_bytes])
         await accepted(server)
         stopping = asyncio.create_task(server.stop())
         await run_iterations(10)
         if authority is not None:
             await writer.start_tls(trusting(authority.file), server_hostname="127.0.0.1")
-        writer.write(REQUEST[early_bytes:])
-        assert (await reader.read()).startswith(b"HTTP/1.1 200")
+        writer.write(sent[early_bytes:])
+        assert re.match(rb"(?is)HTTP/1.1 " + expected, await reader.read())
         writer.close()
         await stopping
 
