@@ -36,7 +36,7 @@ def _other_peers(member: NodeId, membership: Membership) -> dict[NodeId, Sequenc
 
 
 def are_enough(others: Collection[NodeId], witnesses: Collection[NodeId]) -> bool:
-    """Return whether a member and its witnesses are a majority, together with the `others` that vote. Then every set of
+    """Return whether a member and its witnesses are a majority of that member and the `others`. Then every set of
     denials that `may_start` accepts would have to include a witness."""
     return sum(voter in witnesses for voter in others) >= (len(others) + 1) // 2
 
@@ -78,10 +78,16 @@ class Witnesses:
             await asyncio.sleep(LOG_SECONDS[1])
 
     async def _ask(self, peer: NodeId) -> None:
+        """Ask one member until cancelled. Even a witness is asked again, because its member list may change."""
         pause, longest = PAUSE_SECONDS
-        while (answer := await self._introduce(peer)) is None:
+        while True:
+            if (answer := await self._introduce(peer)) is not None:
+                self._note(peer, answer)
+                pause = longest
             await asyncio.sleep(pause)
             pause = min(2 * pause, longest)
+
+    def _note(self, peer: NodeId, answer: Acquaintance) -> None:
         self._found.add(peer)
         if answer.changed_at > self._changed_at:
             self._changed_at = answer.changed_at

@@ -80,3 +80,17 @@ def test_a_removed_member_stops_although_the_leader_has_its_url(cluster: Simulat
     cluster.start(2)
     assert cluster.process(2) is not None
     assert cluster.run_until(lambda: cluster.machines[2].running is None, 30.0)
+
+
+def test_the_search_for_witnesses_does_not_wait_for_voters_that_are_gone(cluster: SimulatedCluster) -> None:
+    founders = list(cluster.members)
+    response = change(cluster, "MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=["http://m3:2380"], isLearner=True))
+    cluster.join(rpc_pb2.MemberAddResponse.FromString(response).member.ID, cluster.processes()[0].known_members())
+    assert cluster.run_until(lambda: cluster.process(3) is not None, 10.0, step=0.00001)
+    cluster.network.cuts.update([(3, 1), (3, 2)])
+    cluster.run_for(6.0)
+    learner = cluster.processes()[3].replica
+    assert learner.blank
+    for member in founders[1:]:
+        change(cluster, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member))
+    assert cluster.run_until(lambda: not learner.blank, 30.0)
