@@ -35,7 +35,7 @@ from raftkv.member.run import Run
 from raftkv.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.raft import ConflictingHistories, LostEntries
 from raftkv.replica.compaction import AutoCompactor
-from raftkv.replica.failures import Replaced, StateDiffers, explain
+from raftkv.replica.failures import Replaced, StateDiffers, explain_conflict
 from raftkv.replica.replica import Replica
 from raftkv.storage import StoreDamaged
 
@@ -143,7 +143,7 @@ class MemberLifecycle:
         if isinstance(error, DataLost) and self._may_rejoin:
             return _Next(State.REJOINING, error)
         if isinstance(error, ConflictingHistories):
-            return _Next(State.STOPPED, StartError(explain(error, self.identity.member_id)))
+            return _Next(State.STOPPED, StartError(explain_conflict(str(error))))
         return _Next(State.STOPPED, disk_error(error, self._config.data_dir) if isinstance(error, OSError) else error)
 
     def _after_failure(self, replica: Replica) -> _Next:
@@ -163,6 +163,10 @@ class MemberLifecycle:
         disk, data_dir = self._host.disk, self._data_dir
         await self._count_kept()
         await self._host.blocking(Kept(disk, data_dir.path).check_differences)
+        # After the first replica, the cluster may have grown again.
+        force = self._config.force_new_cluster and not self.started.is_set()
+        if not force:
+            await self._host.blocking(partial(marks.check_no_conflict, disk, data_dir))
         await self._host.blocking(partial(rejoin.check_not_interrupted, disk, data_dir))
         if self._config.initial_cluster_state == "new":
             await self._host.blocking(partial(marks.check_may_found, disk, data_dir))
@@ -170,8 +174,6 @@ class MemberLifecycle:
         if self._may_rejoin and not await self._host.blocking(partial(data_dir.has_log, disk)):
             await self._check_first_start()
             also_check = self._rejoiner().check_first_start
-        # After the first replica, the cluster may have grown again.
-        force = self._config.force_new_cluster and not self.started.is_set()
         data = await self._launcher.open(force=force, also_check=also_check)
         await self._host.stop_refusing()
         return await self._launcher.launch(data)

@@ -22,7 +22,7 @@ from raftkv.member.data_dir import TOOK_PART, DataDir
 from raftkv.member.identity import DataLost, Identity, TookPart
 from raftkv.member.join import FORGOTTEN
 from raftkv.raft import ConflictingHistories, LostEntries
-from raftkv.replica.failures import StateDiffers, explain, replacement
+from raftkv.replica.failures import StateDiffers, explain_conflict, replacement
 
 ROLLED_BACK = "rolled-back"
 CONFLICTS = "conflicts"
@@ -50,21 +50,25 @@ def write_mark(disk: Disk, data_dir: DataDir, error: BaseException) -> None:
             file.sync()
 
 
+def check_no_conflict(disk: Disk, data_dir: DataDir) -> None:
+    """Raise StartError if the log is marked as conflicting with that of another member.
+
+    This data may be the better copy, so no repair or rejoin may give it up, even if the log can no longer be opened.
+    """
+    if CONFLICTS in disk.list(data_dir.wal):
+        raise StartError(
+            f"{explain_conflict('an earlier run found the conflict')}. If the only cause was a member of an earlier "
+            f"cluster, stop that one for good instead, and delete {os.path.join(data_dir.wal, CONFLICTS)}"
+        )
+
+
 def check_marks(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
-    """Check that neither the log nor the store is marked. `identity` is that in the log.
+    """Check for the marks that a rejoin or a repair can resolve. `identity` is that in the log.
 
     Raises:
-        StartError: the log conflicts with that of another member. It may be the better one, so it is not given up.
         DataLost: the log was rolled back.
         StateDiffers: the store is marked.
     """
-    if CONFLICTS in disk.list(data_dir.wal):
-        path = os.path.join(data_dir.wal, CONFLICTS)
-        problem = explain(ConflictingHistories("an earlier run has recorded that"), identity.member_id)
-        raise StartError(
-            f"{problem}. If the only cause was a member of an earlier cluster, stop that one for good instead, and "
-            f"delete {path}"
-        )
     if ROLLED_BACK in disk.list(data_dir.wal):
         problem = f"this member has lost data: {data_dir.wal} is older than what it has acknowledged"
         remedy = f"put back its current data, or {replacement(identity.member_id)}"

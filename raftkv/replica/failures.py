@@ -40,6 +40,16 @@ def _removal(member: NodeId) -> str:
     )
 
 
+def explain_conflict(evidence: str) -> str:
+    """Return causes and remedy of conflicting histories, in one line."""
+    return (
+        f"the members have conflicting histories: {evidence}. Members were started from older copies of their data, "
+        "or two clusters have the same IDs, for example after a restore. Delete nothing yet, because any member may "
+        "have writes that the others lack. Stop them all, save the data of each one (`raftctl snapshot salvage "
+        "DATA_DIR FILE`), and restore all from the file that you want to keep, with a new --initial-cluster-token"
+    )
+
+
 def explain(error: BaseException, member: NodeId) -> str | None:
     """Return cause and remedy of an error that has stopped `member`, in one line; None if it can only be a bug."""
     if isinstance(error, LostEntries):
@@ -51,13 +61,7 @@ def explain(error: BaseException, member: NodeId) -> str | None:
     if isinstance(error, Replaced):
         return "a process with its name has rejoined the cluster, and has replaced it"
     if isinstance(error, ConflictingHistories):
-        return (
-            f"the members have conflicting histories: {error}. Members were started from older copies of their data, "
-            "or two clusters have the same IDs, for example after a restore. Delete "
-            "nothing yet, because any member may have writes that the others lack. Stop them all, save the data of "
-            "each one (`raftctl snapshot salvage DATA_DIR FILE`), and restore all from the file that you want to keep, "
-            "with a new --initial-cluster-token"
-        )
+        return explain_conflict(str(error))
     if isinstance(error, RevisionRegression):
         return (
             f"this member and the leader did not start from the same data: {error}. They were restored from different "
