@@ -69,10 +69,14 @@ class FailoverTrial(StallTrial):
             cluster.run_for(0.005)
             cluster.network.cuts.subtract(links)
         behind: set[int] = set()
+        logs = {process.replica.node.id: process.replica.node.log for process in cluster.processes()}
 
         def sent(message: Message) -> None:
             if isinstance(message, InstallSnapshot) and message.term > term:
-                behind.add(cluster.members[message.to])
+                log, received = logs[message.sender], logs[message.to]
+                # A snapshot that the follower does not need is no excuse.
+                if received.term(log.snapshot_index) != log.term(log.snapshot_index):
+                    behind.add(cluster.members[message.to])
 
         cluster.on_message.arm(sent)
         cluster.kill(leader.number, power=False)
