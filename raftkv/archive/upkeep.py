@@ -184,8 +184,8 @@ def merge(bucket: Bucket, run: list[Stretch]) -> None:
             check_blocks(one.name, data)
     except ArchiveError as error:
         logger.error(
-            "%s. If it is damaged and has no such copy, move the object out of the archive, and the leader takes a new "
-            "full copy. Then check the backup with `raftctl backup verify`",
+            "%s. If the object is damaged and you have no intact copy, move the object out of the archive, and the "
+            "leader takes a new full copy. Then check the backup with `raftctl backup verify`",
             error,
         )
         return
