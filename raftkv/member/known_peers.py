@@ -1,5 +1,5 @@
 """The members whose messages this one has ever accepted: recorded durably before the first message, and never removed.
-It also has the members whose witness this one is (`raftkv.member.witnesses`).
+It also lists the members that this one has witnessed (`raftkv.member.witnesses`).
 
 This record distinguishes a member that starts for the first time from one that has lost its data
 (`raftkv.member.rejoin_check`). It has a file of its own, written at most once for each other member: 16 hexadecimal
@@ -68,7 +68,7 @@ class KnownPeers:
     """
 
     def __init__(self, disk: Disk, directory: str) -> None:
-        """Read the file. `mend` must be called before `in` or `remember`.
+        """Read the file. Unless it is `complete`, `mend` must be called before `remember`.
 
         Raises:
             OSError: it cannot be synced, or cannot be read for a reason other than its absence or an I/O error.
@@ -77,32 +77,37 @@ class KnownPeers:
         self._directory = directory
         self._durable: frozenset[NodeId] = frozenset()
         self._path = os.path.join(directory, FILE)
-        self._problem = ""
+        self._noted: set[NodeId] = set()
+        self._problem = self._read()
+        self._writing = asyncio.Lock()
+
+    def _read(self) -> str:
+        """Load the members. Return what is wrong with the file, or an empty string."""
         try:
-            self._durable = _decode(with_retries(disk, lambda: disk.read(self._path)))
+            members = _decode(with_retries(self._disk, lambda: self._disk.read(self._path)))
         except FileNotFoundError:
-            self._problem = "missing"
+            return "missing"
         except ValueError:
-            self._problem = "damaged"
+            return "damaged"
         except OSError as error:
             if error.errno != errno.EIO:
                 raise
-            self._problem = "unreadable"
-        else:
-            # A process that was killed may have replaced the file, but not synced the directory.
-            disk.sync_directory(directory)
-        self._noted = set(self._durable)
-        self._writing = asyncio.Lock()
+            return "unreadable"
+        # A process that was killed may have replaced the file, but not synced the directory.
+        self._disk.sync_directory(self._directory)
+        self._durable, self._noted = members, set(members)
+        return ""
 
     def mend(self, membership: Membership, contents: WalContents | None) -> None:
         """Write the file if it is missing or damaged. `contents` are those of the log; None for a new one. Blocks.
 
         Every member that the store or the log names then counts as heard. At worst, one that has never started is
-        refused, and must be added again. A member without a term has counted nothing, and so has heard nobody.
+        refused, and must be added again. If a member without a term has no file, its first start was interrupted
+        before it could hear anybody.
         """
         if not self._problem:
             return
-        if contents is not None and contents.hard_state[0]:
+        if contents is not None and (contents.hard_state[0] or self._problem != "missing"):
             logger.warning("%s is %s: rewriting it with all known members", self._path, self._problem)
             self._noted.update(member.ID for member in membership.members)
             self._noted.update(_added(contents))
@@ -113,28 +118,24 @@ class KnownPeers:
         return member in self._noted
 
     @property
-    def unreadable(self) -> bool:
-        """Whether reading the file has failed with an I/O error, which may pass."""
-        return self._problem == "unreadable"
+    def complete(self) -> bool:
+        """Whether the file was intact, or has been mended. Otherwise any member may have been in it."""
+        return not self._problem
 
-    def may_have_heard(self, member: NodeId) -> bool:
-        """Like `in`, for a member without a store, which cannot `mend`. With a damaged file, every member counts."""
-        return bool(self._problem) or member in self._noted
-
-    def remember_now(self, member: NodeId) -> None:
+    def remember_now(self, member: NodeId) -> bool:
         """Like `remember`, for a member without a store, which cannot `mend`. Blocks.
 
-        A damaged file stays as it is, because the next `mend` then records all members. An unreadable one is
-        removed for the same purpose: if the error passed, the file would count as complete.
+        A damaged file stays as it is, because the next `mend` then records all members. Return False if the file
+        cannot be read. The caller must then ignore the member, because the file would look complete without it once the
+        error has passed.
         """
-        if self.unreadable:
-            self._disk.remove(self._path)
-            self._disk.sync_directory(self._directory)
-            self._problem = "missing"
+        if self._problem == "unreadable":
+            self._problem = self._read()
         if not self._problem and member not in self._durable:
             self._noted.add(member)
             note_heard(self._disk, self._directory, self._noted)
             self._durable = frozenset(self._noted)
+        return self._problem != "unreadable"
 
     async def remember(self, member: NodeId) -> None:
         """Record a member, durably. After an OSError, the member must stop."""

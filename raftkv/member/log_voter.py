@@ -51,11 +51,11 @@ class LogVoter:
         contents: WalContents,
         *,
         call: CallUrl,
-        remember: Callable[[NodeId], None],
+        remember: Callable[[NodeId], bool],
         thread: Blocking,
     ) -> None:
         """`wal` is open for writing, and held `contents` then. Only `thread` writes to it. `remember` records a member
-        as heard, in that thread."""
+        as heard, in that thread. If it returns False, the request of that member is ignored."""
         self._wal = wal
         self._contents = contents
         self._call = call
@@ -109,7 +109,8 @@ class LogVoter:
             raise
 
     def _step(self, request: RequestVote) -> Sequence[Message]:
-        self._remember(request.sender)
+        if not self._remember(request.sender):
+            return []
         node = self._node = self._node or self._restart()
         if (extension := self._extension(node, request)) is not None:
             first, last = extension.entries[0].index, extension.entries[-1].index

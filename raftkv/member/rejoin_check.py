@@ -1,11 +1,11 @@
 """Before a member without data takes part: is this its first start, or has it lost its data?
 
 A member that has lost its data has forgotten its votes and acknowledgements. If it voted again, a majority could elect
-a leader without entries that this member helped to commit. So it first asks the other members. Each answers one of
+a leader without entries that this member helped to commit. So it first asks the other members. Each answers any of
 
 - `blank`: I have neither a term nor a log, so I have never counted a vote or an acknowledgement;
 - `took_part`: I am your witness, or have accepted messages from you (this is recorded durably, and never removed);
-- both, or neither.
+- `unsure`: I am being repaired and lack that record, so I can neither confirm nor deny it.
 
 One `took_part` of a member that is not blank refuses the start. Otherwise `may_start` decides whether enough members
 have answered, or `may_found` with --auto-rejoin, or `may_join` in an existing cluster; docs/decisions/0001 explains the
@@ -46,7 +46,7 @@ def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
     because then nothing has ever been committed.
     """
     majority = voters // 2 + 1
-    if sum(not answer.took_part for answer in answers) > voters - majority:
+    if sum(not (answer.took_part or answer.unsure) for answer in answers) > voters - majority:
         return True
     return len(answers) >= majority - 1 and all(answer.blank for answer in answers)
 
@@ -56,7 +56,7 @@ def may_join(voters: int, answers: Collection[Acquaintance]) -> bool:
 
     A blank member may have lost its data there, so its denial does not count, and a blank majority is no new cluster.
     """
-    return sum(not answer.blank for answer in answers) > voters - (voters // 2 + 1)
+    return sum(not (answer.blank or answer.unsure) for answer in answers) > voters - (voters // 2 + 1)
 
 
 def may_found(voters: int, answers: Collection[Acquaintance]) -> bool:
@@ -126,6 +126,8 @@ async def check_rejoin(
             log_at = clock() + LOG_SECONDS[1]
             missing = "; ".join(problem for problem in outcomes.values() if isinstance(problem, str))
             reason = f"no answer yet from {missing}" if missing else "only some of them have data"
+            for peer in sorted(peer for peer, answer in answers.items() if answer.unsure):
+                reason += f"; member {peer:x} cannot tell who has taken part until it is repaired"
             advice = ". With --auto-rejoin, a new cluster needs all initial members" if cautious else ""
             logger.warning("waiting for other members before the first start: %s%s", reason, advice)
         await asyncio.sleep(pause)

@@ -223,14 +223,14 @@ class StoreRepair:
         sender, blank = self._contacts.called(context), self._voter.blank
         if decode(peer_pb2.Introduction, request).has_data:
             try:
-                await in_thread(self._thread, lambda: self._heard.remember_now(sender))
+                recorded = await in_thread(self._thread, lambda: self._heard.remember_now(sender))
             except OSError as error:
                 raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot record member {sender:x}: {error}") from error
-        elif self._heard.unreadable:
-            # The sender would record a `took_part` for good, although the error may pass.
-            raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
-        took_part = self._heard.may_have_heard(sender)
-        return peer_pb2.Acquaintance(blank=blank, took_part=took_part).SerializeToString()
+            if not recorded:
+                raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
+        # In this order, because the thread may complete the list between the two reads.
+        unsure, took_part = not self._heard.complete, sender in self._heard
+        return peer_pb2.Acquaintance(blank=blank, took_part=took_part, unsure=unsure).SerializeToString()
 
     async def _refuse_messages(self, batches: Requests, context: Context) -> bytes:
         self._contacts.called(context)

@@ -173,16 +173,18 @@ class Introduction(_message.Message):
     def __init__(self, has_data: bool = ...) -> None: ...
 
 class Acquaintance(_message.Message):
-    __slots__ = ("blank", "took_part", "members", "changed_at")
+    __slots__ = ("blank", "took_part", "members", "changed_at", "unsure")
     BLANK_FIELD_NUMBER: _ClassVar[int]
     TOOK_PART_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
+    UNSURE_FIELD_NUMBER: _ClassVar[int]
     blank: bool
     took_part: bool
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     changed_at: int
-    def __init__(self, blank: bool = ..., took_part: bool = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ...) -> None: ...
+    unsure: bool
+    def __init__(self, blank: bool = ..., took_part: bool = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., unsure: bool = ...) -> None: ...
 
 class MessageBatch(_message.Message):
     __slots__ = ("messages",)

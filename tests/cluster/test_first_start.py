@@ -8,7 +8,7 @@ import socket
 import socketserver
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -21,7 +21,7 @@ from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import bootstrap
 from raftkv.member.identity import first_members
 from raftkv.member.known_peers import KnownPeers, note_heard
-from raftkv.member.rejoin_check import check_rejoin, may_found, may_start
+from raftkv.member.rejoin_check import check_rejoin, may_found, may_join, may_start
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.pb.peer_pb2 import Acquaintance
@@ -202,6 +202,14 @@ def test_with_auto_rejoin_blank_answers_count_only_if_all_members_are_blank(
     assert may_found(voters, answers) is allowed
 
 
+@pytest.mark.parametrize("enough", [may_start, may_join, may_found])
+def test_a_member_that_is_unsure_does_not_count(enough: Callable[[int, list[Acquaintance]], bool]) -> None:
+    unsure = Acquaintance(unsure=True)
+    assert not enough(3, [unsure, STRANGER])
+    assert not enough(3, [unsure, BLANK])
+    assert enough(5, [unsure, *[STRANGER] * 3])
+
+
 def test_blank_members_do_not_let_each_other_into_an_existing_cluster() -> None:
     """Both may have lost their data before they could publish their names."""
     answers = {"http://b:1": iter([BLANK, BLANK, STRANGER]), "http://c:1": iter([None, STRANGER, STRANGER])}
@@ -268,6 +276,8 @@ def test_lost_known_peers_are_replaced_by_all_members(tmp_path: Path, caplog: py
     path.unlink()
     assert heard(contents) == [3, 4, 5]
     assert f"{path} is missing" in caplog.text
+    path.write_bytes(b"nonsense")
+    assert heard(WalContents(b"", (0, 0, 0), [])) == [3, 4], "a member without a term may have been a witness"
 
 
 def test_a_member_that_an_older_copy_of_the_known_peers_lacks_is_recorded_again(three: Cluster) -> None:

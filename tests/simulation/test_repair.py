@@ -280,14 +280,21 @@ def test_a_member_stays_if_a_voter_that_it_counted_on_is_removed_while_it_hands_
     put(quiet, 0, b"other", b"1")
 
 
-def test_a_new_voter_starts_while_a_repair_needs_it(quiet: SimulatedCluster) -> None:
+@pytest.mark.parametrize("unreadable_seconds", [0, 1, 20])
+def test_a_new_voter_starts_while_a_repair_needs_it(quiet: SimulatedCluster, unreadable_seconds: int) -> None:
     """Its first start needs an answer from both other voters, and the repair needs it for a majority."""
     move_leader(quiet, 1)
     removed = running(quiet.machines[2]).identity.member_id
     change_members(quiet, 1, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=removed))
     answer = change_members(quiet, 1, "MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=["http://m3:2380"]))
     quiet.run_for(3.0)
+    machine = quiet.machines[0]
+    if unreadable_seconds:
+        machine.disk.outage = Outage(f"{machine.data_dir.path}/heard", ("read",), errno.EIO, 1.0, passing=True)
     restart_damaged(quiet)
+    quiet.run_for(unreadable_seconds)
+    machine.disk.outage = None
+    quiet.run_for(10.0)
     number = quiet.join(
         rpc_pb2.MemberAddResponse.FromString(answer).member.ID, running(quiet.machines[1]).known_members()
     )
@@ -308,7 +315,7 @@ def introduce(cluster: SimulatedCluster, sender: Identity, receiver: Identity) -
 
 
 @pytest.mark.parametrize("damaged_list", [False, True])
-def test_a_member_in_repair_tells_a_wiped_one_that_it_took_part(quiet: SimulatedCluster, damaged_list: bool) -> None:
+def test_a_member_in_repair_does_not_vouch_for_a_wiped_one(quiet: SimulatedCluster, damaged_list: bool) -> None:
     move_leader(quiet, 1)
     put(quiet, 0, b"other", b"1")
     machine = quiet.machines[0]
@@ -320,7 +327,8 @@ def test_a_member_in_repair_tells_a_wiped_one_that_it_took_part(quiet: Simulated
     quiet.run_for(1.0)
     assert quiet.repairing(0)
     asking = introduce(quiet, wiped, own)
-    assert peer_pb2.Acquaintance.FromString(asking.result()) == peer_pb2.Acquaintance(took_part=True)
+    answer = peer_pb2.Acquaintance.FromString(asking.result())
+    assert answer == peer_pb2.Acquaintance(took_part=not damaged_list, unsure=damaged_list)
 
 
 def test_a_member_in_repair_does_not_guess_who_took_part_while_its_list_is_unreadable(quiet: SimulatedCluster) -> None:
@@ -333,8 +341,7 @@ def test_a_member_in_repair_does_not_guess_who_took_part_while_its_list_is_unrea
     quiet.run_for(1.0)
     assert quiet.repairing(0)
     asking = introduce(quiet, other, own)
-    with pytest.raises(StatusError, match="cannot read which members"):
-        asking.result()
+    assert peer_pb2.Acquaintance.FromString(asking.result()) == peer_pb2.Acquaintance(unsure=True)
 
 
 def test_the_operator_returns_a_volume_although_the_vote_of_a_member_in_repair_elects_leaders() -> None:
@@ -735,10 +742,11 @@ def test_a_list_that_was_briefly_unreadable_does_not_forget_a_candidate() -> Non
     note_heard(disk, "/member", [1])
     disk.outage = Outage("/member", ("read",), errno.EIO, 1.0, passing=True)
     heard = KnownPeers(disk, "/member")
+    assert not heard.remember_now(3)
     disk.outage = None
-    heard.remember_now(2)
+    assert heard.remember_now(2)
     disk.crash()
-    assert all(map(KnownPeers(disk, "/member").may_have_heard, (1, 2)))
+    assert [member in KnownPeers(disk, "/member") for member in (1, 2, 3)] == [True, True, False]
 
 
 def test_a_member_in_repair_elects_nobody_who_lacks_entries_that_only_its_store_holds(simulation: Simulation) -> None:
