@@ -96,11 +96,19 @@ class MaintenanceService:
 
     async def _catch_up(self) -> bool:
         """Wait until every write that was acknowledged so far has been applied here. Return False if no quorum confirms
-        that in time."""
+        that in time.
+
+        Raises:
+            StatusError: UNAVAILABLE, if there is a quorum, but this member cannot catch up with it.
+        """
         try:
             await self._replica.leadership.wait(patient=False)
             await self._replica.consensus.linearizable()
         except (errors.NoLeader, errors.Timeout) as error:
+            if self._replica.consensus.behind_leader:
+                # A disk can stay full for days, and a backup job would replace every good file meanwhile.
+                text = "raftkv: this member lacks acknowledged writes: save the snapshot from another member"
+                raise StatusError(Code.UNAVAILABLE, text) from error
             logger.warning("sending a backup that may lack acknowledged writes: %s", error.message)
             return False
         return True

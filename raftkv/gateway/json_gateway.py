@@ -55,6 +55,8 @@ _EVENT_BYTES = 2 << 10
 _MAX_FRAME_BYTES = (1 << 32) - 1
 
 T = TypeVar("T")
+Screen = Callable[[str, Iterable[tuple[bytes, bytes]], Message], None]
+"""Called with the gRPC path, the metadata and the first request of a call. It raises StatusError to refuse the call."""
 
 
 class Gateway:
@@ -63,10 +65,13 @@ class Gateway:
     The body of a streaming request is a sequence of JSON objects. Streamed responses have one object per line.
     """
 
-    def __init__(self, grpc: ASGIApp, *, max_receive_bytes: int, load: ServerLoad | None = None) -> None:
+    def __init__(
+        self, grpc: ASGIApp, *, max_receive_bytes: int, load: ServerLoad | None = None, screen: Screen = lambda *_: None
+    ) -> None:
         """`max_receive_bytes` is the maximum size of a message in `grpc`. Request bodies count towards `load`."""
         self._load = load or ServerLoad()
         self._grpc = grpc
+        self._screen = screen
         self._routes = json_routes()
         self._budget = IterationBudget(_INLINE_WATCH_BYTES)
         # JSON is longer than the encoded message, because of base64, field names and decimal numbers.
@@ -94,7 +99,7 @@ class Gateway:
     async def _call(self, route: Route, requests: "_Requests", scope: Scope, send: Send) -> None:
         try:
             headers = [*_GRPC_REQUEST, *_metadata(scope["headers"]), (b"grpcgateway-accept", b"*/*")]
-            await requests.begin()
+            self._screen(route.call, headers, await requests.begin())
         except _Disconnected:
             return
         except InvalidJson as error:
@@ -127,8 +132,8 @@ class _Requests:
         self._body_ended = False
         self._finished = False
 
-    async def begin(self) -> None:
-        """Wait for the only request, or for the first one of a stream, which may be empty. Then the call begins.
+    async def begin(self) -> Message:
+        """Return the only request, or the first one of a stream, which may be empty. Then the call begins.
 
         Raises:
             InvalidJson: the body does not begin with a request.
@@ -148,6 +153,7 @@ class _Requests:
                 self.reserved.resize(len(body))
             self._ready.append(await _convert(len(body), lambda: decode(self._kind, bytes(body))))
         self._begun = True
+        return self._ready[0] if self._ready else self._kind()
 
     async def receive(self) -> dict[str, Any]:
         """Return the next requests as one ASGI event; after the last one, wait until the client disconnects."""

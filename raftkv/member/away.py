@@ -1,8 +1,10 @@
-"""Sends the gRPC clients of a member to the other members, and lets them return. See docs/decisions/0030."""
+"""Sends the clients of a member to the other members, and lets them return. See docs/decisions/0030."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
+
+from google.protobuf.message import Message
 
 from raftkv import errors
 from raftkv.api.away import KEEP_ALIVE, WATCH, is_leader_stream, is_local, served_when_cut_off, served_when_stalled
@@ -24,7 +26,9 @@ class ClientDiversion:
     def __init__(self, send_away: Callable[[Away | None], None]) -> None:
         """`send_away` switches the servers of the client port."""
         self._send_away = send_away
-        self._active = self._logged = False
+        self._screen: CallScreen | None = None
+        """Set while clients are sent away."""
+        self._logged = False
         self._calls = 0
 
     def follow(self, app: App, leadership: Leadership, outage: Outage | None) -> None:
@@ -59,18 +63,29 @@ class ClientDiversion:
         if not quietly and not self._logged:
             logger.warning("sending clients to the other members, because %s", reason)
             self._logged = True
-        self._active = True
         text = f"{SENT_AWAY}, because {reason}"
-        screen = CallScreen(serves, refusal or (lambda: StatusError(Code.UNAVAILABLE, text)), self._count)
-        self._send_away(Away(text, screen, partial(refuse, refuses)))
+        self._screen = CallScreen(serves, refusal or (lambda: StatusError(Code.UNAVAILABLE, text)), self._count)
+        self._send_away(Away(text, self._screen, partial(refuse, refuses)))
 
     def end(self) -> None:
         """Serve all clients again. Safe to call twice."""
         if self._logged:
             logger.info("serving all clients again")
-        if self._active:
-            self._active = self._logged = False
+        if self._screen is not None:
+            self._screen, self._logged = None, False
             self._send_away(None)
+
+    def screen_json(self, path: str, metadata: Iterable[tuple[bytes, bytes]], request: Message) -> None:
+        """Refuse a call of the JSON gateway if a gRPC client would be sent away with it.
+
+        Raises:
+            StatusError: UNAVAILABLE, which is the only error after which clients such as Patroni try another member.
+        """
+        if self._screen is not None:
+            served = self._screen.serves(path, dict(metadata))
+            if not (served if isinstance(served, bool) else served(request.SerializeToString())):
+                self._count()
+                raise self._screen.refusal()
 
     def _count(self) -> None:
         self._calls += 1
@@ -78,7 +93,7 @@ class ClientDiversion:
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4."""
         own = (
-            gauge("raftkv_sending_clients_away", "1 while clients are sent to the other members.", self._active),
+            gauge("raftkv_sending_clients_away", "1 while clients are sent to the other members.", bool(self._screen)),
             counter("raftkv_calls_sent_away_total", "Calls that were sent to the other members.", self._calls),
         )
         return "".join(own).encode()

@@ -128,9 +128,10 @@ class ClientPort:
         pages = client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
         if replica is not None:
             pages["/debug/vars"] = partial(variables_page, replica.api)
+        gateway = Gateway(grpc, max_receive_bytes=max_bytes, load=load, screen=self._diversion.screen_json)
         return Router(
             pages,
-            gateway=Gateway(grpc, max_receive_bytes=max_bytes, load=load) if config.enable_grpc_gateway else None,
+            gateway=gateway if config.enable_grpc_gateway else None,
             origins=config.cors,
             auth_enabled=lambda: replica is not None and replica.state.auth.enabled,
         )

@@ -68,6 +68,11 @@ class Consensus:
         self._wakeup.set()
         return future
 
+    @property
+    def behind_leader(self) -> bool:
+        """Whether another member leads, and a read has shown committed entries that this log lacks."""
+        return bool(self._node.leader) and self._reads.confirmed_index > self._node.log.last_index
+
     def linearizable(self) -> asyncio.Future[None]:
         """Wait until a read of the local state is linearizable (dissertation section 6.4).
 

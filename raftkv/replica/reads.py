@@ -81,6 +81,8 @@ class LinearizableReads:
         self._spacing = False
         """Whether it is too early for another overlapping round."""
         self._applying: list[tuple[int, list[Waiter]]] = []
+        self.confirmed_index = 0
+        """Read index of the last round that a quorum has confirmed."""
         self.slow_rounds = 0
         """Number of rounds repeated because no response arrived in time."""
         self.failed = 0
@@ -127,6 +129,7 @@ class LinearizableReads:
             life, number = _CONTEXT.unpack(state.context)
             while life == self._life and rounds and rounds[0].number <= number:
                 done = rounds.popleft()
+                self.confirmed_index = state.index
                 self._applying.append((state.index, done.waiters))
                 long = self._loop.time() - done.started_at >= LONG_ROUND_SECONDS
                 self._long_rounds = self._long_rounds + 1 if long else 0

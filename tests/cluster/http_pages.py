@@ -1,14 +1,23 @@
 """Requests the HTTP pages of a member."""
 
 import http.client
+import json
 
 from tests.support.processes import Process
 
 
 def get(member: Process, path: str) -> tuple[int, str]:
+    return _request(member, "GET", path, None)
+
+
+def post(member: Process, path: str, body: object) -> tuple[int, str]:
+    return _request(member, "POST", path, json.dumps(body))
+
+
+def _request(member: Process, method: str, path: str, body: str | None) -> tuple[int, str]:
     connection = http.client.HTTPConnection(member.endpoint, timeout=60)
     try:
-        connection.request("GET", path)
+        connection.request(method, path, body)
         answer = connection.getresponse()
         return answer.status, answer.read().decode()
     finally:

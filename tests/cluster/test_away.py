@@ -143,6 +143,7 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
             client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
         endpoints = ",".join(one.endpoint for one in (member, *cluster.others(member)))
         assert raftctl(f"--endpoints={endpoints}", "put", "elsewhere", "v", "--command-timeout=60s").stdout == b"OK\n"
+        assert page(member, "/v3/kv/put", {"key": "cmVmdXNlZA=="})[0] == 503
         check_local_calls(member, channel)
         # The write has taken effect, so the error must not invite a retry.
         assert forwarded.details() == errors.Timeout.TEXT

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from raftkv.client import Client
+from raftkv.client import Client, ClientError
 from raftkv.diagnosis.remedies import Remedy
 from raftkv.storage import MANIFEST
 from raftkv.testing import until
-from tests.cluster.http_pages import get
+from tests.cluster.http_pages import get, post
 from tests.cluster.store_files import flip_bit, flush, store_of
 from tests.support.processes import Cluster, Process, cluster, wait_log
 from tests.support.remedies import advised, wait_gone
@@ -118,6 +118,24 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
         assert former not in [member.id for member in client.admin.members()]
         assert accepts_puts(client)
     assert [path.name for path in (small.data / "member/kept/0001-lost").iterdir()] == ["reason.txt"]
+
+
+def test_a_member_without_room_gives_no_backup_and_sends_json_clients_away(
+    three: Cluster, disk: Path, tmp_path: Path
+) -> None:
+    """With less than its reserve, it would answer a put with "database space exceeded", which clients take as final."""
+    small = three.members[1]
+    fill(disk, 40 * MIB)
+    small.start()
+    wait_log(small, "because this member's disk has no room")
+    for path in ("/v3/kv/put", "/v3/kv/range", "/v3/lease/grant"):
+        status, text = post(small, path, {"TTL": 60} if "lease" in path else {"key": "YQ=="})
+        assert (status, json.loads(text)["code"], "has no room" in text) == (503, 14, True), text
+    with small.client() as client, pytest.raises(ClientError, match="save the snapshot from another member"):
+        client.admin.save_snapshot(tmp_path / "backup.db")
+    assert not (tmp_path / "backup.db").exists()
+    with three.leader().client() as client:
+        client.admin.save_snapshot(tmp_path / "backup.db")
 
 
 def test_a_joining_member_names_the_space_that_it_lacks(three: Cluster, disk: Path) -> None:
