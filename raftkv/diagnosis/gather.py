@@ -25,6 +25,7 @@ from raftkv.diagnosis.facts import (
     Read,
     Sample,
 )
+from raftkv.errors import NotSupportedForLearner
 from raftkv.status import Code
 
 OBSERVE_SECONDS = 3.0
@@ -88,7 +89,8 @@ class Observer:
         try:
             return sorted(await self._client.admin.members(), key=lambda member: member.name), None
         except ClientError as error:
-            if error.code not in _PASSING or isinstance(error, errors.AuthFailed):
+            passing = error.code in _PASSING or error.message == NotSupportedForLearner.TEXT
+            if not passing or isinstance(error, errors.AuthFailed):
                 raise
             return [], error
 

@@ -38,17 +38,19 @@ from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId
 from raftkv.replica.background import Blocking, in_thread
 from raftkv.replica.changes import hash_state
 from raftkv.replica.corruption import CALL_SECONDS
-from raftkv.replica.failures import replacement
+from raftkv.replica.failures import removal
 from raftkv.replica.membership import decode_conf_state, encode_conf_state, stored_members
 from raftkv.replica.protocols import Volume
 from raftkv.replica.repairs import PEER_SEND_STORE
 from raftkv.replica.room import Room
 from raftkv.replica.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.snapshot_transfer import IncomingSnapshots
+from raftkv.replica.state import applied_position
 from raftkv.rpc import Context, Method, Requests
 from raftkv.rpc.framing import decode
 from raftkv.status import Code, StatusError
 from raftkv.storage import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables, unused_generation
+from raftkv.storage.files import RESTORE_REMEDY, SALVAGE_REMEDY
 from raftkv.wal import Log, WalContents
 
 logger = logging.getLogger(__name__)
@@ -70,14 +72,15 @@ def other_urls(disk: Disk, config: Config, data_dir: DataDir, contents: WalConte
     """Return the peer URLs of other members as far as flags and files tell; None for a cluster of one. Blocks."""
     member_id = Identity.decode(contents.identity).member_id
     urls = [url for name, listed in config.initial_cluster if name != config.name for url in listed]
-    changed = any(kind == EntryKind.CONF_CHANGE for _, _, kind, _ in contents.entries)
+    changed_at = max((index for _, index, kind, _ in contents.entries if kind == EntryKind.CONF_CHANGE), default=0)
     try:
-        members, _ = stored_members(read_tables(disk, os.path.join(data_dir.store, MANIFEST)))
+        tables = read_tables(disk, os.path.join(data_dir.store, MANIFEST))
     except (OSError, StoreDamaged):
         logged = {*decode_conf_state(contents.snapshot[2]).members()} - {member_id}
-        return urls if urls or logged or changed else None
+        return urls if urls or logged or changed_at else None
+    (members, _), (applied, _) = stored_members(tables), applied_position(tables)
     stored = [url for member in members if member_id != member.ID for url in member.peerURLs]
-    return [*stored, *urls] if stored or changed else None
+    return [*stored, *urls] if stored or changed_at > applied else None
 
 
 class StoreRepair:
@@ -174,8 +177,11 @@ class StoreRepair:
             pause = min(2 * pause, longest)
         logger.error(
             "cannot repair the store yet, and nothing was deleted: %s. A repair needs room for a second store, and a "
-            "running majority of the voters without this member. Free space, start those that are down, or %s",
-            *(self.room.problem or problem, replacement(self._identity.member_id)),
+            "running majority of the voters without this member. Free space, or start those that are down. If the "
+            "others have a majority, you can also %s. If they cannot have one, as in a cluster of two, stop all "
+            "members, and restart the intact voter with the newest log with --force-new-cluster. If there is none, %s, "
+            "or %s",
+            *(self.room.problem or problem, removal(self._identity.member_id), SALVAGE_REMEDY, RESTORE_REMEDY),
         )
         return False
 

@@ -30,10 +30,11 @@ class Replaced(Exception):
 
 def replacement(member: NodeId) -> str:
     """Return the remedy for a member whose data cannot be used."""
-    return f"{_removal(member)}; if no majority is left, restore a backup (`raftctl snapshot restore`)"
+    return f"{removal(member)}; if no majority is left, restore a backup (`raftctl snapshot restore`)"
 
 
-def _removal(member: NodeId) -> str:
+def removal(member: NodeId) -> str:
+    """Return the steps that replace a member by hand. They need a majority of the other voters."""
     return (
         f"remove the member (`raftctl member remove {member:x}`), delete its data directory, and add it again "
         "(`raftctl member add`)"
@@ -77,7 +78,7 @@ def explain(error: BaseException, member: NodeId) -> str | None:
         return str(error)
     if isinstance(error, StoreDamaged):
         return (
-            f"{error.detail}. Check the disk. Unless other members can repair this one, {_removal(member)}. In a "
+            f"{error.detail}. Check the disk. Unless other members can repair this one, {removal(member)}. In a "
             f"cluster of one, {error.sole_remedy}"
         )
     if isinstance(error, StateDiffers):

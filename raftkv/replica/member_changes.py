@@ -44,6 +44,9 @@ _CANNOT_GROW = (
     "raftkv: the only voter cannot send its damaged store to a second one, so the cluster would lose its quorum. First "
     "remove the damage, as the member's log describes"
 )
+_STILL_SCANNING = "raftkv: the only voter is still verifying the store that it must send to a second one: try again"
+SCAN_WAIT_SECONDS = 3.0
+"""Longest wait for that. It is shorter than the default timeout of etcdctl."""
 
 
 class MemberChanges:
@@ -65,13 +68,15 @@ class MemberChanges:
         call_peer: CallPeer,
         is_connected: Callable[[NodeId], bool],
         is_damaged: Callable[[], bool],
+        scan: Callable[[float], Awaitable[bool]],
         rng: random.Random,
         timeout_seconds: float,
         strict: bool,
         max_learners: int,
     ) -> None:
         """`membership` is only read. `hand_over` transfers leadership, and `wake` schedules the pump. `is_damaged`
-        returns whether this member's store is. With `strict`, changes that could cost the quorum are refused."""
+        returns whether this member's store is, and `scan` is `Scanner.scan_now`. With `strict`, changes that could cost
+        the quorum are refused."""
         self._node = node
         self._membership = membership
         self._conf_changes = conf_changes
@@ -81,6 +86,7 @@ class MemberChanges:
         self._call_peer = call_peer
         self._is_connected = is_connected
         self._is_damaged = is_damaged
+        self._scan = scan
         self._rng = rng
         self._timeout_seconds = timeout_seconds
         self._strict = strict
@@ -213,6 +219,12 @@ class MemberChanges:
         """Check a change and return what to propose. It must be proposed in the same event loop iteration, while the
         members are still those that it was checked against."""
         await self._wait_for_earlier_changes()
+        adds_voter = wanted.HasField("add") and not wanted.add.isLearner
+        if self._strict and adds_voter and len(self._node.conf_state.voters) == 1:
+            # Damage that only the snapshot for the second voter finds would end the quorum.
+            if not await self._scan(SCAN_WAIT_SECONDS):
+                raise StatusError(Code.UNAVAILABLE, _STILL_SCANNING)
+            await self._wait_for_earlier_changes()
         return self._decide(wanted)
 
     async def _wait_for_earlier_changes(self) -> None:

@@ -128,7 +128,8 @@ class Repairs:
             )
         if len(voters) == 2 and self._node.id in voters:
             return (
-                "a repair needs two other voters. Keep the second one running, and add a third (`raftctl member add`)"
+                "a repair needs two other voters. Keep the second one running, and add a third (`raftctl member add`). "
+                "If the second one cannot catch up, stop it for good, and restart this one with --force-new-cluster"
             )
         return "a repair needs a healthy majority of the other voters. Start those that are down"
 

@@ -1,6 +1,7 @@
 """The background scan, which finds damage in data that nobody reads, and tells passing errors from damage."""
 
 import asyncio
+import contextlib
 import logging
 import math
 from collections.abc import Iterator
@@ -29,6 +30,8 @@ class Scanner:
         self.scanned_bytes = 0
         self.scans = 0
         """Number of completed scans."""
+        self._requested: asyncio.Task[None] | None = None
+        """The scan of `scan_now`, until a caller has seen its end."""
 
     async def run(self, *, interval_seconds: float, bytes_per_second: float) -> None:
         """Scan with `interval_seconds` between the end of one scan and the next (0: never), until the member stops."""
@@ -40,6 +43,23 @@ class Scanner:
                 await self._scan(self._store.backend, bytes_per_second)
             except errors.Stopped:
                 return
+
+    async def scan_now(self, wait_seconds: float) -> bool:
+        """Scan at full speed, and return whether that ends within `wait_seconds`.
+
+        Otherwise the scan continues, and the next call waits for the same one.
+        """
+
+        async def scan() -> None:
+            with contextlib.suppress(errors.Stopped):
+                await self._scan(self._store.backend, math.inf)
+
+        task = self._requested = self._requested or asyncio.ensure_future(scan())
+        await asyncio.wait([task], timeout=wait_seconds)
+        if task.done():
+            self._requested = None
+            task.result()
+        return task.done()
 
     async def _scan(self, backend: Backend, bytes_per_second: float) -> None:
         # One segment at a time, so that a slow scan keeps no others from being removed.

@@ -192,6 +192,7 @@ def connect(
         election_seconds=options.election_seconds,
         timeout_seconds=timeout,
     )
+    scanner = Scanner(store, jobs=jobs, thread=ports.background_thread)
     member_changes = MemberChanges(
         node,
         membership,
@@ -202,6 +203,7 @@ def connect(
         call_peer=ports.call_peer,
         is_connected=ports.is_connected,
         is_damaged=lambda: store.backend.damage is not None,
+        scan=scanner.scan_now,
         rng=rng,
         timeout_seconds=timeout,
         strict=options.strict_reconfig_check,
@@ -333,7 +335,6 @@ def connect(
     availability = Availability(node, disk, lambda: state.index)
 
     # Damage
-    scanner = Scanner(store, jobs=jobs, thread=ports.background_thread)
     hashes = StateHashes(state, maintenance, propose)
     comparisons = Comparisons(
         node,

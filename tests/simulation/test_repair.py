@@ -407,7 +407,7 @@ def test_a_store_that_no_majority_confirms_is_not_installed(
     assert quiet.repair_checks.repairs == 0
     assert files.items() <= machine.disk.synced_files(machine.data_dir.store).items()
     assert "nothing was deleted" in caplog.text
-    assert "start those that are down, or " in caplog.text
+    assert "start those that are down" in caplog.text
 
 
 def check_refused_until_undone(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -465,6 +465,19 @@ def test_the_scan_keeps_to_its_rate_and_renews_the_manifest(quiet: SimulatedClus
     assert scanner.scans == 1
     assert machine.is_sound()
     assert not scanning.done()
+
+
+def test_a_second_voter_is_added_only_when_the_scan_of_the_store_has_ended() -> None:
+    with contextlib.closing(SimulatedCluster(Options(seed=7, nodes=1))) as cluster:
+        cluster.start(0)
+        put(cluster, 0, b"key", VALUE)
+        cluster.run_for(10.0)
+        request = rpc_pb2.MemberAddRequest(peerURLs=["http://m1:2380"]).SerializeToString()
+        cluster.machines[0].stall(5.0)
+        with pytest.raises(StatusError, match=r"still verifying the store.*try again"):
+            call(cluster, 0, "/etcdserverpb.Cluster/MemberAdd", request)
+        call(cluster, 0, "/etcdserverpb.Cluster/MemberAdd", request)
+        assert running(cluster.machines[0]).replica.parts.scanner.scans == 1
 
 
 def move_leader(cluster: SimulatedCluster, number: int) -> None:
