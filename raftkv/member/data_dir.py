@@ -148,7 +148,11 @@ class DataDir:
         except BlockingIOError:
             holder = self._lock.holder
             who = f"process {holder}" if holder else "another process, perhaps on another machine"
-            raise StartError(f"{self.root} is in use by {who}: stop it, or choose another --data-dir") from None
+            # Somebody who finds no such process may take the file for a leftover.
+            warning = "" if holder else f". Never delete {MEMBER}/{directory_lock.FILE}"
+            raise StartError(
+                f"{self.root} is in use by {who}: stop it, or choose another --data-dir{warning}"
+            ) from None
         except OSError as error:
             if not os.path.lexists(os.path.join(self.path, directory_lock.FILE)):
                 # It is the directory that does not allow a new file.
