@@ -8,10 +8,12 @@ from pathlib import Path
 from raftkv.disk import OsDisk
 from raftkv.mvcc import Importer
 from raftkv.mvcc.encoding import decode_kv
+from raftkv.raft import Entry, EntryKind
 from raftkv.storage import AUTH, LEASES, MANIFEST, META, Backend
 from raftkv.storage.files import Files
 from raftkv.storage.manifest import decode_manifest
 from raftkv.testing import MemberProcess, until
+from raftkv.wal import Wal
 
 
 def store_of(member: MemberProcess) -> Path:
@@ -102,3 +104,12 @@ class Failpoints:
         temporary = self._file.with_suffix(".new")
         temporary.write_text(items)
         temporary.replace(self._file)
+
+
+def append_to_log(member: MemberProcess, kind: EntryKind, data: bytes) -> None:
+    """Append an entry to the log of a stopped member."""
+    wal, contents = Wal.open(OsDisk(), str(member.data / "member/wal"))
+    wal.repair()
+    term, index, _, _ = contents.entries[-1]
+    wal.write([wal.encode(None, [Entry(term, index + 1, kind, data)])])
+    wal.close()

@@ -200,6 +200,7 @@ def test_a_founder_that_loses_its_cluster_before_the_first_election_serves_no_em
 def roll_back(three: Cluster, copy: Path) -> tuple[Process, Process, Process]:
     """Let the leader and a follower acknowledge `k=new`, and put an older copy of that follower's data back.
 
+    The replaced data is kept beside the copy, as `current`.
     Return the leader, which runs, that follower, and the one that lacks the write.
     """
     leader = three.leader()
@@ -212,7 +213,7 @@ def roll_back(three: Cluster, copy: Path) -> tuple[Process, Process, Process]:
     behind.stop()
     put(three, "k", "new")
     member.stop()
-    shutil.rmtree(member.data)
+    member.data.rename(copy.with_name("current"))
     shutil.copytree(copy, member.data)
     return leader, member, behind
 
@@ -243,6 +244,21 @@ def test_a_member_that_has_noticed_its_rollback_never_votes_again(tmp_path: Path
         three.wait_ready(behind, *[member] * auto_rejoin)
         with three.client() as client:
             assert [one.value for one in client.range(prefix="k").items] == [b"new"]
+
+
+@pytest.mark.soak
+def test_a_member_that_was_rolled_back_returns_with_its_current_data(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *STABLE_LEADER) as three:
+        _, member, _ = roll_back(three, tmp_path / "copy")
+        for _ in range(2):
+            member.start()
+            assert member.wait() == 1
+        assert "put back its current data" in member.log().splitlines()[-1]
+        shutil.rmtree(member.data)
+        (tmp_path / "current").rename(member.data)
+        member.start()
+        three.wait_ready(member)
+        put(three, "k", "newer")
 
 
 def test_a_member_that_was_rolled_back_can_continue_alone(tmp_path: Path) -> None:

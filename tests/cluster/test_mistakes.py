@@ -5,12 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.disk import OsDisk
 from raftkv.pb import log_pb2
-from raftkv.raft import Entry, EntryKind
+from raftkv.raft import EntryKind
 from raftkv.testing import until
-from raftkv.wal import Wal
-from tests.cluster.store_files import flush
+from tests.cluster.store_files import append_to_log, flush
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster, wait_log
 from tests.support.remedies import attempt, quoted, restore_all
 from tests.support.restoring import raftctl, restore_flags
@@ -155,10 +153,6 @@ def test_a_member_with_the_log_of_a_newer_version_is_told_to_upgrade(tmp_path: P
     with cluster(tmp_path, 1) as running:
         member = running.members[0]
         member.stop()
-        wal, contents = Wal.open(OsDisk(), str(next(member.data.rglob("wal"))))
-        wal.repair()
-        term, index, _, _ = contents.entries[-1]
-        wal.write([wal.encode(None, [Entry(term, index + 1, kind, batch if kind is EntryKind.NORMAL else unknown)])])
-        wal.close()
+        append_to_log(member, kind, batch if kind is EntryKind.NORMAL else unknown)
         member.start()
         assert "upgrade this member" in last_words(member)

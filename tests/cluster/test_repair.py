@@ -272,6 +272,18 @@ def test_one_of_two_voters_is_repaired_after_following_its_advice(tmp_path: Path
         check_returned(members, victim)
 
 
+@pytest.mark.soak
+def test_a_damaged_member_is_repaired_once_the_voter_that_was_down_is_started(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, *SCAN, *STABLE_LEADER) as members:
+        fill(members)
+        victim, down = members.serving_members(members.leader())
+        down.kill()
+        damage_value(victim)
+        wait_log(victim, "Start those that are down")
+        down.start()
+        check_returned(members, victim)
+
+
 def test_probes_do_not_reveal_the_key_of_a_damaged_value(tmp_path: Path) -> None:
     with cluster(tmp_path, 2, *FAST) as members:
         fill(members)

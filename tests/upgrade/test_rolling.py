@@ -15,9 +15,12 @@ from raftkv.client import Client, ClientError
 from raftkv.diagnosis.pages import Metrics
 from raftkv.diagnosis.remedies import Remedy
 from raftkv.levels import SUPPORTED_LEVEL as OLD
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.raft import EntryKind
 from raftkv.testing import Program, until
 from raftkv.testing.program import RAFTKV
 from tests.cluster.http_pages import get
+from tests.cluster.store_files import append_to_log
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
 from tests.support.raftctl import ROOT
 from tests.support.remedies import advised, wait_gone
@@ -166,3 +169,18 @@ def test_an_older_version_refuses_the_data_and_the_cluster_and_destroys_nothing(
             client.admin.add_member(added.peer_url, learner=True)
             assert TOO_NEW in refusal(added)
             assert not added.data.exists()
+
+
+@pytest.mark.soak
+def test_a_member_that_meets_an_unknown_entry_applies_it_after_an_upgrade(tmp_path: Path) -> None:
+    request = rpc_pb2.PutRequest(key=KEY.encode(), value=b"new").SerializeToString()
+    # Field 9999, which only the newer version has.
+    append = log_pb2.Proposal.FromString(b"\xfa\xf0\x04" + bytes([len(request)]) + request)
+    with cluster(tmp_path, 1) as running:
+        (member,) = running.members
+        member.stop()
+        append_to_log(member, EntryKind.NORMAL, log_pb2.Batch(proposals=[append]).SerializeToString())
+        assert "upgrade this member, and start it with the same data directory" in refusal(member)
+        run(member, NEWER)
+        with member.client() as client:
+            assert client.get(KEY).value == b"new"

@@ -1,10 +1,12 @@
 """A log that has lost its end continues from the store."""
 
 import contextlib
+import errno
 from pathlib import Path
 
 import pytest
 
+from raftkv.config import StartError
 from raftkv.disk import OsDisk
 from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import DamagedStore, check_store_follows, continue_from_store
@@ -12,6 +14,7 @@ from raftkv.member.identity import DataLost, Identity
 from raftkv.mvcc import Store
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.state import set_applied_position
+from raftkv.simulation.disk import FaultyDisk
 from raftkv.storage import Backend
 from raftkv.wal import Wal, WalContents
 
@@ -79,3 +82,24 @@ def test_an_older_store_is_damaged_if_only_the_commit_index_shows_what_the_log_h
         set_applied_position(store, applied, 1)
         with pytest.raises(DamagedStore, match=f"up to {applied}, but the log begins after 8"):
             check_store_follows(DataDir(str(tmp_path)), store, contents)
+
+
+def test_a_log_that_could_not_continue_from_the_store_does_so_once_the_disk_has_room() -> None:
+    disk, store = FaultyDisk(), Store(Backend())
+    with contextlib.closing(Wal.create(disk, "/wal", b"member", SEGMENT_BYTES)) as created:
+        created.write([created.encode((1, 0, 0), ())])
+    set_applied_position(store, 5, 1)
+
+    def start(*, full: bool) -> None:
+        wal, contents = Wal.open(disk, "/wal", SEGMENT_BYTES)
+        with contextlib.closing(wal):
+            wal.repair()
+            contents.recovering = True
+            if full:
+                disk.fail("write", errno.ENOSPC)
+            continue_from_store(wal, contents, store)
+
+    with pytest.raises(StartError, match="check the disk and its free space"):
+        start(full=True)
+    start(full=False)
+    assert Wal.open(disk, "/wal", SEGMENT_BYTES)[1].snapshot[:2] == (5, 1)
