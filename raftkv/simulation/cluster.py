@@ -53,6 +53,8 @@ class SimulatedCluster:
         """Fires with the number of a member that sends its vote or requests one."""
         self.on_paused_entry: Trigger[Process] = Trigger()
         """Fires when an event loop iteration ends in the middle of an entry."""
+        self.on_lost_change: Trigger[list[Process]] = Trigger()
+        """Fires with the members that are about to be stopped because of `lost_change`."""
         self.paused_entries = self.paused_notifications = 0
         """Number of iterations that ended in the middle of an entry, and of the work for watchers."""
 
@@ -368,9 +370,7 @@ class SimulatedCluster:
             # Its old log would violate the invariants, but it affects no other member: its messages are dropped.
             return
         if self.lost_tails and self._has_lost_change(process.replica.node):
-            # Nothing is promised from here on. Without members, the run ends with the checks of what came before.
-            for machine in self.machines:
-                self.scheduler.after(0.0, partial(self.kill, machine.number, power=False))
+            self.scheduler.after(0.0, self._stop_all)
             return
         membership = process.replica.state.membership
         if membership.changed_at > self._listed[0]:
@@ -389,6 +389,17 @@ class SimulatedCluster:
         if process.replica.state.applying:
             self.paused_entries += 1
             self.on_paused_entry.fire(process)
+
+    def _stop_all(self) -> None:
+        """Nothing is promised after a lost change. Without members, the run ends with checks of what came before."""
+        for machine in self.machines:
+            machine.calm()
+        try:
+            self.on_lost_change.fire(self.serving())
+        except Violation as violation:
+            self.fail(str(violation))
+        for machine in self.machines:
+            self.kill(machine.number, power=False)
 
     def _has_lost_change(self, node: RaftNode) -> bool:
         if not self.lost_change and node.role is Role.LEADER and (node.term, node.id) not in self._judged:

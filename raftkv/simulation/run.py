@@ -86,6 +86,7 @@ class Simulation:
         self._archive = None if archivers is None else ArchiveChecks(self.cluster, archivers)
         self._undecided = 0
         self._excuse = ""
+        self.cluster.on_lost_change.arm(self._check_before_stop)
 
     def run(self) -> Result:
         """Run to the end or to the first violation. Any exception counts as one."""
@@ -326,16 +327,25 @@ class Simulation:
         responses.check(self.history, model, committed_at)
         guarantees.check_watches(self.history, model, drained=not self._excuse)
         guarantees.check_leases(self.history, model, committed_at, fastest=max(self.options.rates))
+        self._check_applied(self.cluster.serving(), model)
+        self._check_registers()
+        self._check_data_loss()
+        self.cluster.repair_checks.check_kept()
+
+    def _check_before_stop(self, processes: list[Process]) -> None:
+        """Check the members that will be gone at the end of the run, if their state belongs to an index."""
+        self._excuse = excuse(self.cluster)
+        settled = [one for one in processes if not (one.replica.state.applying or one.replica.lifecycle.stopped)]
+        self._check_applied(settled, self.replay())
+
+    def _check_applied(self, members: list[Process], model: Model) -> None:
         by_index: defaultdict[int, list[Process]] = defaultdict(list)
-        for process in self.cluster.serving():
+        for process in members:
             # Members of a cluster that has recovered must have applied everything.
             by_index[process.replica.state.index if self._excuse else model.index].append(process)
         for index, processes in sorted(by_index.items()):
             self._check_states(processes, model if index == model.index else self.replay(index))
             self._check_members(processes, index)
-        self._check_registers()
-        self._check_data_loss()
-        self.cluster.repair_checks.check_kept()
 
     def replay(self, index: int | None = None) -> Model:
         """Return the state that follows from the committed entries up to an index, by default from all."""

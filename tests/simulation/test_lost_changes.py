@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from raftkv.checkers.history import History
+from raftkv.checkers.violation import Violation
 from raftkv.pb import rpc_pb2
 from raftkv.simulation.clients import Clients
 from raftkv.simulation.cluster import SimulatedCluster
@@ -13,13 +14,14 @@ from raftkv.simulation.copies import holds
 from raftkv.simulation.liveness import excuse
 from raftkv.simulation.log_faults import LogFaults
 from raftkv.simulation.options import MEMBER_CHANGES, Options
+from raftkv.simulation.run import Simulation
 from tests.simulation.calls import call, get, put
 
 
 @pytest.fixture
 def cluster() -> Iterator[SimulatedCluster]:
     """A sole voter has added a second one, and both have acknowledged a write. Then their power has failed."""
-    cluster = SimulatedCluster(Options(seed=1, nodes=1, faults=frozenset({MEMBER_CHANGES})))
+    cluster = Simulation(Options(seed=1, nodes=1, faults=frozenset({MEMBER_CHANGES})), plan=[]).cluster
     cluster.start(0)
     put(cluster, 0, b"key", b"old")
     (first,) = cluster.processes()
@@ -58,3 +60,17 @@ def test_a_run_is_excused_if_all_voters_of_a_change_have_lost_it(cluster: Simula
     cluster.run_for(5.0)
     assert f"membership change in entry {change} have lost it" in excuse(cluster)
     assert cluster.processes() == []
+
+
+def test_the_members_of_such_a_run_are_compared_with_the_model_before_they_stop(cluster: SimulatedCluster) -> None:
+    (change,) = cluster.invariants.committed_by
+    lose_entries(cluster, after=change - 1)
+    cluster.start(1)
+    cluster.run_for(1.0)
+    (second,) = cluster.processes()
+    # Without further iterations, no other check sees this.
+    second.loop.pause()
+    second.replica.state.leases.grant(7, 1000)
+    cluster.start(0)
+    with pytest.raises(Violation, match=r"^I5: member 1 has the leases"):
+        cluster.run_for(5.0)
