@@ -50,7 +50,6 @@ from raftkv.rpc import Context, Method, Requests
 from raftkv.rpc.framing import decode
 from raftkv.status import Code, StatusError
 from raftkv.storage import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables, unused_generation
-from raftkv.storage.files import RESTORE_REMEDY, SALVAGE_REMEDY
 from raftkv.wal import Log, WalContents
 
 logger = logging.getLogger(__name__)
@@ -59,6 +58,11 @@ PATIENCE_SECONDS = 15.0
 """Time after which no further member is asked. The caller may then serve the undamaged part of the old store."""
 PAUSE_SECONDS = (0.1, 2.0)
 """Shortest and longest pause after all members have been asked."""
+_WITHOUT_MAJORITY = (
+    "if the others can never have a majority, as in a cluster of two, stop all members and delete nothing. Salvage "
+    "each (`raftctl snapshot salvage DATA_DIR FILE --assume-committed -w json`), and restore the file with the highest "
+    "lastEntry, or restore a backup. A file that ends before entry %d may lack acknowledged writes"
+)
 
 
 def keep_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
@@ -178,11 +182,12 @@ class StoreRepair:
         logger.error(
             "cannot repair the store yet, and nothing was deleted: %s. A repair needs room for a second store, and a "
             "running majority of the voters without this member. Free space, or start those that are down. If the "
-            "others have a majority, you can also %s. If they cannot have one, as in a cluster of two, stop all "
-            "members, and restart the intact voter with the newest log with --force-new-cluster. If there is none, %s, "
-            "or %s",
-            *(self.room.problem or problem, removal(self._identity.member_id), SALVAGE_REMEDY, RESTORE_REMEDY),
+            "others have a majority, you can also %s",
+            *(self.room.problem or problem, removal(self._identity.member_id)),
         )
+        if not self.room.problem:
+            entries = self._contents.entries
+            logger.error(_WITHOUT_MAJORITY, entries[-1][1] if entries else self._contents.compacted())
         return False
 
     async def close(self) -> None:

@@ -186,7 +186,8 @@ def test_a_repair_without_a_majority_ends(tmp_path: Path, remedy: str) -> None:
         members.kill()
         damage_store(member)
         member.start()
-        assert remedy in line_with(member, STUCK)
+        wait_log(member, STUCK)
+        wait_log(member, remedy)
         if remedy == "restore a backup":
             restore_all(members, tmp_path / "backup.db")
         else:

@@ -1,5 +1,7 @@
 """With fewer than three voters, no repair is possible. Damage must still not lead to a dead end."""
 
+import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,7 +12,8 @@ from raftkv.storage.files import SALVAGE_REMEDY
 from tests.cluster.store_files import flip_bit, flush, segments, store_of
 from tests.support.membership import FAST, add
 from tests.support.processes import Cluster, Process, cluster, wait_log
-from tests.support.remedies import attempt, check_healthy, doctor, refusal, restore_all, run, write
+from tests.support.raftctl import Result
+from tests.support.remedies import attempt, check_healthy, doctor, follower, quoted, refusal, restore_all, run, write
 
 VALUE = b"the value that is damaged on disk"
 ADD_VOTER = "raftctl member add second --peer-urls http://127.0.0.1:1"
@@ -36,42 +39,56 @@ def damage_value(member: Process) -> None:
     flip_bit(path, path.read_bytes().index(VALUE))
 
 
-def continue_alone(running: Cluster, member: Process) -> None:
-    running.kill()
-    member.set_variable("RAFTKV_FORCE_NEW_CLUSTER", "true")
-    member.start()
-    check_healthy(running, [member])
-    member.set_variable("RAFTKV_FORCE_NEW_CLUSTER", "false")
+def add_voter(running: Cluster, command: str) -> Result:
+    """Run `raftctl member add` until the scan has ended."""
+    while "still verifying" in (done := attempt(running, command)).stderr:
+        pass
+    return done
 
 
 def test_a_second_voter_is_refused_although_nothing_has_read_the_damaged_value(sole: Cluster) -> None:
     damage_value(sole.members[0])
-    assert "the cluster would lose its quorum" in attempt(sole, ADD_VOTER).stderr
+    assert "the cluster would lose its quorum" in add_voter(sole, ADD_VOTER).stderr
     check_healthy(sole)
 
 
 @pytest.mark.soak
 def test_a_voter_whose_store_is_damaged_just_after_it_has_added_a_second_continues_alone(sole: Cluster) -> None:
-    (first,) = sole.members
-    with first.client() as client:
-        second, _ = add(sole, client, "second")
-    second.kill()
+    first, second = sole.members[0], sole.new_member("second")
+    assert add_voter(sole, f"raftctl member add second --peer-urls {second.peer_url}").status == 0
     damage_value(first)
     second.start()
     wait_log(first, "stop it for good, and restart this one with --force-new-cluster")
-    continue_alone(sole, first)
+    sole.kill()
+    first.set_variable("RAFTKV_FORCE_NEW_CLUSTER", "true")
+    first.start()
+    check_healthy(sole, [first])
+
+
+def salvage_as_advised(running: Cluster, stuck: Process, directory: Path) -> None:
+    wait_log(stuck, "may lack acknowledged writes")
+    command = quoted(stuck.log(), "raftctl snapshot salvage DATA_DIR FILE --assume-committed")
+    running.kill()
+    last_entries = {}
+    for member in running.members:
+        file = directory / f"{member.name}.db"
+        if report := attempt(running, command.replace("DATA_DIR FILE", f"{member.data} {file}")).stdout:
+            last_entries[file] = json.loads(report)["lastEntry"]
+    best = max(last_entries, key=last_entries.__getitem__)
+    assert last_entries[best] >= int(re.findall(r"ends before entry (\d+)", stuck.log())[0]) > 0
+    restore_all(running, best)
+    check_healthy(running)
 
 
 @pytest.mark.soak
-def test_the_intact_one_of_two_voters_continues_alone(tmp_path: Path) -> None:
+def test_one_of_two_voters_cannot_be_repaired_and_the_other_is_salvaged(tmp_path: Path) -> None:
     with cluster(tmp_path, 2, *FAST) as two:
         write(two)
-        damaged, intact = two.members
+        damaged = follower(two)
         damaged.stop()
         flip_bit(store_of(damaged) / MANIFEST, 30)
         damaged.start()
-        wait_log(damaged, "restart the intact voter with the newest log with --force-new-cluster")
-        continue_alone(two, intact)
+        salvage_as_advised(two, damaged, tmp_path)
 
 
 @pytest.mark.soak
@@ -83,11 +100,7 @@ def test_a_voter_that_has_only_a_learner_is_salvaged(tmp_path: Path) -> None:
         voter.stop()
         segments(voter)[0].unlink()
         voter.start()
-        wait_log(voter, f"If there is none, {SALVAGE_REMEDY}")
-        voter.stop()
-        run(running, f"raftctl snapshot salvage {voter.data} {tmp_path}/salvaged.db")
-        restore_all(running, tmp_path / "salvaged.db")
-        check_healthy(running)
+        salvage_as_advised(running, voter, tmp_path)
 
 
 def test_a_member_that_is_alone_again_does_not_wait_for_a_repair(tmp_path: Path) -> None:
