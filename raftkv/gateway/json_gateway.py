@@ -55,8 +55,8 @@ _EVENT_BYTES = 2 << 10
 _MAX_FRAME_BYTES = (1 << 32) - 1
 
 T = TypeVar("T")
-Screen = Callable[[str, Iterable[tuple[bytes, bytes]], Message], None]
-"""Called with the gRPC path, the metadata and the first request of a call. It raises StatusError to refuse the call."""
+Screen = Callable[[str, Iterable[tuple[bytes, bytes]], Message], StatusError | None]
+"""Called with the gRPC path, the metadata and the first request of a call. It returns an error to refuse the call."""
 
 
 class Gateway:
@@ -99,7 +99,7 @@ class Gateway:
     async def _call(self, route: Route, requests: "_Requests", scope: Scope, send: Send) -> None:
         try:
             headers = [*_GRPC_REQUEST, *_metadata(scope["headers"]), (b"grpcgateway-accept", b"*/*")]
-            self._screen(route.call, headers, await requests.begin())
+            first = await requests.begin()
         except _Disconnected:
             return
         except InvalidJson as error:
@@ -108,9 +108,13 @@ class Gateway:
         except StatusError as error:
             await _send_error(send, error.code, error.message)
             return
+        responses = _Responses(route, send, self._budget)
+        if refusal := self._screen(route.call, headers, first):
+            await responses.end(refusal.code, refusal.message)
+            return
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}
         call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
-        await self._grpc(call, requests.receive, _Responses(route, send, self._budget).handle)
+        await self._grpc(call, requests.receive, responses.handle)
 
 
 class _Disconnected(Exception):
@@ -215,15 +219,17 @@ class _Responses:
                 await self._send_line(200, b'{"result":' + await self._encode(message) + b"}\n", more=True)
         elif event["type"] == "http.response.trailers":
             trailers = dict(event["headers"])
-            code = Code(int(trailers[b"grpc-status"]))
-            text = unquote(trailers.get(b"grpc-message", b"").decode())
-            if self._route.response_streams:
-                line = b"" if code is Code.OK else dumps({"error": {"code": int(code), "message": text}}) + b"\n"
-                await self._send_line(_STATUS.get(code, 500), line, more=False)
-            elif code is Code.OK:
-                await self._respond(await _convert(sum(map(len, self._pieces)), self._to_json))
-            else:
-                await _send_error(self._send, code, text)
+            await self.end(Code(int(trailers[b"grpc-status"])), unquote(trailers.get(b"grpc-message", b"").decode()))
+
+    async def end(self, code: Code, text: str) -> None:
+        """End the response with the status of the call."""
+        if self._route.response_streams:
+            line = b"" if code is Code.OK else dumps({"error": {"code": int(code), "message": text}}) + b"\n"
+            await self._send_line(_STATUS.get(code, 500), line, more=False)
+        elif code is Code.OK:
+            await self._respond(await _convert(sum(map(len, self._pieces)), self._to_json))
+        else:
+            await _send_error(self._send, code, text)
 
     async def _encode(self, message: bytes) -> bytes:
         """Convert a response to JSON.

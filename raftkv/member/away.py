@@ -75,17 +75,18 @@ class ClientDiversion:
             self._screen, self._logged = None, False
             self._send_away(None)
 
-    def screen_json(self, path: str, metadata: Iterable[tuple[bytes, bytes]], request: Message) -> None:
-        """Refuse a call of the JSON gateway if a gRPC client would be sent away with it.
+    def screen_json(self, path: str, metadata: Iterable[tuple[bytes, bytes]], request: Message) -> StatusError | None:
+        """Return the error for a call of the JSON gateway, if a gRPC client would be sent away with that call.
 
-        Raises:
-            StatusError: UNAVAILABLE, which is the only error after which clients such as Patroni try another member.
+        Its code is UNAVAILABLE, the only one after which clients such as Patroni try another member.
         """
-        if self._screen is not None:
-            served = self._screen.serves(path, dict(metadata))
-            if not (served if isinstance(served, bool) else served(request.SerializeToString())):
-                self._count()
-                raise self._screen.refusal()
+        if self._screen is None:
+            return None
+        served = self._screen.serves(path, dict(metadata))
+        if served if isinstance(served, bool) else served(request.SerializeToString()):
+            return None
+        self._count()
+        return self._screen.refusal()
 
     def _count(self) -> None:
         self._calls += 1

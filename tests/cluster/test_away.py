@@ -143,7 +143,10 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
             client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
         endpoints = ",".join(one.endpoint for one in (member, *cluster.others(member)))
         assert raftctl(f"--endpoints={endpoints}", "put", "elsewhere", "v", "--command-timeout=60s").stdout == b"OK\n"
-        assert page(member, "/v3/kv/put", {"key": "cmVmdXNlZA=="})[0] == 503
+        status, text = page(member, "/v3/kv/put", {"key": "cmVmdXNlZA=="})
+        assert (status, "disk is stalled" in text) == (503, True)
+        status, text = page(member, "/v3/watch", {"create_request": {"key": "a2V5"}})
+        assert (status, json.loads(text)["error"]["code"]) == (503, 14)
         check_local_calls(member, channel)
         # The write has taken effect, so the error must not invite a retry.
         assert forwarded.details() == errors.Timeout.TEXT
