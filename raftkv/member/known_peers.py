@@ -79,6 +79,7 @@ class KnownPeers:
         self._path = os.path.join(directory, FILE)
         self._noted: set[NodeId] = set()
         self._problem = self._read()
+        self._reported = False
         self._writing = asyncio.Lock()
 
     def _read(self) -> str:
@@ -131,11 +132,16 @@ class KnownPeers:
         """
         if self._problem == "unreadable":
             self._problem = self._read()
+        if self._problem == "unreadable":
+            if not self._reported:
+                logger.error("this member cannot vote, because it cannot read %s. If that lasts, delete it", self._path)
+            self._reported = True
+            return False
         if not self._problem and member not in self._durable:
             self._noted.add(member)
             note_heard(self._disk, self._directory, self._noted)
             self._durable = frozenset(self._noted)
-        return self._problem != "unreadable"
+        return True
 
     async def remember(self, member: NodeId) -> None:
         """Record a member, durably. After an OSError, the member must stop."""

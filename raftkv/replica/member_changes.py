@@ -46,7 +46,7 @@ _CANNOT_GROW = (
 )
 _STILL_SCANNING = "raftkv: the only voter is still verifying the store that it must send to a second one: try again"
 SCAN_WAIT_SECONDS = 3.0
-"""Longest wait for that. It is shorter than the default timeout of etcdctl."""
+"""Longest wait for the scan before a second voter is added. It is shorter than the default timeout of etcdctl."""
 
 
 class MemberChanges:

@@ -18,6 +18,8 @@ logger = logging.getLogger(__name__)
 
 FIRST_SECONDS = 10.0
 """Longest time from the start to the first scan. A member that catches up has better uses for its disk."""
+RESULT_SECONDS = 300.0
+"""Time for which a requested scan still counts, if it has ended while nobody was waiting for it."""
 
 
 class Scanner:
@@ -30,8 +32,8 @@ class Scanner:
         self.scanned_bytes = 0
         self.scans = 0
         """Number of completed scans."""
-        self._requested: asyncio.Task[None] | None = None
-        """The scan of `scan_now`, until a caller has seen its end."""
+        self._requested: asyncio.Task[float] | None = None
+        """The scan of `scan_now`, until a caller has seen its end. Its result is the time of that end."""
 
     async def run(self, *, interval_seconds: float, bytes_per_second: float) -> None:
         """Scan with `interval_seconds` between the end of one scan and the next (0: never), until the member stops."""
@@ -49,11 +51,15 @@ class Scanner:
 
         Otherwise the scan continues, and the next call waits for the same one.
         """
+        clock = asyncio.get_running_loop().time
 
-        async def scan() -> None:
+        async def scan() -> float:
             with contextlib.suppress(errors.Stopped):
                 await self._scan(self._store.backend, math.inf)
+            return clock()
 
+        if self._requested and self._requested.done() and clock() - self._requested.result() > RESULT_SECONDS:
+            self._requested = None
         task = self._requested = self._requested or asyncio.ensure_future(scan())
         await asyncio.wait([task], timeout=wait_seconds)
         if task.done():

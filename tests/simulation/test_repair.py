@@ -26,7 +26,7 @@ from raftkv.replica.alarms import CORRUPT
 from raftkv.replica.borrowing import Borrower
 from raftkv.replica.corruption import Comparisons
 from raftkv.replica.repairs import Repairs
-from raftkv.replica.scan import Scanner
+from raftkv.replica.scan import RESULT_SECONDS, Scanner
 from raftkv.simulation.cluster import SimulatedCluster
 from raftkv.simulation.disk import FaultyDisk, Outage
 from raftkv.simulation.liveness import BeyondRepair, excuse
@@ -467,7 +467,8 @@ def test_the_scan_keeps_to_its_rate_and_renews_the_manifest(quiet: SimulatedClus
     assert not scanning.done()
 
 
-def test_a_second_voter_is_added_only_when_the_scan_of_the_store_has_ended() -> None:
+@pytest.mark.parametrize(("pause_seconds", "scans"), [(0.0, 1), (RESULT_SECONDS + 10, 2)])
+def test_a_second_voter_is_added_only_after_a_recent_scan_of_the_store(pause_seconds: float, scans: int) -> None:
     with contextlib.closing(SimulatedCluster(Options(seed=7, nodes=1))) as cluster:
         cluster.start(0)
         put(cluster, 0, b"key", VALUE)
@@ -476,8 +477,9 @@ def test_a_second_voter_is_added_only_when_the_scan_of_the_store_has_ended() -> 
         cluster.machines[0].stall(5.0)
         with pytest.raises(StatusError, match=r"still verifying the store.*try again"):
             call(cluster, 0, "/etcdserverpb.Cluster/MemberAdd", request)
+        cluster.run_for(pause_seconds)
         call(cluster, 0, "/etcdserverpb.Cluster/MemberAdd", request)
-        assert running(cluster.machines[0]).replica.parts.scanner.scans == 1
+        assert running(cluster.machines[0]).replica.parts.scanner.scans == scans
 
 
 def move_leader(cluster: SimulatedCluster, number: int) -> None:
@@ -711,6 +713,23 @@ def tear_log(cluster: SimulatedCluster, *, only_on_member_0: bool) -> None:
 def test_a_member_in_repair_votes(mutant: str | None, simulation: Simulation) -> None:
     tear_log(simulation.cluster, only_on_member_0=False)
     check_heals(simulation, mutant)
+
+
+def test_a_member_in_repair_votes_once_its_unreadable_list_is_deleted(
+    simulation: Simulation, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster, machine = simulation.cluster, simulation.cluster.machines[0]
+    path = f"{machine.data_dir.path}/heard"
+    tear_log(cluster, only_on_member_0=False)
+    cluster.kill(0, power=False)
+    machine.disk.outage = Outage(path, ("read",), errno.EIO, 1.0, passing=False)
+    cluster.start(0)
+    assert not cluster.run_until(lambda: cluster.leader() is not None, 10.0)
+    assert f"cannot read {path}. If that lasts, delete it" in caplog.text
+    # The bad sector goes with its file.
+    machine.disk.lose(path)
+    machine.disk.outage = None
+    check_heals(simulation, None)
 
 
 @with_and_without("members-in-repair-keep-their-entries")
