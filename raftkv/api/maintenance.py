@@ -99,7 +99,7 @@ class MaintenanceService:
         that in time.
 
         Raises:
-            StatusError: UNAVAILABLE, if there is a quorum, but this member cannot catch up with it.
+            StatusError: UNAVAILABLE, if there is a quorum, but this member does not receive its entries.
         """
         try:
             await self._replica.leadership.wait(patient=False)

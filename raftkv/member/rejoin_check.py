@@ -1,7 +1,7 @@
 """Before a member without data takes part: is this its first start, or has it lost its data?
 
 A member that has lost its data has forgotten its votes and acknowledgements. If it voted again, a majority could elect
-a leader without entries that this member helped to commit. So it first asks the other members. Each answers any of
+a leader without entries that this member helped to commit. So it first asks the other members. An answer may say:
 
 - `blank`: I have neither a term nor a log, so I have never counted a vote or an acknowledgement;
 - `took_part`: I am your witness, or have accepted messages from you (this is recorded durably, and never removed);
@@ -125,9 +125,9 @@ async def check_rejoin(
         if clock() >= log_at:
             log_at = clock() + LOG_SECONDS[1]
             missing = "; ".join(problem for problem in outcomes.values() if isinstance(problem, str))
-            reason = f"no answer yet from {missing}" if missing else "only some of them have data"
-            for peer in sorted(peer for peer, answer in answers.items() if answer.unsure):
-                reason += f"; member {peer:x} cannot tell who has taken part until it is repaired"
+            reasons = [f"no answer yet from {missing}"] if missing else []
+            reasons += [f"member {peer:x} must be repaired first" for peer in sorted(answers) if answers[peer].unsure]
+            reason = "; ".join(reasons) or "only some of them have data"
             advice = ". With --auto-rejoin, a new cluster needs all initial members" if cautious else ""
             logger.warning("waiting for other members before the first start: %s%s", reason, advice)
         await asyncio.sleep(pause)

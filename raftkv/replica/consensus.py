@@ -70,7 +70,7 @@ class Consensus:
 
     @property
     def behind_leader(self) -> bool:
-        """Whether another member leads, and a read has shown committed entries that this log lacks."""
+        """Whether a leader is known, and a read has shown committed entries that this log lacks."""
         return bool(self._node.leader) and self._reads.confirmed_index > self._node.log.last_index
 
     def linearizable(self) -> asyncio.Future[None]:
