@@ -196,6 +196,10 @@ class SimulatedCluster:
         process = self.machines[number].running
         return process is not None and process.state is State.REPAIRING
 
+    def is_rolled_back(self, number: int) -> bool:
+        """Return whether a machine has an older copy of its volume, and its member has not noticed that."""
+        return bool(self.machines[number].rolled_back)
+
     def without_replica(self, number: int) -> bool:
         """Return whether a process runs on a machine, but has no replica."""
         machine = self.machines[number]

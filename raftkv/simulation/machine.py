@@ -57,6 +57,7 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.ports import Ports
 from raftkv.replica.protocols import Volume
 from raftkv.replica.replica import Replica
+from raftkv.replica.vote_exchange import PEER_VOTE
 from raftkv.rpc import App
 from raftkv.simulation.calls import Caller, Port, Server
 from raftkv.simulation.disk import FaultyDisk, PowerCut
@@ -97,6 +98,9 @@ class Supervisor(Peers, Protocol):
 
     def urls(self) -> list[str]:
         """Return the peer URLs of the machines in service."""
+
+    def is_rolled_back(self, number: int) -> bool:
+        """Return whether a machine has an older copy of its volume, and its member has not noticed that."""
 
     def flags(self, machine: "Machine") -> Config:
         """Return the settings with which the next process of a machine starts."""
@@ -282,6 +286,8 @@ class Machine:
             target = self.supervisor.at(url)
             if target is None:
                 raise ConnectionError(f"no machine is at {url}")
+            if path == PEER_VOTE and (self.rolled_back or self.supervisor.is_rolled_back(target)):
+                raise ConnectionError("this call carries Raft messages, which are lost during an unnoticed rollback")
             return await caller.call(target, path, [request], timeout, port="peer", metadata=metadata)
 
         return call

@@ -792,3 +792,17 @@ def test_a_member_in_repair_elects_nobody_who_lacks_entries_that_only_its_store_
         simulation.recover()
     assert cluster.leader() is None
     assert files.items() <= cluster.machines[0].disk.synced_files(cluster.machines[0].data_dir.store).items()
+
+
+@pytest.mark.parametrize("rolled_back", [0, 1], ids=["voter", "candidate"])
+def test_an_unnoticed_rollback_also_silences_the_votes_of_a_repair(quiet: SimulatedCluster, rolled_back: int) -> None:
+    """These votes do not travel with the other Raft messages."""
+    move_leader(quiet, 2)
+    quiet.run_for(1.0)
+    machine, candidate = quiet.machines[rolled_back], running(quiet.machines[1]).replica.node
+    machine.rolled_back, term = running(machine).identity.member_id, candidate.term
+    quiet.kill(2, power=True)
+    restart_damaged(quiet)
+    assert not quiet.run_until(lambda: candidate.term > term, 10.0)
+    machine.rolled_back = 0
+    assert quiet.run_until(lambda: candidate.term > term, 10.0)
