@@ -295,16 +295,18 @@ class AppendEntriesResponse(_message.Message):
     def __init__(self, rejected: bool = ..., index: _Optional[int] = ..., hint_index: _Optional[int] = ..., hint_term: _Optional[int] = ..., losses: _Optional[int] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("commit", "context", "losses", "recovered")
+    __slots__ = ("commit", "context", "losses", "recovered", "commit_term")
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     LOSSES_FIELD_NUMBER: _ClassVar[int]
     RECOVERED_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_TERM_FIELD_NUMBER: _ClassVar[int]
     commit: int
     context: bytes
     losses: int
     recovered: bool
-    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ...) -> None: ...
+    commit_term: int
+    def __init__(self, commit: _Optional[int] = ..., context: _Optional[bytes] = ..., losses: _Optional[int] = ..., recovered: bool = ..., commit_term: _Optional[int] = ...) -> None: ...
 
 class HeartbeatResponse(_message.Message):
     __slots__ = ("context", "disk_ticks", "stalled_recently", "losses", "disk_full", "damaged")

@@ -266,8 +266,9 @@ class Leader:
             # The follower's log may differ from ours after the last entry that is known to match.
             progress = self._progress[peer]
             commit = min(progress.match, self._log.commit)
+            term = self._log.term(commit) or 0
             self._out.messages.append(
-                Heartbeat(self._id, peer, self._term, commit, context, progress.losses, progress.recovered())
+                Heartbeat(self._id, peer, self._term, commit, context, progress.losses, progress.recovered(), term)
             )
 
     def _responder(self, peer: NodeId, losses: int) -> Progress | None:

@@ -168,6 +168,22 @@ class RaftLog:
         if index > self.decided:
             self.decided = index
 
+    def commit_acknowledged(self, index: int, term: int) -> None:
+        """Commit up to an entry that the leader knows we have acknowledged, unless its `term` is unknown (0).
+
+        Raft alone needs no term here. But an older copy of this log may hold an entry that was replaced since.
+
+        Raises:
+            LostEntries: the log ends before this entry, or holds another one.
+        """
+        if index <= self.commit:
+            return
+        held = self.term(index)
+        if held is None or held == term:
+            self.commit_to(index)
+        elif term:
+            raise LostEntries(f"it has acknowledged entry {index} of term {term}, but holds one of term {held}")
+
     def newest_not_after(self, index: int, term: int) -> tuple[int, int]:
         """Return the newest (index, term) up to `index` whose term is at most `term`: the last point where two logs may
         match.

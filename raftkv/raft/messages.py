@@ -138,7 +138,8 @@ class Heartbeat:
     """Prevent elections. `context` identifies the round of reads that the response confirms (section 6.4).
 
     `commit` and `recovered` rest on acknowledgements that the follower sent with this number of `losses`. `recovered`
-    says that it has since acknowledged all that it may have lost.
+    says that it has since acknowledged all that it may have lost. `commit_term` is the term of the entry at `commit`,
+    or 0 if the leader has compacted it.
     """
 
     sender: NodeId
@@ -148,6 +149,7 @@ class Heartbeat:
     context: bytes
     losses: int = 0
     recovered: bool = False
+    commit_term: int = 0
 
 
 @dataclass(slots=True)

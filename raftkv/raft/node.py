@@ -779,7 +779,7 @@ class RaftNode:
             raise LostEntries(f"it has reported {message.losses} losses of entries, but remembers {self.losses}")
         # Otherwise the leader relies on entries that we may have lost, or that replaced those which we now hold again.
         if message.losses == self.losses:
-            self.log.commit_to(message.commit)
+            self.log.commit_acknowledged(message.commit, message.commit_term)
             if message.recovered:
                 self.recovering = False
         disk = self.disk

@@ -102,6 +102,7 @@ def heartbeats_commit_too_much(original: Any) -> Any:
 
     def handle(self: Any, message: Any) -> None:
         message.commit = min(max(message.commit, self.log.commit + 1), self.log.last_index)
+        message.commit_term = self.log.term(message.commit) or 0
         original(self, message)
 
     return handle

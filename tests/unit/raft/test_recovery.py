@@ -237,3 +237,32 @@ def test_a_candidate_reveals_its_vote_request_only_when_its_own_vote_is_durable(
     assert node.vote_request(2) is None
     group.sync(1)
     assert node.vote_request(2) in group.network
+
+
+def rolled_back_to_a_replaced_entry() -> Group:
+    """Node 2 has acknowledged entry 3 of leader 3, and then holds the entry that it had there before."""
+    group = written()
+    group.nodes[1].propose([b"never committed"])
+    (replaced,) = group.nodes[1].log.slice(3, 4)
+    group.crash(1)
+    group.crash(2)
+    group.elect(3)
+    disk = group.disks[2]
+    assert disk.entries[2].term > replaced.term
+    disk.entries, disk.hard_state = [*disk.entries[:2], replaced], replace(disk.hard_state, commit=2)
+    group.acknowledged.clear()
+    group.crash(2)
+    return group
+
+
+def test_a_node_that_was_rolled_back_stops_although_its_log_is_long_enough() -> None:
+    group = rolled_back_to_a_replaced_entry()
+    group.tick(3)
+    with pytest.raises(LostEntries, match="acknowledged entry 3 of term 2, but holds one of term 1"):
+        group.settle()
+
+
+def test_a_heartbeat_commits_no_entry_whose_term_the_leader_no_longer_knows() -> None:
+    node = rolled_back_to_a_replaced_entry().nodes[2]
+    node.step(Heartbeat(3, 2, 2, 3, b""))
+    assert node.log.commit == 2

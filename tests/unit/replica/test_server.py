@@ -277,7 +277,7 @@ def test_heartbeats_are_answered_while_a_backlog_of_expired_leases_is_applied(tm
         counts, steps, answered = server.state.store.counts, [0], 0
         while server.state.index < len(entries):
             sent.clear()
-            server.inbox.receive(Heartbeat(2, 1, 1, len(entries), b""))
+            server.inbox.receive(Heartbeat(2, 1, 1, len(entries), b"", commit_term=1))
             await asyncio.sleep(0)
             answered += any(isinstance(message, HeartbeatResponse) for message in sent)
             steps.append(counts.puts + counts.deletes)
