@@ -110,7 +110,8 @@ class KnownPeers:
             return
         if contents is not None and (contents.hard_state[0] or self._problem != "missing"):
             logger.warning("%s is %s: rewriting it with all known members", self._path, self._problem)
-            self._noted.update(member.ID for member in membership.members)
+            # A joining member knows the current members only from its introduction, and `members` lacks those.
+            self._noted.update(membership.peers)
             self._noted.update(_added(contents))
         note_heard(self._disk, self._directory, self._noted)
         self._durable, self._problem = frozenset(self._noted), ""

@@ -257,7 +257,8 @@ def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
 def test_lost_known_peers_are_replaced_by_all_members(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "heard"
     membership = Membership(Store(Backend()))
-    membership.bootstrap([rpc_pb2.Member(ID=3), rpc_pb2.Member(ID=4)], ())
+    # It has joined, and has not applied the addition of member 4 yet.
+    membership.bootstrap([rpc_pb2.Member(ID=3)], [rpc_pb2.Member(ID=3), rpc_pb2.Member(ID=4)])
     added = log_pb2.ConfChange(add=rpc_pb2.Member(ID=5)).SerializeToString()
     contents = WalContents(b"", (1, 0, 0), [(1, 1, EntryKind.CONF_CHANGE, added)])
 
