@@ -50,6 +50,9 @@ class Network(Protocol):
     def is_connected(self, peer: NodeId) -> bool:
         """Return whether messages reach a member."""
 
+    def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
+        """Return the newer URLs that callers have announced while they wait to be admitted, by caller."""
+
     async def receive(self, batches: Requests, context: Context) -> bytes:
         """Pass the Raft messages in another member's stream to the replica."""
 

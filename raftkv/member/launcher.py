@@ -124,7 +124,8 @@ class Launcher:
         # Closed first: the server of the peer port waits for the streams of other members to end.
         closing.push_async_callback(network.close)
         if replica.blank and needs_witnesses(self.identity.member_id, data.membership):
-            search = self._run.task(Witnesses(self.identity, data.membership, self._host.caller()).find())
+            witnesses = Witnesses(self.identity, data.membership, self._host.caller(), network.announced_urls)
+            search = self._run.task(witnesses.find())
             search.add_done_callback(lambda _: witnessed.set())
         else:
             witnessed.set()

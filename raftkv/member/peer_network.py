@@ -61,6 +61,9 @@ class PeerNetwork:
     def is_connected(self, peer: NodeId) -> bool:
         return self.transport.is_connected(peer)
 
+    def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
+        return self.transport.announced_urls()
+
     async def receive(self, batches: Requests, context: Context) -> bytes:
         return await self.transport.receive(batches, context)
 

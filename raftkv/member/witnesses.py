@@ -6,8 +6,9 @@ therefore asks voters to record it, as its witnesses, and accepts no Raft messag
 """
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from google.protobuf.message import DecodeError
 
@@ -44,7 +45,15 @@ def are_enough(others: Collection[NodeId], witnesses: Collection[NodeId]) -> boo
 class Witnesses:
     """The search for the witnesses of one member."""
 
-    def __init__(self, identity: Identity, membership: Membership, call: CallUrl) -> None:
+    def __init__(
+        self,
+        identity: Identity,
+        membership: Membership,
+        call: CallUrl,
+        announced: Callable[[], Mapping[NodeId, Sequence[str]]] = dict,
+    ) -> None:
+        """`announced` is `Network.announced_urls`. It finds the others even if all of them have moved."""
+        self._announced = announced
         self._identity = identity
         self._call = call
         self._own_urls = set(membership.peers.get(identity.member_id, ()))
@@ -62,9 +71,13 @@ class Witnesses:
         reminder = loop.create_task(self._remind())
         try:
             while not are_enough(self._others, self._found):
-                for peer in sorted(self._urls.keys() - self._asking.keys() - {self._identity.member_id}):
+                for peer in sorted(
+                    {*self._urls, *self._announced()} - self._asking.keys() - {self._identity.member_id}
+                ):
                     self._asking[peer] = loop.create_task(self._ask(peer))
-                await self._answered.wait()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(PAUSE_SECONDS[1]):
+                        await self._answered.wait()
                 self._answered.clear()
         finally:
             for task in (reminder, *self._asking.values()):
@@ -103,7 +116,7 @@ class Witnesses:
     async def _introduce(self, peer: NodeId) -> Acquaintance | None:
         metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
         request = Introduction(has_data=True).SerializeToString()
-        for url in self._urls[peer]:
+        for url in dict.fromkeys([*self._urls.get(peer, ()), *self._announced().get(peer, ())]):
             try:
                 return Acquaintance.FromString(await self._call(url, INTRODUCE, request, metadata, timeout=ASK_SECONDS))
             except (StatusError, OSError, DecodeError):

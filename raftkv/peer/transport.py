@@ -118,6 +118,8 @@ class PeerTransport:
         self._streams: dict[NodeId, _Stream] = {}
         self._responses: dict[NodeId, _Stream] = {}
         """Streams to announced addresses. Each starts with its first response."""
+        self._waiting: list[tuple[NodeId, Announcement]] = []
+        """The senders of incoming streams that have not been admitted yet."""
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
         self._closed = False
@@ -253,17 +255,26 @@ class PeerTransport:
         await self._admit(sender)
         return sender
 
+    def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
+        """Return the newer URLs that callers have announced while they wait to be admitted, by caller."""
+        return {peer: self._addresses.response_urls(peer, announced) for peer, announced in self._waiting}
+
     def _check_not_removed(self, sender: NodeId) -> None:
         if self._is_removed(sender):
             raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
 
     async def receive(self, batches: Requests, context: Context) -> bytes:
         """Receive the stream of another member: the handler of `MESSAGES`."""
-        sender = await self.admit(context)
+        caller = self._authenticator.sender(context), announcement(context)
+        self._waiting.append(caller)
+        try:
+            sender = await self.admit(context)
+        finally:
+            self._waiting.remove(caller)
         # Bitnami's scripts take etcd's phrase as proof of membership. An outgoing stream may still be refused.
         logger.info("established TCP streaming connection with remote peer %x", sender)
         reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, sender, context.peer)))
-        self._incoming[reader] = sender, announcement(context)
+        self._incoming[reader] = caller
         self._route_responses()
         if sender in self._streams:
             self._streams[sender].peer_is_up()

@@ -128,6 +128,10 @@ class Transport:
         """Return the machine number of a member, if this process has its current address."""
         return self._peers.listening(peer, self._addresses.urls.get(peer, ()))
 
+    def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
+        """Return the newer URLs that callers have announced, by caller."""
+        return {peer: self._addresses.response_urls(peer, announced) for peer, announced in self._announced.items()}
+
     def _route(self, message: Message) -> int | None:
         announced = self._announced.get(message.to)
         urls = () if announced is None else self._addresses.response_urls(message.to, announced)

@@ -40,6 +40,20 @@ def add_learner(cluster: SimulatedCluster, url: str) -> int:
     return member
 
 
+def change_founders(cluster: SimulatedCluster, fate: str) -> None:
+    """Remove two of the three founders, or move all of them."""
+    founders = list(cluster.members)[:3]
+    if fate == "removed":
+        for member in founders[1:]:
+            change(cluster, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member))
+    else:
+        for number, member in enumerate(founders):
+            url = f"http://moved{number}:2380"
+            change(cluster, "MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=[url]))
+            cluster.machines[number].move(url)
+            cluster.run_for(6.0)
+
+
 @pytest.mark.parametrize("fate", ["removed", "moved"])
 def test_a_first_start_does_not_wait_for_voters_that_are_gone(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, fate: str
@@ -52,17 +66,8 @@ def test_a_first_start_does_not_wait_for_voters_that_are_gone(
         await check_rejoin(*arguments)
 
     monkeypatch.setattr(rejoin_check, "check_rejoin", after_the_changes)
-    founders = list(cluster.members)
     add_learner(cluster, "http://m3:2380")
-    if fate == "removed":
-        for member in founders[1:]:
-            change(cluster, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member))
-    else:
-        for number, member in enumerate(founders):
-            url = f"http://moved{number}:2380"
-            change(cluster, "MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=[url]))
-            cluster.machines[number].move(url)
-            cluster.run_for(6.0)
+    change_founders(cluster, fate)
     changed = True
     assert cluster.run_until(lambda: cluster.process(3) is not None, 30.0)
 
@@ -82,15 +87,18 @@ def test_a_removed_member_stops_although_the_leader_has_its_url(cluster: Simulat
     assert cluster.run_until(lambda: cluster.machines[2].running is None, 30.0)
 
 
-def test_the_search_for_witnesses_does_not_wait_for_voters_that_are_gone(cluster: SimulatedCluster) -> None:
-    founders = list(cluster.members)
+@pytest.mark.parametrize(("fate", "unreached"), [("removed", (1, 2)), ("moved", (0, 1, 2))])
+def test_the_search_for_witnesses_does_not_wait_for_voters_that_are_gone(
+    cluster: SimulatedCluster, fate: str, unreached: tuple[int, ...]
+) -> None:
     response = change(cluster, "MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=["http://m3:2380"], isLearner=True))
     cluster.join(rpc_pb2.MemberAddResponse.FromString(response).member.ID, cluster.processes()[0].known_members())
     assert cluster.run_until(lambda: cluster.process(3) is not None, 10.0, step=0.00001)
-    cluster.network.cuts.update([(3, 1), (3, 2)])
+    links = [(3, number) for number in unreached]
+    cluster.network.cuts.update(links)
     cluster.run_for(6.0)
     learner = cluster.processes()[3].replica
     assert learner.blank
-    for member in founders[1:]:
-        change(cluster, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member))
+    change_founders(cluster, fate)
+    cluster.network.cuts.subtract(links)
     assert cluster.run_until(lambda: not learner.blank, 30.0)
