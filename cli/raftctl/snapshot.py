@@ -250,6 +250,7 @@ def _salvage_record(report: "Report") -> dict[str, object]:
         "totalKey": report.keys,
         "revision": report.revision,
         "compactRevision": report.compacted_revision,
+        "lastTerm": report.term,
         "lastEntry": report.entry,
         "missingKeys": [{"key": key, "reason": reason} for key, reason in sorted(report.missing_keys.items())],
         "missingOldValues": [one._asdict() for one in report.missing_versions],

@@ -135,7 +135,9 @@ class KnownPeers:
             self._problem = self._read()
         if self._problem == "unreadable":
             if not self._reported:
-                logger.error("this member cannot vote, because it cannot read %s. If that lasts, delete it", self._path)
+                logger.error(
+                    "cannot vote, because %s cannot be read. If the error persists, delete the file", self._path
+                )
             self._reported = True
             return False
         if not self._problem and member not in self._durable:

@@ -59,9 +59,10 @@ PATIENCE_SECONDS = 15.0
 PAUSE_SECONDS = (0.1, 2.0)
 """Shortest and longest pause after all members have been asked."""
 _WITHOUT_MAJORITY = (
-    "if the others can never have a majority, as in a cluster of two, stop all members and delete nothing. Salvage "
+    "if the others cannot form a majority, as in a cluster of two, stop all members and delete nothing. Salvage "
     "each (`raftctl snapshot salvage DATA_DIR FILE --assume-committed -w json`), and restore the file with the highest "
-    "lastEntry, or restore a backup. A file that ends before entry %d may lack acknowledged writes"
+    "lastTerm and then lastEntry, or restore a backup. A file that ends before term %d, entry %d may lack "
+    "acknowledged writes"
 )
 
 
@@ -186,8 +187,9 @@ class StoreRepair:
             *(self.room.problem or problem, removal(self._identity.member_id)),
         )
         if not self.room.problem:
-            entries = self._contents.entries
-            logger.error(_WITHOUT_MAJORITY, entries[-1][1] if entries else self._contents.compacted())
+            log = self._contents
+            term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.compacted())
+            logger.error(_WITHOUT_MAJORITY, term, index)
         return False
 
     async def close(self) -> None:

@@ -35,6 +35,8 @@ class Report:
     """Oldest revision that can be read in the file; -1: all can."""
     entry: int = 0
     """Index of the last log entry that was considered."""
+    term: int = 0
+    """Term of that entry. Of two logs, the one with the later term is newer, even if it is shorter."""
     missing_keys: dict[bytes, str] = field(default_factory=dict)
     """The keys that may exist but are not in the file, each with the reason."""
     missing_versions: list[Version] = field(default_factory=list)

@@ -115,6 +115,7 @@ def _recover(
     if run.entries:
         term = run.entries[-1].term
     report.entry = max(index, run.entries[-1].index if run.entries else 0)
+    report.term = term
     if loss:
         problem = f"{loss}. Entries after {report.entry} may have changed any key, user or role"
         if not accept_loss:

@@ -73,9 +73,9 @@ def salvage_as_advised(running: Cluster, stuck: Process, directory: Path) -> Non
     for member in running.members:
         file = directory / f"{member.name}.db"
         if report := attempt(running, command.replace("DATA_DIR FILE", f"{member.data} {file}")).stdout:
-            last_entries[file] = json.loads(report)["lastEntry"]
+            last_entries[file] = [json.loads(report)[name] for name in ("lastTerm", "lastEntry")]
     best = max(last_entries, key=last_entries.__getitem__)
-    assert last_entries[best] >= int(re.findall(r"ends before entry (\d+)", stuck.log())[0]) > 0
+    assert last_entries[best] >= [*map(int, re.findall(r"before term (\d+), entry (\d+)", stuck.log())[0])] > [1, 0]
     restore_all(running, best)
     check_healthy(running)
 

@@ -725,7 +725,7 @@ def test_a_member_in_repair_votes_once_its_unreadable_list_is_deleted(
     machine.disk.outage = Outage(path, ("read",), errno.EIO, 1.0, passing=False)
     cluster.start(0)
     assert not cluster.run_until(lambda: cluster.leader() is not None, 10.0)
-    assert f"cannot read {path}. If that lasts, delete it" in caplog.text
+    assert f"{path} cannot be read. If the error persists, delete the file" in caplog.text
     # The bad sector goes with its file.
     machine.disk.lose(path)
     machine.disk.outage = None
