@@ -169,18 +169,20 @@ class RaftLog:
             self.decided = index
 
     def commit_acknowledged(self, index: int, term: int) -> None:
-        """Commit up to an entry that the leader knows we have acknowledged, unless its `term` is unknown (0).
+        """Commit up to an entry that the leader knows we have acknowledged.
 
-        Raft alone needs no term here. But an older copy of this log may hold an entry that was replaced since.
+        Raft alone needs no `term` here. But an older copy of this log may hold an entry that has since been replaced.
+        If the term is unknown (0), nothing is committed, and only the length of the log is checked.
 
         Raises:
             LostEntries: the log ends before this entry, or holds another one.
+            ConflictingHistories: that other entry is committed here.
         """
-        if index <= self.commit:
-            return
         held = self.term(index)
         if held is None or held == term:
             self.commit_to(index)
+        elif term and index <= self.commit:
+            raise ConflictingHistories(f"committed entry {index} has term {term} on the leader, but term {held} here")
         elif term:
             raise LostEntries(f"it has acknowledged entry {index} of term {term}, but holds one of term {held}")
 

@@ -36,7 +36,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(RequestVoteResponse, u64, u64, u64, st.booleans(), st.booleans()),
     st.builds(AppendEntries, u64, u64, u64, u64, u64, entries, u64),
     st.builds(AppendEntriesResponse, u64, u64, u64, st.booleans(), u64, u64, u64),
-    st.builds(Heartbeat, u64, u64, u64, u64, st.binary(max_size=20)),
+    st.builds(Heartbeat, u64, u64, u64, u64, st.binary(max_size=20), u64, st.booleans(), u64),
     st.builds(HeartbeatResponse, u64, u64, u64, st.binary(max_size=20), u64, st.booleans()),
     st.builds(InstallSnapshot, u64, u64, u64, st.builds(SnapshotMetadata, index=u64, term=u64, conf_state=conf_states)),
     st.builds(TimeoutNow, u64, u64, u64),

@@ -266,3 +266,9 @@ def test_a_heartbeat_commits_no_entry_whose_term_the_leader_no_longer_knows() ->
     node = rolled_back_to_a_replaced_entry().nodes[2]
     node.step(Heartbeat(3, 2, 2, 3, b""))
     assert node.log.commit == 2
+
+
+def test_a_follower_stops_if_the_leader_has_committed_another_entry() -> None:
+    node = written().nodes[2]
+    with pytest.raises(ConflictingHistories, match="entry 2 has term 2 on the leader, but term 1 here"):
+        node.step(Heartbeat(3, 2, 2, 2, b"", commit_term=2))
