@@ -50,9 +50,9 @@ class Witnesses:
         identity: Identity,
         membership: Membership,
         call: CallUrl,
-        announced: Callable[[], Mapping[NodeId, Sequence[str]]] = dict,
+        announced: Callable[[], Mapping[NodeId, Sequence[str]]],
     ) -> None:
-        """`announced` is `Network.announced_urls`. It finds the others even if all of them have moved."""
+        """`announced` returns the newer URLs that callers have announced. All other members may have moved."""
         self._announced = announced
         self._identity = identity
         self._call = call
@@ -71,10 +71,10 @@ class Witnesses:
         reminder = loop.create_task(self._remind())
         try:
             while not are_enough(self._others, self._found):
-                for peer in sorted(
-                    {*self._urls, *self._announced()} - self._asking.keys() - {self._identity.member_id}
-                ):
+                peers = {*self._urls, *self._announced()} - {self._identity.member_id}
+                for peer in sorted(peers - self._asking.keys()):
                     self._asking[peer] = loop.create_task(self._ask(peer))
+                # A new announcement sets no event.
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(PAUSE_SECONDS[1]):
                         await self._answered.wait()
@@ -116,7 +116,8 @@ class Witnesses:
     async def _introduce(self, peer: NodeId) -> Acquaintance | None:
         metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
         request = Introduction(has_data=True).SerializeToString()
-        for url in dict.fromkeys([*self._urls.get(peer, ()), *self._announced().get(peer, ())]):
+        # In this order, because a copy of a member that has moved may still answer at its old address.
+        for url in dict.fromkeys([*self._announced().get(peer, ()), *self._urls.get(peer, ())]):
             try:
                 return Acquaintance.FromString(await self._call(url, INTRODUCE, request, metadata, timeout=ASK_SECONDS))
             except (StatusError, OSError, DecodeError):

@@ -2,10 +2,11 @@
 
 A member sends to the URLs in its own member list. That list may be older than the leader's, and to update it the member
 must first respond to the leader. So every caller announces the URLs that its own list has for it, with the log index of
-that list. If the index is newer than the recipient's, responses go to the announced URLs. Nothing else does.
+that list. If the index is newer than the recipient's, responses go to the announced URLs.
+No other Raft message does.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -50,6 +51,11 @@ class AddressBook:
         if all(map(_uses_tls, (url for urls in self.urls.values() for url in urls))):
             return tuple(filter(_uses_tls, announced.urls))
         return announced.urls
+
+    def moved(self, callers: Iterable[tuple[NodeId, Announcement]]) -> dict[NodeId, tuple[str, ...]]:
+        """Return `response_urls` for the callers that have any. Of a caller's announcements, the newest counts."""
+        newest = dict(sorted(callers, key=lambda caller: caller[1].recency))
+        return {peer: urls for peer, announced in newest.items() if (urls := self.response_urls(peer, announced))}
 
 
 def _uses_tls(url: str) -> bool:

@@ -35,7 +35,7 @@ def announcement_metadata(own: Announcement) -> tuple[tuple[str, str], ...]:
 
 
 def announcement(context: Context) -> Announcement:
-    """Return what an admitted caller announces, without invalid URLs."""
+    """Return what a caller announces, without invalid URLs."""
     listed = context.metadata.get(URLS)
     urls = map(unquote, listed.split(",") if isinstance(listed, str) else ())
     valid = tuple(url for url in urls if url.isprintable() and not url_problem(url, listen=False))

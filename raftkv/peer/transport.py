@@ -170,13 +170,12 @@ class PeerTransport:
 
     def _route_responses(self) -> None:
         """Keep a stream to the announced address of each caller that knows better than this member where it is."""
-        newest = dict(sorted(self._incoming.values(), key=lambda caller: caller[1].recency))
-        wanted = {peer: self._addresses.response_urls(peer, announced) for peer, announced in newest.items()}
+        wanted = self._addresses.moved(self._incoming.values())
         for peer in sorted(self._responses):
             if self._responses[peer].urls != wanted.get(peer):
                 self._retire(self._responses.pop(peer))
         for peer, urls in wanted.items():
-            if urls and peer not in self._responses and not self._closed:
+            if peer not in self._responses and not self._closed:
                 logger.info("responding to member %x at %s until this member has caught up", peer, ",".join(urls))
                 self._responses[peer] = _Stream(self, peer, urls)
 
@@ -257,7 +256,7 @@ class PeerTransport:
 
     def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
         """Return the newer URLs that callers have announced while they wait to be admitted, by caller."""
-        return {peer: self._addresses.response_urls(peer, announced) for peer, announced in self._waiting}
+        return self._addresses.moved(self._waiting)
 
     def _check_not_removed(self, sender: NodeId) -> None:
         if self._is_removed(sender):

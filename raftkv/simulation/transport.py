@@ -130,7 +130,7 @@ class Transport:
 
     def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
         """Return the newer URLs that callers have announced, by caller."""
-        return {peer: self._addresses.response_urls(peer, announced) for peer, announced in self._announced.items()}
+        return self._addresses.moved(self._announced.items())
 
     def _route(self, message: Message) -> int | None:
         announced = self._announced.get(message.to)

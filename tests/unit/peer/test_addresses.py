@@ -27,6 +27,11 @@ def test_only_a_newer_announcement_counts(caller: int, announced: Announcement, 
     assert AddressBook({1: [A], 2: [B]}, 7).response_urls(caller, announced) == urls
 
 
+def test_a_copy_at_the_old_address_does_not_hide_a_move() -> None:
+    callers = [(2, Announcement((MOVED,), 9)), (2, Announcement((B,), 5)), (1, Announcement((A,), 9))]
+    assert AddressBook({1: [A], 2: [B]}).moved(callers) == {2: (MOVED,)}
+
+
 def test_an_announcement_does_not_switch_tls_off() -> None:
     secure = AddressBook({1: ["https://a:2380"], 2: ["https://b:2380"]})
     assert secure.response_urls(2, Announcement((MOVED,), 8)) == ()
