@@ -6,8 +6,8 @@ tolerates any order, but rejects an append that overtakes another, which costs a
 
 Sending never blocks, and memory use is limited. A full lane drops the newest message, so that the remaining ones are
 contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
-because only the latest heartbeat or vote request matters. A loss is reported once, and again only after messages have
-flowed.
+because only the latest heartbeat or vote request matters, and each failed attempt to connect empties the bulk lane. A
+loss is reported once, and again only after messages have flowed.
 
 A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
 one with the new commit index. The next entry carries that index as well, so during such a series the silent append
@@ -473,6 +473,9 @@ class _Stream:
                 pause = backoff - (time.monotonic() - began)
             else:
                 self.refused = not self._called.is_set()
+                if self.refused:
+                    # A peer that restarts would conclude from old entries that it needs no snapshot.
+                    self._forget_bulk()
                 transport.check_down(self.peer)
                 pause = backoff * transport.rng.uniform(0.5, 1.5)
             if pause > 0:
@@ -487,6 +490,9 @@ class _Stream:
     def _forget(self) -> None:
         """Drop messages queued for a lost connection. They are outdated, and Raft repeats them."""
         self._urgent.clear()
+        self._forget_bulk()
+
+    def _forget_bulk(self) -> None:
         self._bulk.clear()
         self._bulk_bytes = 0
 

@@ -125,11 +125,9 @@ def test_a_member_without_room_gives_no_backup_and_sends_json_clients_away(
 ) -> None:
     """With less than its reserve, it would answer a put with "database space exceeded", which clients take as final."""
     small = three.members[1]
-    fill(disk, 70 * MIB)
+    fill(disk, 40 * MIB)
     small.start()
     wait_log(small, "because this member's disk has no room")
-    # Only now that it knows that it needs a snapshot. Before, it could raise an alarm for the leader to clear.
-    fill(disk, 40 * MIB)
     for path in ("/v3/kv/put", "/v3/kv/range", "/v3/lease/grant"):
         status, text = post(small, path, {"TTL": 60} if "lease" in path else {"key": "YQ=="})
         assert (status, json.loads(text)["code"], "has no room" in text) == (503, 14, True), text

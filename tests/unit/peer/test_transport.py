@@ -166,6 +166,26 @@ def test_after_an_outage_only_the_newest_urgent_messages_are_sent() -> None:
     run(scenario())
 
 
+def test_entries_do_not_wait_for_a_peer_that_is_down() -> None:
+    async def scenario() -> None:
+        a, b = Host(1), Host(2)
+        b._listener.close()
+        try:
+            await a.start({2: [f"http://127.0.0.1:{b.port}"]})
+            a.send(append(1, 2, 1), heartbeat(1, 2, 1))
+            await a.until(lambda: a.unreachable == [2])
+            b = Host(2, port=b.port)
+            await b.start({})
+            await b.until(lambda: bool(b.received))
+            a.send(append(1, 2, 2))
+            await b.until(lambda: append(1, 2, 2) in b.received)
+            assert b.received == [heartbeat(1, 2, 1), append(1, 2, 2)]
+        finally:
+            await asyncio.gather(a.stop(), b.stop())
+
+    run(scenario())
+
+
 def test_the_queue_of_a_paused_peer_is_limited_and_drops_the_newest_messages(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
