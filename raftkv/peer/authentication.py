@@ -5,8 +5,7 @@ import logging
 from urllib.parse import quote, unquote
 
 from raftkv import errors
-from raftkv.config.flag_types import url_problem
-from raftkv.peer.addresses import Announcement
+from raftkv.peer.addresses import Announcement, url_problem
 from raftkv.raft import NodeId
 from raftkv.rpc import Context
 from raftkv.status import Code, StatusError

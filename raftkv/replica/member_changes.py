@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from google.protobuf.message import DecodeError
 
 from raftkv import errors
-from raftkv.config.flag_types import url_problem
 from raftkv.observe.failpoints import failpoint
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.peer.addresses import url_problem
 from raftkv.raft import NOBODY, NodeId, ProposalDropped, RaftNode, Role
 from raftkv.replica import replacement
 from raftkv.replica.conf_changes import ConfChanges
