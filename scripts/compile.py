@@ -34,7 +34,7 @@ MODULES = (
     "replica/alarms replica/applier replica/background replica/conf_changes replica/consensus replica/disk_monitor",
     "replica/headers replica/inbox replica/key_reader replica/leadership replica/lifecycle replica/log_writer",
     "replica/proposals replica/pump replica/quota replica/reads replica/state replica/status replica/ticker",
-    "replica/timings replica/wakeup replica/watches",
+    "replica/entries replica/responder replica/results replica/timings replica/wakeup replica/watches",
     "peer/codec peer/connection peer/transport",
     "disk wal/format wal/log wal/reader",
     "watch/event watch/history watch/hub watch/index watch/queue",

@@ -16,7 +16,7 @@ from raftkv.api.range_stream import range_stream
 from raftkv.mvcc import validate
 from raftkv.pb import rpc_pb2
 from raftkv.replica.api import ReplicaApi
-from raftkv.replica.proposals import Proposal
+from raftkv.replica.entries import Proposal
 from raftkv.rpc import Context, Deferred, Response
 from raftkv.steps import finish
 

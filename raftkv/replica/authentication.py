@@ -148,20 +148,3 @@ class Authenticator:
 
         self._checks += 1
         self._threads(work, ended)
-
-
-def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.LogIn, index: int) -> str:
-    """Create the token of the login in the entry at `index`, and add it to `tokens` if this member uses simple ones.
-
-    Raises:
-        AuthNotEnabled: authentication is disabled.
-        AuthOldRevision: users have changed since the password was checked.
-    """
-    if not store.enabled:
-        raise errors.AuthNotEnabled
-    if request.revision != store.revision:
-        raise errors.AuthOldRevision
-    token = SimpleTokens.token(request.token_prefix, index)
-    if tokens is not None:
-        tokens.assign(token, request.name)
-    return token

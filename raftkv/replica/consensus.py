@@ -6,8 +6,9 @@ from raftkv import errors
 from raftkv.auth import Caller
 from raftkv.levels import BASE_LEVEL, OPERATION_LEVELS
 from raftkv.raft import RaftNode
+from raftkv.replica.entries import Proposal
 from raftkv.replica.lifecycle import Lifecycle
-from raftkv.replica.proposals import Proposal, Proposals
+from raftkv.replica.proposals import Proposals
 from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.state import ReplicatedState
 from raftkv.replica.wakeup import Wakeup

@@ -1,9 +1,7 @@
 """Proposals on their way through the log, and the calls that wait for them.
 
-A proposal wraps the client's own request bytes (`raftkvpb.Proposal`), so nothing is encoded twice. It is decoded once,
-for the checks of the request and for applying it. All proposals that wait at the same time become one `raftkvpb.Batch`,
-the data of a single log entry. Each carries an ID, by which the member that made it finds the waiting call when the
-entry is applied.
+A proposal is decoded once, both for the checks of the request and for applying it. All proposals that wait at the same
+time become one `raftkvpb.Batch`, the data of a single log entry.
 
 A client's operation takes effect at most once. A proposal is submitted to the leader of one term, and only that leader
 accepts it. Terms never decrease along the log. Once an entry of a later term has been applied and the proposal has not,
@@ -13,72 +11,17 @@ call ends in a timeout, which tells the client that the outcome is unknown.
 
 import asyncio
 import random
-import struct
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final
 
 from raftkv import errors
 from raftkv.auth import Caller
-from raftkv.mvcc.validate import CompareAndPut, as_compare_and_put
 from raftkv.pb import log_pb2
 from raftkv.raft import ProposalDropped
-from raftkv.replica.failures import UnknownEntry
+from raftkv.replica.entries import Proposal, encode_proposal
 from raftkv.replica.timings import SlowRequestLog, Timings
 from raftkv.rpc.framing import decode
 from raftkv.status import StatusError
-from raftkv.wire import field_tag, varint
-
-_TAGS: Final = {name: field_tag(log_pb2.Proposal, name) for name in log_pb2.Proposal.DESCRIPTOR.fields_by_name}
-"""Encoded tag of each field of `raftkvpb.Proposal`, by name."""
-_ID: Final = struct.Struct("<BQ")
-_ID_TAG: Final = _TAGS["id"][0]
-_PROPOSAL_TAG: Final = field_tag(log_pb2.Batch, "proposals")
-
-
-def encode_proposal(proposal_id: int, operation: str, request: bytes, caller: Caller | None = None) -> bytes:
-    """Frame a client's request as one element of `raftkvpb.Batch.proposals`."""
-    head = _ID.pack(_ID_TAG, proposal_id) + _TAGS[operation] + varint(len(request))
-    if caller is not None:
-        who = log_pb2.Caller(user=caller.user, revision=caller.revision, member=caller.member).SerializeToString()
-        # The request comes last, because it is appended unchanged.
-        head = _TAGS["caller"] + varint(len(who)) + who + head
-    return b"".join((_PROPOSAL_TAG, varint(len(head) + len(request)), head, request))
-
-
-class Proposal:
-    """A decoded operation of a log entry."""
-
-    __slots__ = ("compare_and_put", "framed", "id", "message", "operation", "request")
-
-    def __init__(self, id: int, operation: str, message: log_pb2.Proposal, framed: bytes = b"") -> None:
-        self.id = id
-        self.operation = operation
-        """Name of the field of `message` that holds the request."""
-        self.message = message
-        self.request: Any = getattr(message, operation)
-        """The message in that field, whose type depends on the operation."""
-        simple = as_compare_and_put(self.request) if operation == "txn" else None
-        self.compare_and_put: CompareAndPut | None = simple if simple is not None and simple.is_plain() else None
-        """The parts of the request if it is a transaction like those of Kubernetes, which have a faster path."""
-        self.framed = framed
-        """The encoded proposal, if this member made it."""
-
-
-def decode_proposals(data: bytes) -> list[Proposal]:
-    """Return the proposals of a log entry.
-
-    Raises:
-        UnknownEntry: this version does not know one of the proposals.
-    """
-    proposals = []
-    # Iterating over a repeated field ends with an IndexError, which costs more than a copy.
-    for message in log_pb2.Batch.FromString(data).proposals[:]:
-        operation = message.WhichOneof("operation")
-        if operation is None:
-            raise UnknownEntry("an operation")
-        proposals.append(Proposal(message.id, operation, message))
-    return proposals
 
 
 class _Call:

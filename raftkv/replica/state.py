@@ -9,7 +9,6 @@ see only whole revisions, and flushes and hashes only whole entries.
 """
 
 import struct
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -19,21 +18,17 @@ from raftkv.auth import AuthStore
 from raftkv.auth.authorizer import Authorizer
 from raftkv.auth.passwords import decode_hash
 from raftkv.auth.tokens import SimpleTokens
-from raftkv.chunked import ChunkedMessage
 from raftkv.lease.store import LeaseObserver, LeaseStore
-from raftkv.mvcc import Body, Store, StoreReplacedError
+from raftkv.mvcc import Body, Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.alarms import Alarms
-from raftkv.replica.authentication import apply_login
 from raftkv.replica.changes import EntryChanges
-from raftkv.replica.headers import HeaderEncoder
+from raftkv.replica.entries import Proposal
 from raftkv.replica.membership import Membership
-from raftkv.replica.proposals import Proposal, Proposals, decode_proposals
-from raftkv.replica.read_scheduler import ReadScheduler
-from raftkv.replica.timings import Timings
+from raftkv.replica.results import ResultListener
 from raftkv.status import StatusError
-from raftkv.steps import BYTES_PER_UNIT, OPERATION_COST, Steps
+from raftkv.steps import OPERATION_COST, Steps
 from raftkv.storage import META, Backend, Flush, StoreDamaged, Tables
 from raftkv.wire import field_tag, varint
 
@@ -65,6 +60,23 @@ def end_timeline(store: Store) -> None:
     store.backend.delete(META, ARCHIVE_MARK)
 
 
+def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.LogIn, index: int) -> str:
+    """Create the token of the login in the entry at `index`, and add it to `tokens` if this member uses simple ones.
+
+    Raises:
+        AuthNotEnabled: authentication is disabled.
+        AuthOldRevision: users have changed since the password was checked.
+    """
+    if not store.enabled:
+        raise errors.AuthNotEnabled
+    if request.revision != store.revision:
+        raise errors.AuthOldRevision
+    token = SimpleTokens.token(request.token_prefix, index)
+    if tokens is not None:
+        tokens.assign(token, request.name)
+    return token
+
+
 class Snapshot(NamedTuple):
     """The state as of one applied entry, frozen so that a thread can write it while later entries are applied."""
 
@@ -90,23 +102,21 @@ class ReplicatedState:
         self,
         store: Store,
         membership: Membership,
-        proposals: Proposals,
-        headers: HeaderEncoder,
+        results: ResultListener | None = None,
         *,
-        scheduler: ReadScheduler | None = None,
         tokens: SimpleTokens | None = None,
         lease_observer: LeaseObserver | None = None,
         on_conf_change: Callable[[log_pb2.ConfChange, int, StatusError | None], None] = lambda *_: None,
-        on_damage: Callable[[StoreDamaged], None] = lambda _: None,
-        timings: Timings | None = None,
-        clock: Callable[[], float] = time.perf_counter,
     ) -> None:
-        """Load the state that `store` holds, with its `membership`.
+        """Load the state that a store holds.
 
-        The other arguments receive the results of entries. The calls in `proposals` get responses with `headers`;
-        `scheduler` reads the ranges for those of transactions. `tokens` follows logins and changes of users, and is
-        None if tokens are signed. `on_conf_change` gets each membership change with its index, and with its error if it
-        was refused. `on_damage` must stop the member: the response to a write could not be read.
+        Args:
+            store: the keys, and the tables of all other state.
+            membership: the members, loaded from the same store.
+            results: receives the result of each operation.
+            tokens: follows logins and changes of users. None if tokens are signed, and so need no state.
+            lease_observer: follows grants and revocations.
+            on_conf_change: gets each membership change with its index, and with its error if it was refused.
         """
         self.store = store
         """The keys and their history."""
@@ -117,13 +127,8 @@ class ReplicatedState:
         self.alarms = Alarms(store)
         self.authorizer = Authorizer(auth, leases.keys_of, leases.span_of)
         """Checks requests against `auth`."""
-        self._proposals = proposals
-        self._headers = headers
-        self._scheduler = scheduler or ReadScheduler()
+        self._results = results or ResultListener()
         self._on_conf_change = on_conf_change
-        self._timings = timings or Timings()
-        self._clock = clock
-        self._on_damage = on_damage
         self._applying: Entry | None = None
         self._after_entry: list[Callable[[], None]] = []
         self._listeners: list[Callable[[EntryChanges], None]] = []
@@ -230,12 +235,11 @@ class ReplicatedState:
         if self._listeners:
             store.backend.begin_journal()
         if entry.term > self.term:
-            self._proposals.term_applied(entry.term)
+            self._results.term_started(entry.term)
         if entry.kind is EntryKind.CONF_CHANGE:
             self._change_members(entry)
         else:
-            proposals = self._proposals.take_decoded(entry.data) or decode_proposals(entry.data)
-            yield from self._apply_batch(proposals, entry.term)
+            yield from self._apply_batch(self._results.decode(entry.data), entry.term)
         self.index, self.term = entry.index, entry.term
         journal = store.backend.end_journal() if self._listeners else None
         set_applied_position(store, entry.index, entry.term)
@@ -251,12 +255,12 @@ class ReplicatedState:
             self._after_entry.pop(0)()
 
     def _apply_batch(self, proposals: Sequence[Proposal], term: int) -> Steps[None]:
-        store, waiting, clock, times = self.store, self._proposals, self._clock, self._timings.applied
+        store, results = self.store, self._results
         cost = 0
         for proposal in proposals:
             if cost:
                 yield cost
-            started, ok = clock(), True
+            results.started()
             name, simple = proposal.operation, proposal.compare_and_put
             body: Body | None = None
             try:
@@ -278,40 +282,10 @@ class ReplicatedState:
                 # The other members succeed, so this must not become the result.
                 raise
             except StatusError as error:
-                ok = False
-                waiting.reject(proposal.id, error.with_traceback(None))
-            if ok and waiting.awaits(proposal.id):
-                self._respond(proposal.id, self._headers.encode(store.revision, term), body or b"")
-            times[name, ok].observe(clock() - started)
+                results.failed(proposal, error.with_traceback(None))
+            else:
+                results.succeeded(proposal, body or b"", store.revision, term)
             cost = OPERATION_COST
-
-    def _respond(self, proposal_id: int, header: bytes, body: Body) -> None:
-        """Answer a call. A body that must be read delays no later entry."""
-        if isinstance(body, bytes):
-            self._proposals.resolve(proposal_id, [header, body])
-        elif (future := self._proposals.take_applied(proposal_id)) is not None:
-            self._scheduler.start(partial(self._read_response, header, body), future)
-
-    def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Steps[None]]) -> Steps[list[bytes]]:
-        """Return the pieces of the response to a write that has been applied."""
-        body = ChunkedMessage()
-        try:
-            yield from read(body)
-        except StoreReplacedError:
-            # Unlike a read, it cannot start again.
-            raise errors.Timeout from None
-        except StoreDamaged as error:
-            # DATA_LOSS would suggest that the write has failed.
-            if error.may_pass:
-                raise errors.Timeout from None
-            self._on_damage(error)
-            raise errors.Stopped from None
-        pieces = [header]
-        for piece in body.pieces():
-            pieces.append(piece)
-            if len(piece) > BYTES_PER_UNIT:
-                yield len(piece) // (BYTES_PER_UNIT // 16)
-        return pieces
 
     def _change_members(self, entry: Entry) -> None:
         change = log_pb2.ConfChange.FromString(entry.data)
@@ -340,7 +314,7 @@ class ReplicatedState:
 
     def _grant_lease(self, request: rpc_pb2.LeaseGrantRequest) -> bytes:
         lease = self.leases.grant(request.ID, request.TTL)
-        self._timings.lease_ttl.observe(lease.ttl)
+        self._results.lease_granted(lease.ttl)
         return _GRANT_ID + varint(lease.id) + _GRANT_TTL + varint(lease.ttl)
 
     def _expire_leases(self, request: log_pb2.LeaseExpiry) -> Steps[None]:

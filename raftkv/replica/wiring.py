@@ -48,6 +48,7 @@ from raftkv.replica.reads import LinearizableReads
 from raftkv.replica.reclaimer import Reclaimer
 from raftkv.replica.recovery import RecoveryLog
 from raftkv.replica.repairs import Repairs
+from raftkv.replica.responder import Responder
 from raftkv.replica.scan import Scanner
 from raftkv.replica.shortage import Shortage
 from raftkv.replica.snapshot_files import SnapshotReceiver
@@ -143,15 +144,10 @@ def connect(
     state = ReplicatedState(
         store,
         membership,
-        proposals,
-        headers,
-        scheduler=scheduler,
+        Responder(proposals, headers, scheduler=scheduler, on_damage=lifecycle.fail, timings=timings, clock=clock),
         tokens=tokens if isinstance(tokens, SimpleTokens) else None,
         lease_observer=lessor,
         on_conf_change=conf_changes.applied,
-        on_damage=lifecycle.fail,
-        timings=timings,
-        clock=clock,
     )
     status = MemberStatus(node, store, headers, conf_changes, disk, lifecycle)
     consensus = Consensus(node, state, proposals, reads, lifecycle, wakeup)

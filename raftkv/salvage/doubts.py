@@ -14,7 +14,7 @@ from sortedcontainers import SortedDict
 from raftkv.mvcc import Store
 from raftkv.mvcc.interval import Interval, interval
 from raftkv.pb import rpc_pb2
-from raftkv.replica.proposals import Proposal
+from raftkv.replica.entries import Proposal
 from raftkv.storage.files import quoted
 
 Write = rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest

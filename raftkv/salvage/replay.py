@@ -7,8 +7,6 @@ An entry that is not known to be committed is applied too: if a later entry was 
 keys that it changes are left out, because either state may be the true one.
 """
 
-import asyncio
-import random
 from collections.abc import Iterable
 
 from raftkv.auth import Caller
@@ -17,9 +15,8 @@ from raftkv.backup.snapshot_file import OfflineError
 from raftkv.mvcc.interval import interval
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, NodeId
-from raftkv.replica.headers import HeaderEncoder
+from raftkv.replica.entries import Proposal, decode_proposals
 from raftkv.replica.membership import Membership
-from raftkv.replica.proposals import Proposal, Proposals, decode_proposals
 from raftkv.replica.state import ReplicatedState
 from raftkv.salvage.doubts import Doubt, Doubts, Plan, Write, all_puts
 from raftkv.salvage.report import Report, Undecided
@@ -42,11 +39,7 @@ class Replay:
         self._report = report
         self._member = member
         self._commit = commit
-        # No call waits for a response, so the loop never runs.
-        loop = asyncio.new_event_loop()
-        loop.close()
-        calls = Proposals(loop, member, random.Random(), timeout_seconds=0.0)
-        self.state = ReplicatedState(store, Membership(store), calls, HeaderEncoder(0, member))
+        self.state = ReplicatedState(store, Membership(store))
         """Its index counts operations, not entries."""
         self._entry = Entry(0, 0, EntryKind.NORMAL, b"")
         self._committed = True

@@ -17,7 +17,7 @@ from raftkv.disk import OsDisk
 from raftkv.mvcc import Importer, Store
 from raftkv.mvcc.encoding import decode_kv, encode_kv
 from raftkv.pb import kv_pb2, storage_pb2
-from raftkv.replica.proposals import decode_proposals
+from raftkv.replica.entries import decode_proposals
 from raftkv.salvage.doubts import Doubt, Doubts, all_puts
 from raftkv.salvage.report import Report, Version
 from raftkv.storage import Backend, StoreDamaged

@@ -12,6 +12,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica import proposals as p
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
+from raftkv.replica.responder import Responder
 from raftkv.replica.state import ReplicatedState
 from raftkv.steps import finish
 from raftkv.storage import Backend
@@ -25,7 +26,7 @@ class World:
     def __init__(self) -> None:
         store = Store(Backend())
         pending = p.Proposals(None, 1, random.Random(1), timeout_seconds=7.0)  # type: ignore[arg-type]
-        self.state = ReplicatedState(store, Membership(store), pending, HeaderEncoder(1, 1))
+        self.state = ReplicatedState(store, Membership(store), Responder(pending, HeaderEncoder(1, 1)))
         self.auth, self.leases = self.state.auth, self.state.leases
         self.auth.user_add(pb.AuthUserAddRequest(name="root"), b"")
         self.auth.user_grant_role("root", "root")

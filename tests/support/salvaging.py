@@ -1,8 +1,6 @@
 """Builds data directories from proposals, without a process, and reads the files that a salvage writes."""
 
-import asyncio
 import hashlib
-import random
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -16,9 +14,7 @@ from raftkv.mvcc import Store
 from raftkv.pb import kv_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind
-from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership, encode_conf_state
-from raftkv.replica.proposals import Proposals
 from raftkv.replica.state import ReplicatedState
 from raftkv.steps import finish
 from raftkv.storage import Backend
@@ -32,10 +28,7 @@ def new_state(backend: Backend, voters: int) -> ReplicatedState:
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([pb.Member(ID=number, peerURLs=[f"http://m{number}:1"]) for number in range(1, voters + 1)])
-    loop = asyncio.new_event_loop()
-    loop.close()
-    proposals = Proposals(loop, MEMBER, random.Random(1), timeout_seconds=5.0)
-    return ReplicatedState(store, membership, proposals, HeaderEncoder(1, MEMBER))
+    return ReplicatedState(store, membership)
 
 
 class Source:

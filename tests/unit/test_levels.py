@@ -14,7 +14,6 @@ from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind, InstallSnapshot
 from raftkv.replica.changes import hash_state
 from raftkv.replica.failures import UnknownEntry, explain
-from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.snapshot_files import StoreCopy
 from raftkv.replica.state import ReplicatedState
@@ -24,7 +23,6 @@ from raftkv.storage import Backend, UnsupportedFormat
 from tests.support.store_steps import open_backend
 from tests.unit.archive.world import World
 from tests.unit.replica.alone import in_virtual_time
-from tests.unit.replica.idle import idle_proposals
 
 TOO_NEW = "has protocol level 2, but this version of raftkv supports only levels up to 1"
 
@@ -47,7 +45,7 @@ class Log:
 
     @property
     def state(self) -> ReplicatedState:
-        return ReplicatedState(self.store, Membership(self.store), idle_proposals(), HeaderEncoder(1, 1))
+        return ReplicatedState(self.store, Membership(self.store))
 
     @property
     def level(self) -> int:

@@ -14,14 +14,12 @@ from raftkv.member.data_dir import DataDir
 from raftkv.member.first_start import open_log, open_store
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.changes import hash_state
-from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState
 from raftkv.steps import finish
 from tests.support.processes import Cluster
 from tests.support.restoring import restored, start_with_auth
 from tests.support.zygote import raftctl
-from tests.unit.replica.idle import idle_proposals
 from tests.upgrade.samples import DIRECTORY, READER_LOGIN, ROOT_LOGIN, SUFFIX, observe, record
 
 VERSIONS = sorted(path.name.removesuffix(SUFFIX) for path in DIRECTORY.glob(f"*{SUFFIX}"))
@@ -73,7 +71,7 @@ def test_the_log_leads_to_the_same_state(sample: Path) -> None:
     wal.close()
     store = open_store(OsDisk(), data_dir, contents)
     with closing(store.backend):
-        state = ReplicatedState(store, Membership(store), idle_proposals(), HeaderEncoder(1, 1))
+        state = ReplicatedState(store, Membership(store))
         assert 0 < state.index < expected(sample)["index"]
         for term, index, kind, data in contents.entries:
             if state.index < index <= expected(sample)["index"]:

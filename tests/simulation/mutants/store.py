@@ -193,7 +193,7 @@ def damage_becomes_a_result(original: Any) -> Any:
             try:
                 yield from original(self, [proposal], term)
             except StoreDamaged as error:
-                self._proposals.reject(proposal.id, error)
+                self._results.failed(proposal, error)
 
     return apply_batch
 

@@ -14,8 +14,8 @@ from raftkv.auth import Caller
 from raftkv.auth.tokens import SimpleTokens
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.replica.authentication import apply_login
 from raftkv.replica.replica import Replica
+from raftkv.replica.state import apply_login
 from raftkv.rpc import Context, Kind, Method
 from tests.unit.replica.idle import idle_replica
 

@@ -25,6 +25,7 @@ from raftkv.replica.api import ReplicaApi
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.read_scheduler import READ_BUDGET, ReadScheduler
+from raftkv.replica.responder import Responder
 from raftkv.replica.state import ReplicatedState
 from raftkv.rpc import Context
 from raftkv.status import StatusError
@@ -52,7 +53,7 @@ class Member:
             rng=random.Random(7),
             max_bytes=max_watch_bytes,
         )
-        self.state = ReplicatedState(self.store, Membership(self.store), self.proposals, self.headers)
+        self.state = ReplicatedState(self.store, Membership(self.store), Responder(self.proposals, self.headers))
         self.proposed = asyncio.Event()
         self.quota_bytes = 1 << 30
         self.scheduler = ReadScheduler()

@@ -9,12 +9,10 @@ from typing import Any
 from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Config, ConfState, Entry, EntryKind, HardState, RaftNode
-from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState
 from raftkv.steps import finish
 from tests.support import virtual
-from tests.unit.replica.idle import idle_proposals
 
 
 def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
@@ -28,7 +26,7 @@ def new_node(*voters: int) -> RaftNode:
 def new_state(store: Store) -> ReplicatedState:
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
-    return ReplicatedState(store, membership, idle_proposals(), HeaderEncoder(1, 1))
+    return ReplicatedState(store, membership)
 
 
 def apply(state: ReplicatedState, **operation: Any) -> None:

@@ -12,6 +12,7 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
+from raftkv.replica.responder import Responder
 from raftkv.replica.state import ReplicatedState
 from raftkv.status import StatusError
 from raftkv.steps import finish
@@ -30,7 +31,7 @@ class Member:
         self.lessor = Lessor(clock=lambda: self.time, slack_seconds=SLACK)
         self.proposals = proposals = idle_proposals(member_id)
         self.state = ReplicatedState(
-            self.store, Membership(self.store), proposals, HeaderEncoder(1, 1), lease_observer=self.lessor
+            self.store, Membership(self.store), Responder(proposals, HeaderEncoder(1, 1)), lease_observer=self.lessor
         )
         self.leases = self.state.leases
 

@@ -10,6 +10,7 @@ from raftkv.raft import Entry, EntryKind, InstallSnapshot
 from raftkv.replica import snapshot_files as snapshots
 from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
+from raftkv.replica.responder import Responder
 from raftkv.replica.snapshot_files import SnapshotReceiver, StoreCopy
 from raftkv.replica.state import ReplicatedState
 from raftkv.steps import finish
@@ -27,7 +28,7 @@ def make_store(directory: Path, entries: int, term: int) -> None:
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
     proposals = idle_proposals()
-    state = ReplicatedState(store, membership, proposals, HeaderEncoder(1, 1))
+    state = ReplicatedState(store, membership, Responder(proposals, HeaderEncoder(1, 1)))
     grant = log_pb2.Proposal(lease_grant=rpc_pb2.LeaseGrantRequest(ID=9, TTL=60))
     puts = [
         log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k%d" % number, value=b"%d" % term, lease=9 * (number == 2)))

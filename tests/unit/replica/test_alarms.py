@@ -15,8 +15,8 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.alarms import ACTIVATE, CORRUPT, DEACTIVATE, NOSPACE, Alarms, stored_alarms
 from raftkv.replica.background import BackgroundJobs
+from raftkv.replica.entries import encode_proposal
 from raftkv.replica.lifecycle import Lifecycle
-from raftkv.replica.proposals import encode_proposal
 from raftkv.replica.quota import MEASURE_SECONDS, Quota
 from raftkv.replica.state import ReplicatedState
 from raftkv.steps import finish

@@ -13,7 +13,8 @@ from raftkv.auth import AuthStore, Caller, passwords
 from raftkv.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.pb import log_pb2
 from raftkv.replica import authentication as module
-from raftkv.replica.authentication import Authenticator, apply_login
+from raftkv.replica.authentication import Authenticator
+from raftkv.replica.state import apply_login
 
 KEY = b"a secret of at least sixty-four bytes, the minimum length for HS512"
 COST = 5

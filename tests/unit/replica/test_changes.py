@@ -9,14 +9,12 @@ from raftkv.mvcc.encoding import decode_kv
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.changes import EntryChanges, StateHash, hash_state
-from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.membership import Membership
 from raftkv.replica.state import ReplicatedState, set_applied_position
 from raftkv.steps import finish
 from raftkv.storage import META, Backend
 from tests.support.store_steps import open_backend, reclaim
 from tests.unit.replica.controlled import ALL, ColdDisk, put
-from tests.unit.replica.idle import idle_proposals
 
 Operations = list[log_pb2.Proposal] | log_pb2.ConfChange
 
@@ -51,7 +49,7 @@ def new_state(backend: Backend, introduced: tuple[int, ...] = ()) -> ReplicatedS
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([member(1)], map(member, introduced))
-    return ReplicatedState(store, membership, idle_proposals(), HeaderEncoder(1, 1))
+    return ReplicatedState(store, membership)
 
 
 def entry_after(state: ReplicatedState, operations: Operations) -> Entry:
@@ -129,7 +127,7 @@ def test_the_hash_does_not_depend_on_files_restarts_or_the_start_of_the_log(tmp_
         reclaim(joined.store.backend)
         joined.store.backend.close()
         store = Store(open_backend(tmp_path, ColdDisk()))
-        joined = ReplicatedState(store, Membership(store), idle_proposals(), HeaderEncoder(1, 2))
+        joined = ReplicatedState(store, Membership(store))
         joined.membership.compact(joined.index)
         assert hashed(founder.store, founder.index) == hashed(store, joined.index)
         histories_differ |= store.get_meta(b"member_history") != founder.store.backend.get(META, b"member_history")

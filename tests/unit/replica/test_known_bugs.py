@@ -29,7 +29,6 @@ from raftkv.steps import finish
 from raftkv.storage import Backend
 from raftkv.wal import Wal
 from tests.support.store_steps import compact, open_backend
-from tests.unit.replica.idle import idle_proposals
 from tests.unit.replica.ports import make_ports
 from tests.unit.replica.stores import OLD, contents, copy_of, generations, make_store, receive
 from tests.unit.replica.threads import Thread
@@ -276,7 +275,7 @@ def test_a_flush_contains_the_applied_index_and_the_effects_of_the_same_entry(tm
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
-    state = ReplicatedState(store, membership, idle_proposals(), HeaderEncoder(1, 1))
+    state = ReplicatedState(store, membership)
     for index in range(1, 9):
         put_key = log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k%d" % index))
         batch = log_pb2.Batch(proposals=[put_key]).SerializeToString()
@@ -350,7 +349,7 @@ def new_member(path: Path) -> tuple[Backend, ReplicatedState]:
     store = Store(backend)
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1, peerURLs=["http://n1:2380"])])
-    state = ReplicatedState(store, membership, idle_proposals(), HeaderEncoder(1, 1))
+    state = ReplicatedState(store, membership)
     return backend, state
 
 

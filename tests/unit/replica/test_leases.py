@@ -21,6 +21,7 @@ from raftkv.replica.membership import Membership
 from raftkv.replica.ports import ReplicaOptions
 from raftkv.replica.proposals import Proposals
 from raftkv.replica.read_scheduler import ReadScheduler
+from raftkv.replica.responder import Responder
 from raftkv.replica.state import ReplicatedState
 from raftkv.steps import finish
 from raftkv.storage import Backend
@@ -52,7 +53,10 @@ class Member:
         )
         self.proposals = Proposals(asyncio.get_running_loop(), member_id, random.Random(1), timeout_seconds=5.0)
         self.state = ReplicatedState(
-            self.store, Membership(self.store), self.proposals, HeaderEncoder(1, member_id), lease_observer=self.lessor
+            self.store,
+            Membership(self.store),
+            Responder(self.proposals, HeaderEncoder(1, member_id)),
+            lease_observer=self.lessor,
         )
         self.reads: list[asyncio.Future[None]] = []
         self.leases = LeaseManager(

@@ -16,7 +16,6 @@ from raftkv.replica.background import BackgroundJobs
 from raftkv.replica.conf_changes import ConfChanges
 from raftkv.replica.disk_monitor import DiskMonitor, WriteTimer
 from raftkv.replica.flush import Flusher
-from raftkv.replica.headers import HeaderEncoder
 from raftkv.replica.lifecycle import Lifecycle
 from raftkv.replica.log_retention import LogRetention
 from raftkv.replica.log_writer import LogWriter
@@ -29,7 +28,6 @@ from raftkv.storage import Backend
 from raftkv.wal import Wal
 from tests.support.store_steps import open_backend
 from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
-from tests.unit.replica.idle import idle_proposals
 from tests.unit.replica.stores import all_keys
 from tests.unit.replica.threads import Thread
 
@@ -164,9 +162,7 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
     conf_changes = ConfChanges(node, membership, set_addresses=lambda book: None, on_removed=pytest.fail)
-    state = ReplicatedState(
-        store, membership, idle_proposals(), HeaderEncoder(1, 1), on_conf_change=conf_changes.applied
-    )
+    state = ReplicatedState(store, membership, on_conf_change=conf_changes.applied)
 
     def drive() -> None:
         while node.has_ready():

@@ -6,7 +6,8 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.replica.proposals import Proposals, encode_proposal
+from raftkv.replica.entries import encode_proposal
+from raftkv.replica.proposals import Proposals
 from raftkv.status import Code, StatusError
 
 

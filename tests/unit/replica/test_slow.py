@@ -11,6 +11,7 @@ import pytest
 from raftkv.observe.logs import JsonFormatter, TextFormatter
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.replica import proposals as p
+from raftkv.replica.entries import encode_proposal
 from raftkv.replica.timings import SlowRequestLog, describe
 
 SECRET = b"hunter2"
@@ -74,7 +75,7 @@ def test_the_oldest_request_of_a_slow_batch_is_logged_with_its_phases(caplog: py
 def test_fast_requests_are_not_logged(caplog: pytest.LogCaptureFixture) -> None:
     clock = Clock()
     slow = SlowRequestLog(clock.time, 0.1)
-    framed = p.encode_proposal(1, "put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
+    framed = encode_proposal(1, "put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
     slow.applied(framed, added=clock.now - 0.1, handed_over=clock.now, started=clock.now)
     slow.confirmed(1, clock.now - 0.1)
     slow.ranged(rpc_pb2.RangeRequest(key=b"k"), 0.1, [])
