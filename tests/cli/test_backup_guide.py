@@ -19,8 +19,9 @@ from raftkv.client import Client
 from raftkv.testing import until
 from tests.support import zygote
 from tests.support.etcd_programs import find, required
+from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, free_ports
-from tests.support.raftctl import BOUND_SECONDS, ROOT, environment
+from tests.support.raftctl import BOUND_SECONDS, environment
 from tests.support.s3_server import CREDENTIALS, s3_server
 
 PAGE = (ROOT / "docs" / "guides" / "backup.md").read_text()

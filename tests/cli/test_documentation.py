@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.cli.output import normal
-from tests.support.raftctl import BOUND_SECONDS, ROOT, environment, run
+from tests.support.paths import ROOT
+from tests.support.raftctl import BOUND_SECONDS, environment, run
 from tests.support.servers import serve
 from tests.support.zygote import raftctl
 

@@ -13,11 +13,12 @@ from raftctl.kubernetes.edit import storage_key
 from raftctl.kubernetes.objects import decode
 from raftkv.client import Client
 from tests.cli.streaming import RAFTCTL, Running
+from tests.support.paths import ROOT
 from tests.support.raftctl import run
 from tests.support.servers import serve
 from tests.support.zygote import raftctl
 
-OBJECTS = json.loads((Path(__file__).parents[1] / "unit" / "kubernetes" / "data" / "cluster.json").read_text())
+OBJECTS = json.loads((ROOT / "tests/unit/kubernetes/data/cluster.json").read_text())
 DEPLOYMENT, GADGET = "/registry/deployments/shop/d", "/registry/example.com/gadgets/shop/g"
 WARNING = "Warning: {} bypasses the API server: the object is neither validated nor defaulted\n"
 

@@ -23,7 +23,8 @@ from raftkv import ETCD_API_VERSION, __version__
 from raftkv.client import Client
 from tests.support.certificates import Authority
 from tests.support.faulty import answer, blackhole, close, faulty, refusing, silence
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, ROOT, Result, environment
+from tests.support.paths import ROOT
+from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment
 from tests.support.raftctl import raftctl as run_from_scratch
 from tests.support.servers import KINDS, serve, serve_tls
 from tests.support.zygote import raftctl as run

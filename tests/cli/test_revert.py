@@ -18,8 +18,9 @@ from raftkv.client import Client, Put
 from raftkv.testing import until
 from tests.support import secrets, zygote
 from tests.support.interceptor import Interceptor, Send
+from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS
-from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, ROOT, Result, environment, run
+from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment, run
 from tests.support.servers import KINDS, serve
 from tests.support.terminal import run_on_terminal
 

@@ -13,7 +13,8 @@ import pytest
 from raftkv.client import Client, Put, codecs
 from raftkv.testing import until
 from tests.support.etcd_programs import etcd_cluster
-from tests.support.installation import ROOT, install
+from tests.support.installation import install
+from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, cluster
 from tests.support.servers import SLOW_KINDS
 

@@ -10,10 +10,11 @@ import pytest
 
 from raftkv.client import Client
 from tests.client.programs import PATIENCE, eventually, forks, greenlets, run, started
+from tests.support.paths import ROOT
 from tests.support.processes import STABLE_LEADER, Process, cluster, free_ports
 from tests.support.servers import serve
 
-GUIDE = (Path(__file__).parents[2] / "docs" / "guides" / "client.md").read_text()
+GUIDE = (ROOT / "docs" / "guides" / "client.md").read_text()
 
 
 def example(section: str) -> str:

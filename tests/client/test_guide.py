@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 
 from tests.support.certificates import Authority
+from tests.support.paths import ROOT
 from tests.support.servers import serve
 
-GUIDE = (Path(__file__).parents[2] / "docs" / "guides" / "client.md").read_text()
+GUIDE = (ROOT / "docs" / "guides" / "client.md").read_text()
 # These two sections have programs that need a process of their own.
 IN_PROCESS = re.sub(r"^## (Forks|gevent)\n.*?(?=^## )", "", GUIDE, flags=re.MULTILINE | re.DOTALL)
 EXAMPLES = re.findall(r"^```python\n(.*?)^```$", IN_PROCESS, re.MULTILINE | re.DOTALL)

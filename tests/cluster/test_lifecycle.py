@@ -24,9 +24,10 @@ from raftkv.storage import MANIFEST
 from raftkv.testing import until
 from tests.cluster.http_pages import get
 from tests.cluster.store_files import Failpoints, store_of
+from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, wait_log
 
-PAGE = Path(__file__).parents[2] / "docs/explanations/lifecycle.md"
+PAGE = ROOT / "docs/explanations/lifecycle.md"
 SMALL_LOG = ("--snapshot-count", "5", "--snapshot-catchup-entries", "1")
 
 

@@ -10,8 +10,7 @@ import pytest
 from raftkv.disk import OsDisk
 from raftkv.wal import Wal
 from tests.support.log_writer import SEGMENT_BYTES, value
-
-ROOT = Path(__file__).parents[2]
+from tests.support.paths import ROOT
 
 
 def write_and_die(directory: Path, first: int, seed: int, after: int) -> int:

@@ -11,8 +11,8 @@ import pytest
 
 from raftkv.testing import Program
 from raftkv.testing.program import RAFTKV
+from tests.support.paths import ROOT
 from tests.support.processes import Cluster, cluster, free_ports, wait_log
-from tests.support.raftctl import ROOT
 from tests.support.remedies import check_healthy, refusal, restore_all, run, write
 from tests.support.small_disk import fill, mounted
 

@@ -11,9 +11,9 @@ from typing import Any
 from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.storage import Backend
+from tests.support.paths import ROOT
 from tests.support.store_writer import KEYS, applied, key
 
-ROOT = Path(__file__).parents[2]
 ROUNDS = 8
 
 

@@ -4,14 +4,13 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from scripts import compile as script
 from tests.compiled.compiler import needs_compiler
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 COMPILE = ROOT / "scripts" / "compile.py"
 
 

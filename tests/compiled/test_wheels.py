@@ -10,7 +10,8 @@ import pytest
 
 from scripts import compile as script
 from tests.compiled.compiler import needs_compiler
-from tests.support.installation import PIP, ROOT, install
+from tests.support.installation import PIP, install
+from tests.support.paths import ROOT
 
 UNPACKED = str(ROOT / "build" / "compiled")
 

@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 from benchmarks.servers.etcd_build import CACHE
+from tests.support.paths import ROOT
 from tests.support.processes import START_SECONDS
-from tests.support.raftctl import ROOT
 
 HELM = shutil.which("helm", path=CACHE / "helm-4.2.0/bin") or shutil.which("helm")
 needs_helm = pytest.mark.skipif(HELM is None, reason="helm is not installed")

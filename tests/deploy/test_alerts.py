@@ -17,8 +17,8 @@ import yaml
 from benchmarks.servers.etcd_build import CACHE
 from raftkv.testing import until
 from raftkv.testing.program import spawn
+from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
-from tests.support.raftctl import ROOT
 
 PROMETHEUS, PROMTOOL = (
     shutil.which(name, path=CACHE / "prometheus/usr/bin") or shutil.which(name) for name in ("prometheus", "promtool")

@@ -18,8 +18,8 @@ from raftkv.client import Client
 from raftkv.config.flags import parse
 from raftkv.testing import until
 from raftkv.testing.program import spawn
+from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
-from tests.support.raftctl import ROOT
 
 pytestmark = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
 

@@ -9,7 +9,8 @@ import pytest
 import yaml
 
 from benchmarks.servers.etcd_build import CACHE
-from tests.support.installation import ROOT, run
+from tests.support.installation import run
+from tests.support.paths import ROOT
 
 ACTIONLINT = shutil.which("actionlint", path=CACHE / "actionlint-1.7.12/bin") or shutil.which("actionlint")
 WORKFLOWS = sorted((ROOT / ".github/workflows").glob("*.yml"))

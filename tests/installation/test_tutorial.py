@@ -16,7 +16,8 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.testing import until
-from tests.support.installation import ROOT, environment, pins
+from tests.support.installation import environment, pins
+from tests.support.paths import ROOT
 
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 VARYING = re.compile(r"[\d.]+(?:[mµ]?s| kB)\b| +[0-9a-f]{12,16}\b|\d{10,}")

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.installation import ROOT, Installation, install, interpreter, pins
+from tests.support.installation import Installation, install, interpreter, pins
+from tests.support.paths import ROOT
 from tests.support.processes import CALL_SECONDS
 
 OLDEST_PYTHON = "3.11"

@@ -17,12 +17,13 @@ from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.testing.program import RAFTKV, Program
 from tests.support import etcd_programs
+from tests.support.paths import ROOT
 from tests.support.processes import cluster
 
 pytestmark = [pytest.mark.soak, etcd_programs.required, pytest.mark.timeout(1800)]
 
 KEYS, PUTS_PER_TXN, VALUE = 1_000_000, 100, b"v" * 256
-COMPILED = Path(__file__).parents[2] / "build" / "compiled"
+COMPILED = ROOT / "build" / "compiled"
 
 
 def program_of(engine: str) -> Program:

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
-from tests.support.compose import LONG_TIMEOUTS, ROOT, Project, built_image, compiled, engine, project, run
+from tests.support.compose import LONG_TIMEOUTS, Project, built_image, compiled, engine, project, run
+from tests.support.paths import ROOT
 
 __all__ = ["compiled", "engine"]
 """Fixtures, which pytest finds by their names."""

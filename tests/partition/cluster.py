@@ -11,10 +11,11 @@ from typing import Any
 from raftkv.testing import Cluster, MemberProcess
 from tests.partition.disks import Ext4, Small
 from tests.support import secrets
+from tests.support.paths import ROOT
 
 WHOLE_LOG = ("--snapshot-count", "10000000", "--snapshot-catchup-entries", "5")
 """A --snapshot-count that is never reached, because the checks replay the log from its beginning."""
-KEPT = Path(__file__).parents[2] / "build" / "partition"
+KEPT = ROOT / "build" / "partition"
 """Directory for the evidence of violations."""
 
 

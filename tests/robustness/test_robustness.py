@@ -17,8 +17,8 @@ from raftkv.testing import Cluster, Program
 from scripts.go import GoError, go
 from tests.robustness import runs
 from tests.robustness.runs import FAULTS, FULL, LIGHT, TRAFFIC, Inconclusive, Load, Phase
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 SOAK_ROUNDS = 8
 
 

@@ -8,11 +8,10 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
-from tests.support.paths import PYTHONPATH
+from tests.support.paths import PYTHONPATH, ROOT
 
-GUARANTEES = Path(__file__).parents[2] / "docs/explanations/guarantees.md"
+GUARANTEES = ROOT / "docs/explanations/guarantees.md"
 FIRST_SEED = 10**9
 """Start of the fixed seeds, far above those of `make check` and of the nightly workflow."""
 SHORT_SEEDS, SHORT_SECONDS = 460, 8

@@ -20,10 +20,10 @@ import pytest
 
 from benchmarks.servers.etcd_build import CACHE
 from raftkv.testing import Program
+from tests.support.paths import ROOT
 from tests.support.processes import STABLE_LEADER, Cluster, cluster
 from tests.support.raftctl import LONG_TIMEOUTS
 
-ROOT = Path(__file__).parents[2]
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
 BOUND_SECONDS = 600
 _HIDDEN = ("PYTHON", "PYTEST_", "MYPY", "RAFTKV_", "RAFTCTL_", "ETCD", "COMPILED", "COVERAGE_")

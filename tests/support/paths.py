@@ -5,5 +5,7 @@ from pathlib import Path
 
 import raftkv
 
-PYTHONPATH = os.pathsep.join(map(str, (Path(raftkv.__file__).parents[1], Path(__file__).parents[2])))
+ROOT = Path(__file__).resolve().parents[2]
+"""The top of the repository."""
+PYTHONPATH = os.pathsep.join(map(str, (Path(raftkv.__file__).parents[1], ROOT)))
 """The form of raftkv under test, which may be the compiled one, and then the repository."""

@@ -1,6 +1,6 @@
 """The text of SECURITY.md, for the tests that compare its figures with the code."""
 
-from pathlib import Path
+from tests.support.paths import ROOT
 
-SECURITY = " ".join((Path(__file__).parents[2] / "SECURITY.md").read_text().split())
+SECURITY = " ".join((ROOT / "SECURITY.md").read_text().split())
 """The whole page as one line."""

@@ -5,14 +5,12 @@ import re
 import subprocess
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 from tests.support import secrets
 from tests.support.etcd_programs import find
 from tests.support.paths import PYTHONPATH
 
-ROOT = Path(__file__).parents[2]
 ETCDCTL = find("etcdctl")
 BOUND_SECONDS = 180
 LONG_TIMEOUTS = ("--command-timeout", "60s", "--dial-timeout", "30s")

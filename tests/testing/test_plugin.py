@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.testing import EmbeddedMember
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 ASYNC_RUNNER = """
 import asyncio, inspect
 

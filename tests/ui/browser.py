@@ -14,7 +14,8 @@ from typing import Any
 from playwright.sync_api import Browser, Error, Locator, Page, Route, expect, sync_playwright
 
 from raftkv.client import Client, Put
-from tests.support.raftctl import LONG_TIMEOUTS, ROOT, environment
+from tests.support.paths import ROOT
+from tests.support.raftctl import LONG_TIMEOUTS, environment
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 MISSING = "Chromium is not installed: install it, for example with apt-get install chromium"

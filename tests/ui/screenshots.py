@@ -10,7 +10,7 @@ from raftctl.kubernetes.objects import decode
 from raftkv.lab.tour import SCENES
 from raftkv.testing import Cluster
 from raftkv.testing.workload import Recorder
-from tests.support.raftctl import ROOT
+from tests.support.paths import ROOT
 from tests.ui.browser import CHROMIUM, DEPLOYMENT, MISSING, OBJECTS, chromium, console, named, put_all, serving, tab
 from tests.ui.lab import play
 

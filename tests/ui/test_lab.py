@@ -14,7 +14,8 @@ from raftkv.client import Client
 from raftkv.lab import journal as journal_module
 from raftkv.lab.tour import SCENES
 from raftkv.testing import until
-from tests.support.raftctl import LONG_TIMEOUTS, ROOT, raftctl
+from tests.support.paths import ROOT
+from tests.support.raftctl import LONG_TIMEOUTS, raftctl
 from tests.ui.browser import check_usable, figure, named, serving
 from tests.ui.lab import SMALL_LAPTOP, Event, call, having, journal, overflowing, press, request
 

@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.http.tls import DialTls, Tls
+from tests.support.paths import ROOT
 from tests.unit.http.tls_server import ask, serving
-
-ROOT = Path(__file__).resolve().parents[2]
 
 
 def make(directory: Path, *arguments: str) -> None:

@@ -1,13 +1,12 @@
 """Pages about the code name modules, classes and methods that exist, and the code names pages that exist."""
 
 import re
-from pathlib import Path
 
 import pytest
 
 from raftkv.lab.tour import SCENES
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 SOURCES = {path: path.read_text() for tree in ("raftkv", "cli") for path in (ROOT / tree).rglob("*.py")}
 PAGES = ("README.md", "CONTRIBUTING.md", "docs/explanations/architecture.md")
 

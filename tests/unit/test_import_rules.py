@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.paths import ROOT
+
 PACKAGES = ("raftkv", "raftctl", "benchmarks", "scripts", "tests")
 DEEP = ["raftkv" + "/sub" * depth for depth in range(1, 14)]
 FOR_TYPES = "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    import raftkv.a"

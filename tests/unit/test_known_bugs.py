@@ -1,13 +1,12 @@
 """The documentation names tests and files that exist, and lists all mutants."""
 
 import re
-from pathlib import Path
 
 import pytest
 
 from tests.simulation.mutants import MUTANTS
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 NAMED = re.compile(r"`(tests/[\w/]+\.py)`|`(test_\w+)`")
 PATH = re.compile(r"`(tests/[\w/]+(?:\.py|/))`")
 

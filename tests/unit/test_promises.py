@@ -2,7 +2,6 @@
 
 import ast
 import re
-from pathlib import Path
 
 import yaml
 
@@ -10,9 +9,8 @@ from raftctl.kubernetes.yaml import _Loader
 from raftkv.config.flags import parse
 from raftkv.config.help import shown_default
 from raftkv.member.peer_port import PEER_INFLIGHT_BYTES
+from tests.support.paths import ROOT
 from tests.support.promises import SECURITY
-
-ROOT = Path(__file__).parents[2]
 
 
 def test_no_code_can_execute_its_input() -> None:

@@ -23,10 +23,11 @@ from raftkv.pb import (
     v3lock_pb2,
 )
 from raftkv.pb.descriptors import POOL, is_repeated
+from tests.support.paths import ROOT
 
 MODULES = (auth_pb2, health_pb2, kv_pb2, log_pb2, peer_pb2, reflection_pb2, rpc_pb2, v3election_pb2, v3lock_pb2)
 EXPECTED = (Path(__file__).parent / "data" / "etcd_api.txt").read_text().splitlines()
-PROTO = Path(__file__).parents[2] / "proto"
+PROTO = ROOT / "proto"
 
 
 def describe(field: FieldDescriptor) -> str:

@@ -11,8 +11,9 @@ from grpc_health.v1 import health_pb2 as standard_health_pb2
 from grpc_reflection.v1alpha import reflection_pb2 as standard_reflection_pb2
 
 from raftkv.pb import health_pb2, reflection_pb2
+from tests.support.paths import ROOT
 
-PROTO = Path(__file__).parents[2] / "proto"
+PROTO = ROOT / "proto"
 
 
 def definitions(module: ModuleType) -> tuple[object, ...]:

@@ -13,8 +13,8 @@ from pathlib import Path
 from types import ModuleType
 
 import raftkv
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[2]
 PUBLIC = re.findall(r"^\| `(raftkv[\w.]+)` \|", (ROOT / "docs/reference/stability.md").read_text(), re.MULTILINE)
 RELEASED = Path(__file__).parent / "data/public_api.txt"
 MESSAGES = "raftkv.pb.rpc_pb2"

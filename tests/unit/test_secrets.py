@@ -12,8 +12,9 @@ import pytest
 from raftkv.testing import Ports, Program
 from raftkv.testing.addresses import Address
 from tests.support import secrets, zygote
+from tests.support.paths import ROOT
 from tests.support.processes import Cluster, Process, free_ports
-from tests.support.raftctl import BOUND_SECONDS, ROOT, raftctl
+from tests.support.raftctl import BOUND_SECONDS, raftctl
 
 FAKE = """
 import http.server, sys

@@ -8,7 +8,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.paths import ROOT
+
 TESTS = """
 import pytest
 from tests.support.go_programs import program

@@ -21,8 +21,8 @@ from raftkv.testing import Program, until
 from raftkv.testing.program import RAFTKV
 from tests.cluster.http_pages import get
 from tests.cluster.store_files import append_to_log
+from tests.support.paths import ROOT
 from tests.support.processes import START_SECONDS, Cluster, Process, cluster
-from tests.support.raftctl import ROOT
 from tests.support.remedies import advised, wait_gone
 from tests.upgrade.newer import KEY, VERSION
 

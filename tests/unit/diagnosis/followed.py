@@ -6,7 +6,7 @@ import itertools
 import re
 
 from raftkv.diagnosis.remedies import Remedy
-from tests.support.raftctl import ROOT
+from tests.support.paths import ROOT
 
 CODES = set(re.findall(r"^\| `([a-z-]+)` \|", (ROOT / "docs/guides/troubleshooting.md").read_text(), re.MULTILINE))
 """The codes of the findings that the guide lists."""

@@ -8,7 +8,7 @@ import ast
 import pytest
 
 from raftkv.diagnosis.remedies import Remedy, advise
-from tests.support.raftctl import ROOT
+from tests.support.paths import ROOT
 from tests.support.remedies import remedies_in
 from tests.unit.diagnosis.followed import CODES, followed, followed_in
 

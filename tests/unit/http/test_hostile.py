@@ -16,6 +16,7 @@ import pytest
 from raftkv.http import HttpServer, ServerLoad, Tls, frames, listen
 from raftkv.http import server as module
 from tests.support.certificates import Authority, trusting
+from tests.support.paths import ROOT
 from tests.unit.http.attacks import ATTACKS, FLOODS
 from tests.unit.http.memory import GET, App, plain, wait
 from tests.unit.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, get, read_to_end, requests, send_all, serving
@@ -336,7 +337,7 @@ def test_an_attack_at_most_triples_the_latency_of_others(name: str, tls: Tls) ->
             with bounded(200 if name == "handshakes" else 100):
                 attacker = await asyncio.create_subprocess_exec(
                     *(sys.executable, "-c", ATTACKER, target.address.rpartition(":")[2], name),
-                    cwd=Path(__file__).parents[3],
+                    cwd=ROOT,
                 )
                 try:
                     await counted_at_least(target.load, 1)

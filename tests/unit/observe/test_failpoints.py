@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.observe.failpoints import parse
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).parents[3]
 CALL = re.compile(r"\bfailpoint\(\"([a-z-]+)\"\)")
 NAMES = sorted({name for file in (ROOT / "raftkv").rglob("*.py") for name in CALL.findall(file.read_text())})
 
