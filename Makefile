@@ -12,9 +12,9 @@ COMPILED_TREE := build/compiled
 SIMULATOR_TREE := build/simulator
 SOURCES := pyproject.toml setup.py scripts/compile.py $(shell find raftkv cli/raftctl -type f ! -path '*/__pycache__/*')
 WHEEL := $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation --wheel-dir dist .
-CORE_TESTS := $(addprefix tests/unit/,raft wal mvcc lease watch auth replica config)
+CORE_TESTS := $(addprefix tests/unit/,raft store replica server/config)
 # What `make test` leaves out, unless ARGS names it. These tests take long, or need Go, Docker, a browser, PyPI or etcd.
-SLOW_TESTS := $(addprefix tests/,benchmarks cli client cluster compiled damage deploy installation interop model platforms robustness simulation/search ui upgrade)
+SLOW_TESTS := $(addprefix tests/integration/,cli client cluster damage upgrade) $(addprefix tests/,interop packaging simulation/model simulation/search)
 # Two workers. The tests of a file run in order on the same one.
 PYTEST := $(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 --no-annotate --no-header
@@ -36,7 +36,7 @@ help:
 	@echo "make test-all           run both"
 	@echo "make test-portable      run the tests that are meant to work on macOS too"
 	@echo "make coverage           run make test, and report its branch coverage here and in build/coverage/html"
-	@echo "make soak               run the long tests, and slow variants of others (ARGS='tests/cluster/test_rolling.py')"
+	@echo "make soak               run the long tests, and slow variants of others (ARGS='tests/integration/cluster/test_rolling.py')"
 	@echo "make sim                search for bugs in clusters under virtual time (ARGS='--seeds 1000'; docs/explanations/guarantees.md)"
 	@echo "make mutant             put a known bug back, and let the simulation find it (ARGS='proposes-twice --seeds 40')"
 	@echo "make fuzz               search for inputs that break a parser (ARGS='wal --inputs 100000'; docs/guides/fuzzing.md)"
@@ -169,7 +169,7 @@ test-slow: $(READY)
 	@$(PYTEST) -o testpaths='$(SLOW_TESTS)' $(ARGS)
 
 test-portable: $(READY)
-	@$(PYTEST) $(addprefix tests/unit/,raft mvcc lease watch auth client) $(patsubst %,tests/client/test_%.py,keys txn watch lease lock failover) $(ARGS)
+	@$(PYTEST) $(addprefix tests/unit/,raft store/mvcc store/lease store/watch store/auth client) $(patsubst %,tests/integration/client/test_%.py,keys txn watch lease lock failover) $(ARGS)
 	@$(BIN)/raftkv sim --seeds 20
 
 test-all: $(READY)
@@ -193,10 +193,10 @@ mutant: $(READY)
 	@exec $(BIN)/python -m tests.simulation.mutants $(ARGS)
 
 partition: $(READY)
-	@$(BIN)/python -m pytest tests/partition/test_partition.py -q -m 'soak or not soak' $(ARGS)
+	@$(BIN)/python -m pytest tests/integration/partition/test_partition.py -q -m 'soak or not soak' $(ARGS)
 
 partition-compose: $(READY)
-	@$(BIN)/python -m pytest tests/partition/test_compose.py -q -m 'soak or not soak' $(ARGS)
+	@$(BIN)/python -m pytest tests/integration/partition/test_compose.py -q -m 'soak or not soak' $(ARGS)
 
 failover: $(READY)
 	@exec $(BIN)/python -m benchmarks.failover $(ARGS)
@@ -208,7 +208,7 @@ outage: $(READY)
 	@exec $(BIN)/python -m benchmarks.outage $(ARGS)
 
 fuzz: $(READY)
-	@exec $(BIN)/python -m tests.fuzz $(ARGS)
+	@exec $(BIN)/python -m tests.unit.fuzz $(ARGS)
 
 bench: $(READY) compiled
 	@exec $(BIN)/python -m benchmarks $(ARGS)
@@ -231,8 +231,8 @@ static: $(READY) $(PROTOC)/ready
 # ruff and mypy see neither paths nor the methods that only some event loops have.
 .PHONY: platforms
 platforms: $(READY)
-	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -v '^raftkv/system.py:' || \
-		{ echo "differences between systems belong in raftkv/system.py" >&2; exit 1; }
+	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -v '^raftkv/system/__init__.py:' || \
+		{ echo "differences between systems belong in raftkv/system/__init__.py" >&2; exit 1; }
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p raftkv -p raftctl
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 -p raftkv -p raftctl
 
@@ -258,7 +258,7 @@ site: $(SPHINX)/ready
 	@echo "Open build/site/index.html."
 
 screenshots: $(READY)
-	@$(BIN)/python -m tests.ui.screenshots
+	@$(BIN)/python -m tests.packaging.ui.screenshots
 
 proto: $(READY) $(PROTOC)/ready
 	@$(BIN)/python scripts/proto.py

@@ -17,7 +17,7 @@ from benchmarks.generators.h2load import Call, drive
 from benchmarks.generators.load import Load
 from benchmarks.servers.contenders import Contender
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.replica.reads import LONG_ROUNDS
+from raftkv.replica.driver.reads import LONG_ROUNDS
 from raftkv.testing import MemberGroup
 from raftkv.testing.links import MEMBERS
 from raftkv.testing.proxies import Proxies

@@ -20,7 +20,7 @@ from benchmarks.generators.steady_puts import STEADY, Puts, steady_puts
 from benchmarks.servers.contenders import Contender
 from benchmarks.servers.engines import tls_flags
 from benchmarks.servers.syncs import NotPermitted, syncs
-from raftkv.client.tls import ClientTls
+from raftkv.client._core.tls import ClientTls
 from raftkv.testing import Cluster
 
 CUT_OFF, STALLED = "cut off", "stalled disk"

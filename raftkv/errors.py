@@ -6,7 +6,7 @@ it can be caught by type and each `raise` has its own traceback.
 
 from typing import ClassVar
 
-from raftkv.status import Code, StatusError
+from raftkv.protocol.status import Code, StatusError
 
 
 class EtcdError(StatusError):

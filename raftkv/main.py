@@ -1,6 +1,6 @@
 """The `raftkv` command: read the settings, run a member, and wait for signals.
 
-Exit status: 0 after a clean stop, 1 if the member could not start or failed. See `raftkv.streams` for lost output.
+Exit status: 0 after a clean stop, 1 if the member could not start or failed. See `raftkv.system.stdio` for lost output.
 """
 
 import asyncio
@@ -15,8 +15,8 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 from raftkv import system
-from raftkv.config import Config, ConfigError, StartError
-from raftkv.config.flags import (
+from raftkv.server.config import Config, ConfigError, StartError
+from raftkv.server.config.flags import (
     HelpRequested,
     UnexpectedArgument,
     VersionRequested,
@@ -24,14 +24,14 @@ from raftkv.config.flags import (
     parse,
     with_sources,
 )
-from raftkv.config.help import help_text, versions
-from raftkv.config.tls import tls_warnings
-from raftkv.observe import failpoints, logs, systemd
-from raftkv.observe.build_info import VERSION
-from raftkv.streams import run_command
+from raftkv.server.config.help import help_text, versions
+from raftkv.server.config.tls import tls_warnings
+from raftkv.system import failpoints, logs, systemd
+from raftkv.system.build_info import VERSION
+from raftkv.system.stdio import run_command
 
 if TYPE_CHECKING:
-    from raftkv.member import Member
+    from raftkv.server.member import Member
 
 logger = logging.getLogger("raftkv")
 
@@ -114,8 +114,8 @@ def _wal(arguments: Sequence[str]) -> int:
         return _refuse("usage: raftkv wal dump DIR, or raftkv wal accept-loss DIR")
     if arguments[0] == "accept-loss":
         return _accept_loss(arguments[1])
-    from raftkv.member.data_dir import member_directory
-    from raftkv.wal.dump import dump
+    from raftkv.server.datadir.data_dir import member_directory
+    from raftkv.store.wal.dump import dump
 
     inner = os.path.join(member_directory(arguments[1]), "wal")
     try:
@@ -126,8 +126,8 @@ def _wal(arguments: Sequence[str]) -> int:
 
 
 def _accept_loss(directory: str) -> int:
-    from raftkv.backup.snapshot_file import OfflineError
-    from raftkv.member.offline import accept_loss
+    from raftkv.backup.snapshot.snapshot_file import OfflineError
+    from raftkv.server.datadir.offline import accept_loss
 
     try:
         last = accept_loss(directory)
@@ -142,7 +142,7 @@ def _accept_loss(directory: str) -> int:
 
 
 def _simulate(arguments: Sequence[str]) -> int:
-    from raftkv.simulation.command import main as simulate
+    from raftkv.tools.simulation.command import main as simulate
 
     return simulate(arguments)
 
@@ -155,7 +155,7 @@ def _cluster(arguments: Sequence[str]) -> int:
 
 def _lab(arguments: Sequence[str]) -> int:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC reads it when it is imported.
-    from raftkv.lab.command import lab
+    from raftkv.tools.lab.command import lab
 
     lab.main(arguments, "raftkv lab")
 
@@ -180,7 +180,7 @@ COMMANDS = {
 
 
 async def _run(config: Config) -> int:
-    from raftkv.member import Member
+    from raftkv.server.member import Member
 
     asked = _stop_event()
     member = Member(config, collect_garbage=_collect_garbage)
@@ -296,7 +296,7 @@ async def _first(*futures: "asyncio.Future[None] | asyncio.Future[BaseException]
 
 def _die(member: "Member", reason: BaseException) -> NoReturn:
     """End the process immediately: memory may be ahead of the disk, so nothing more may be sent or written."""
-    from raftkv.replica.failures import explain
+    from raftkv.replica.runtime.failures import explain
 
     bug = f"{str(reason).strip() or type(reason).__name__}. This is a bug: please report it with the log"
     known = str(reason) if isinstance(reason, StartError) else explain(reason, member.identity.member_id)

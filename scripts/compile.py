@@ -22,36 +22,50 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 
 MODULES = (
-    "api/call_checks api/kv api/messages chunked observe/histogram wire",
-    "http/connection http/frames http/hpack http/http2 http/limits http/requests http/stream",
-    "mvcc/encoding mvcc/interval mvcc/keyspace mvcc/index mvcc/ranges mvcc/store mvcc/validate",
-    "mvcc/duplicates mvcc/events mvcc/responses mvcc/txn mvcc/view mvcc/writer",
-    "storage/history storage/segment",
+    "protocol/chunked protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
     "raft/succession",
-    "rpc/app rpc/framing rpc/cancellation rpc/counters rpc/method rpc/multiplexer rpc/requests",
-    "rpc/stream_responses rpc/unary_call",
-    "replica/alarms replica/applier replica/background replica/conf_changes replica/consensus replica/disk_monitor",
-    "replica/headers replica/inbox replica/key_reader replica/leadership replica/lifecycle replica/log_writer",
-    "replica/proposals replica/pump replica/quota replica/reads replica/state replica/status replica/ticker",
-    "replica/entries replica/responder replica/results replica/timings replica/wakeup replica/watches",
-    "peer/codec peer/connection peer/transport",
-    "disk wal/format wal/log wal/reader",
-    "watch/event watch/history watch/hub watch/index watch/queue",
+    "replica/driver/applier replica/driver/conf_changes replica/driver/consensus replica/driver/headers",
+    "replica/driver/inbox replica/driver/leadership replica/driver/log_writer replica/driver/proposals",
+    "replica/driver/reads replica/driver/ready_loop replica/driver/responder replica/driver/ticker",
+    "replica/driver/watches",
+    "replica/persistence/quota",
+    "replica/requests/key_reader replica/requests/status",
+    "replica/runtime/background replica/runtime/disk_monitor replica/runtime/fail_stop replica/runtime/timings",
+    "replica/runtime/wakeup",
+    "replica/state/alarms replica/state/entries replica/state/results replica/state/state_machine",
+    "server/api/call_checks server/api/kv server/api/messages",
+    "store/engine/history store/engine/segment",
+    "store/mvcc/duplicates store/mvcc/encoding store/mvcc/events store/mvcc/index store/mvcc/interval",
+    "store/mvcc/keyspace store/mvcc/ranges store/mvcc/responses store/mvcc/store store/mvcc/txn store/mvcc/validate",
+    "store/mvcc/view store/mvcc/writer",
+    "store/wal/format store/wal/log store/wal/reader",
+    "store/watch/event store/watch/history store/watch/hub store/watch/index store/watch/queue",
+    "system/disk system/histogram",
+    "transport/grpc/app transport/grpc/cancellation transport/grpc/counters transport/grpc/framing",
+    "transport/grpc/method transport/grpc/multiplexer transport/grpc/requests transport/grpc/stream_responses",
+    "transport/grpc/unary_call",
+    "transport/http/connection transport/http/frames transport/http/hpack transport/http/http2 transport/http/limits",
+    "transport/http/requests transport/http/stream",
+    "transport/peer/codec transport/peer/connection transport/peer/transport",
 )
 """The modules to compile. Modules with asynchronous generators are not supported by mypyc, and neither is an attribute
 named `_thread`, which is not a valid name in C. `unsafe` finds other problems."""
 
 SIMULATOR = (
-    "auth/store lease/lessor lease/store mvcc/attachments mvcc/hashing",
-    "replica/flush replica/membership",
-    "checkers/history checkers/linearizability checkers/model checkers/responses",
-    "simulation/calls simulation/clients simulation/cluster simulation/disk simulation/invariants",
-    "simulation/machine simulation/network simulation/observed_wal simulation/run simulation/scheduler",
-    "simulation/rejoin_checks simulation/repair_checks simulation/transport simulation/trigger",
+    "replica/persistence/flush",
+    "replica/state/membership",
+    "store/auth/store",
+    "store/lease/lessor store/lease/store",
+    "store/mvcc/attachments store/mvcc/hashing",
+    "testing/checkers/history testing/checkers/linearizability testing/checkers/model testing/checkers/responses",
+    "tools/simulation/calls tools/simulation/clients tools/simulation/cluster tools/simulation/disk",
+    "tools/simulation/invariants tools/simulation/machine tools/simulation/network tools/simulation/observed_wal",
+    "tools/simulation/rejoin_checks tools/simulation/repair_checks tools/simulation/run tools/simulation/scheduler",
+    "tools/simulation/transport tools/simulation/trigger",
 )
-"""Additional modules that a simulation uses. replica/snapshot_files and simulation/members are missing because mypyc
-2.4 compiles them incorrectly."""
+"""Additional modules that a simulation uses. replica/persistence/snapshot_files and tools/simulation/members are
+missing because mypyc 2.4 compiles them incorrectly."""
 
 MYPY_SETTINGS = """
 [mypy]

@@ -7,8 +7,8 @@ import re
 import sys
 from pathlib import Path
 
-from raftkv.config.flags import SETTINGS
-from raftkv.config.help import groups, shown_default
+from raftkv.server.config.flags import SETTINGS
+from raftkv.server.config.help import groups, shown_default
 
 FILE = Path(__file__).parent.parent / "docs" / "reference" / "configuration.md"
 

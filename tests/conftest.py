@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from raftkv.observe.build_info import COMPILED
+from raftkv.system.build_info import COMPILED
 from tests.support import measuring, secrets, skips
 
 # Hypothesis would fail an example that takes 200 ms, and try other examples in each run. To search with new examples,

@@ -23,10 +23,10 @@ jobs:
       fail-fast: false
       matrix:
         tests:
-          - tests/cluster
+          - tests/integration/cluster
           - tests/interop
-          - tests/damage tests/partition tests/robustness
-          - --ignore=tests/cluster --ignore=tests/interop --ignore=tests/damage --ignore=tests/partition --ignore=tests/robustness
+          - tests/integration/damage tests/integration/partition tests/interop/robustness
+          - --ignore=tests/integration/cluster --ignore=tests/interop --ignore=tests/integration/damage --ignore=tests/integration/partition --ignore=tests/interop/robustness
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}

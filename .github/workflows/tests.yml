@@ -50,4 +50,4 @@ jobs:
       - uses: actions/setup-go@v6
         with: {go-version: stable, cache: false}
       - run: python -m pip install .
-      - run: python -m tests.platforms.native_client
+      - run: python -m tests.packaging.platforms.native_client

@@ -7,7 +7,7 @@ import grpc
 from benchmarks.clients.grpc_protocol import RANGE, STATUS
 from benchmarks.clients.tls import certificates, uses_tls
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.prefix import prefix_end
+from raftkv.protocol.prefix import prefix_end
 
 
 class Channel:

@@ -19,7 +19,7 @@ from benchmarks.clients.http2 import DATA, END_STREAM, HEADERS, RECEIVE_BYTES, R
 from benchmarks.generators.child_process import NANOSECONDS_PER_MS, BadResponse, serve_plan, timed
 from benchmarks.generators.load import p50_and_p99_ms
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.prefix import prefix_end
+from raftkv.protocol.prefix import prefix_end
 
 MARK = b"#event#"
 VALUE_BYTES = 64

@@ -7,9 +7,9 @@ import json
 import sys
 import time
 
-from raftkv.archive import Target, export
-from raftkv.archive.sealing import Opener
-from raftkv.archive.urls import open_bucket
+from raftkv.backup.archive import Target, export
+from raftkv.backup.archive.block_codec import Opener
+from raftkv.backup.archive.urls import open_bucket
 
 if __name__ == "__main__":
     url, revision, path = sys.argv[1:]

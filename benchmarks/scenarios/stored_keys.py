@@ -8,7 +8,7 @@ from benchmarks.clients.grpc_protocol import TXN
 from benchmarks.generators.load import CheckFailed
 from benchmarks.generators.reads_and_puts import PREFIX, key_of
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.prefix import prefix_end
+from raftkv.protocol.prefix import prefix_end
 
 SMALL = b"v" * 256
 """The usual value."""

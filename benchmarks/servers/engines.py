@@ -11,7 +11,7 @@ from benchmarks.clients.tls import certificates
 from benchmarks.machine import usage
 from benchmarks.machine.cpu_time import process_cpu_seconds
 from benchmarks.servers.contenders import ETCD, Contender
-from raftkv.client.tls import ClientTls
+from raftkv.client._core.tls import ClientTls
 from raftkv.testing import MemberExited, MemberGroup, MemberProcess
 
 SETTLE_SECONDS = 3.0

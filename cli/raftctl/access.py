@@ -18,7 +18,7 @@ from raftkv.client import rpcs
 from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.pb.auth_pb2 import Permission
-from raftkv.prefix import prefix_end
+from raftkv.protocol.prefix import prefix_end
 
 KINDS = {"read": Permission.READ, "write": Permission.WRITE, "readwrite": Permission.READWRITE}
 WITHOUT_FIELDS = ("json", "protobuf", "simple")

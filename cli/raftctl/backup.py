@@ -12,16 +12,16 @@ import click
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import UINT, CommandGroup, GoType, switch
-from raftctl.moments import parse_time
 from raftctl.progress import waiting
+from raftctl.restore_points import parse_time
 from raftctl.session import session
 from raftctl.signals import unwinding_on_signals
-from raftkv.diagnosis.wording import plural
-from raftkv.observe.progress_bars import progress_bars
+from raftkv.system.progress_bars import progress_bars
+from raftkv.tools.doctor.wording import plural
 
 # The archive is imported in the functions, because the help and each completion by the shell do not need it.
 if TYPE_CHECKING:
-    from raftkv.archive import Bucket, Exported, Moment, Opener, Span
+    from raftkv.backup.archive import Bucket, Exported, Moment, Opener, Span
 
 _RESTORE_ADVICE = """\
 To restore it, stop the old cluster. Then run this for each member, adding its --name, --data-dir, --initial-cluster
@@ -67,7 +67,7 @@ def list_spans(url: str) -> None:
       raftctl backup list file:///mnt/backup
       raftctl backup list s3://backups/production -w table
     """
-    from raftkv.archive import Catalog, format_time
+    from raftkv.backup.archive import Catalog, format_time
 
     printer = session().printer("json", "simple", "table")
     with opened_archive(url) as bucket, waiting("listing"):
@@ -116,7 +116,7 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None) -> N
       raftctl backup verify file:///mnt/backup
       raftctl backup verify s3://backups/production --identity backup.key
     """
-    from raftkv.archive import verify
+    from raftkv.backup.archive import verify
 
     printer = session().printer("json", "simple")
     with opened_archive(url) as bucket, _working() as progress:
@@ -156,7 +156,7 @@ def export_snapshot(
       raftctl backup export file:///mnt/backup before.db --time "10m ago"
       raftctl backup export s3://backups/production before.db --time 2026-03-01T14:05:00Z --identity backup.key
     """
-    from raftkv.archive import Target, export
+    from raftkv.backup.archive import Target, export
 
     printer = session().printer("json", "simple")
     if rev is not None and time is not None:
@@ -193,7 +193,7 @@ def _restore_command(path: str, done: "Exported") -> str:
 @contextlib.contextmanager
 def opened_archive(url: str) -> Iterator["Bucket"]:
     """Open an archive, and turn its errors into a Failure until the block ends."""
-    from raftkv.archive import ArchiveError, open_bucket
+    from raftkv.backup.archive import ArchiveError, open_bucket
 
     try:
         yield open_bucket(url)
@@ -207,7 +207,7 @@ def make_opener(identity: str | None) -> "Opener":
     Raises:
         ArchiveError: the file cannot be read, or holds no valid key.
     """
-    from raftkv.archive import Opener, read_identities
+    from raftkv.backup.archive import Opener, read_identities
 
     return Opener(() if identity is None else read_identities(identity))
 
@@ -232,7 +232,7 @@ def _print_spans(spans: Sequence["Span"]) -> None:
 
 
 def _moment_record(moment: "Moment") -> dict[str, object]:
-    from raftkv.archive import format_time
+    from raftkv.backup.archive import format_time
 
     return {"revision": moment.revision, "time": format_time(moment.time_us)}
 

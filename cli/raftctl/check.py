@@ -19,8 +19,8 @@ from raftctl.flags import DURATION, CommandGroup, switch
 from raftctl.session import session
 from raftctl.startup import when_ready
 from raftkv.client import AsyncClient, ClientError, ClientTls, Delete
-from raftkv.http.tls import DialTls
-from raftkv.observe.progress_bars import progress_bars
+from raftkv.system.progress_bars import progress_bars
+from raftkv.transport.http.tls import DialTls
 
 VALUE = b"v" * 1024
 MEBIBYTE = 1 << 20

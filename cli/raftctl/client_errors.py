@@ -7,7 +7,7 @@ from raftctl.failure import BAD_CONNECTION, ERROR, Failure
 from raftctl.session import session
 from raftkv import errors
 from raftkv.client import ClientError, NotConnected, OutcomeUnknown
-from raftkv.status import Code
+from raftkv.protocol.status import Code
 
 LOGIN_FAILED = (errors.AuthFailed, errors.NoPasswordUser)
 

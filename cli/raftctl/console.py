@@ -10,9 +10,9 @@ from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, 
 from raftctl.kubernetes.schema import RELEASE
 from raftctl.kubernetes.yaml import dump, load
 from raftctl.session import session
-from raftkv.console import connect, console_pages
-from raftkv.console.site import bind, run_until_signal, serve
-from raftkv.console.values import ObjectFormat
+from raftkv.tools.console import connect, console_pages
+from raftkv.tools.console.site import bind, run_until_signal, serve
+from raftkv.tools.console.values import ObjectFormat
 
 
 @click.command("console", cls=Command)

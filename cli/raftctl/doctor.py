@@ -14,11 +14,11 @@ from raftctl.flags import DURATION, Command, switch
 from raftctl.printers.columns import columns
 from raftctl.progress import waiting
 from raftctl.session import session
-from raftkv.diagnosis.facts import Facts
-from raftkv.diagnosis.gather import OBSERVE_SECONDS, Observer
-from raftkv.diagnosis.report import Finding, Report
-from raftkv.diagnosis.rules import judge
-from raftkv.diagnosis.wording import duration, size
+from raftkv.tools.doctor.facts import Facts
+from raftkv.tools.doctor.gather import OBSERVE_SECONDS, Observer
+from raftkv.tools.doctor.report import Finding, Report
+from raftkv.tools.doctor.rules import judge
+from raftkv.tools.doctor.wording import duration, size
 
 _STATUSES = {"healthy": 0, "warning": FOUND_WARNING, "critical": FOUND_CRITICAL}
 _COLORS = {"healthy": "green", "warning": "yellow", "critical": "red", "note": "blue"}

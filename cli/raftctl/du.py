@@ -13,9 +13,9 @@ from raftctl.printers import Row, write_line
 from raftctl.printers.columns import columns
 from raftctl.session import session
 from raftkv import errors
-from raftkv.diagnosis.usage import DEPTH, TOP, Tally, Usage, add_history, scan
-from raftkv.diagnosis.wording import size
-from raftkv.observe.progress_bars import progress_bars
+from raftkv.system.progress_bars import progress_bars
+from raftkv.tools.doctor.usage import DEPTH, TOP, Tally, Usage, add_history, scan
+from raftkv.tools.doctor.wording import size
 
 _POSITIVE = click.IntRange(min=1)
 

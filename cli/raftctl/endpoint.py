@@ -16,9 +16,9 @@ from raftctl.progress import at
 from raftctl.session import TABLE_FORMATS, session
 from raftkv.client import AsyncClient, ClientError, NotConnected
 from raftkv.client.rpcs import ALARM_LIST, HASH_KV, STATUS, A, Q, Rpc
-from raftkv.observe.enum_names import enum_name
 from raftkv.pb import rpc_pb2
-from raftkv.status import Code
+from raftkv.protocol.enum_names import enum_name
+from raftkv.protocol.status import Code
 
 STATUS_HEADINGS = (
     *("ENDPOINT", "ID", "VERSION", "STORAGE VERSION", "DB SIZE", "IN USE", "PERCENTAGE NOT IN USE", "QUOTA"),

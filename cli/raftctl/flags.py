@@ -12,7 +12,7 @@ import click
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, Failure, UsageFailure
 from raftctl.session import SETTINGS, session
-from raftkv.duration import parse_duration
+from raftkv.protocol.duration import parse_duration
 
 F = TypeVar("F", bound=Callable[..., Any])
 

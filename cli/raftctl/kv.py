@@ -20,7 +20,7 @@ from raftctl.session import MESSAGE_FORMATS, session
 from raftkv.client import Client
 from raftkv.client.rpcs import COMPACT, DELETE_RANGE, PUT, RANGE_STREAM, range_rpc
 from raftkv.pb import rpc_pb2
-from raftkv.prefix import prefix_end
+from raftkv.protocol.prefix import prefix_end
 
 ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}
 TARGETS = {"": "KEY", "KEY": "KEY", "VERSION": "VERSION", "CREATE": "CREATE", "MODIFY": "MOD", "VALUE": "VALUE"}

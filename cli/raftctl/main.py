@@ -15,7 +15,7 @@ from raftctl.failure import BAD_ARGUMENTS, INTERRUPTED, Failure
 from raftctl.flags import GLOBAL_OPTIONS, CommandGroup, program_name
 from raftctl.session import Session
 from raftkv import ETCD_API_VERSION, __version__
-from raftkv.streams import run_command
+from raftkv.system.stdio import run_command
 
 
 class CommandEntry(NamedTuple):

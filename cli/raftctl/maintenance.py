@@ -16,8 +16,8 @@ from raftctl.session import session
 from raftkv import errors
 from raftkv.client import ClientError
 from raftkv.client.rpcs import ALARM, ALARM_LIST, DOWNGRADE, MOVE_LEADER
-from raftkv.observe.enum_names import enum_name
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.enum_names import enum_name
 
 
 @click.command("move-leader", cls=Command, arguments="MEMBER")

@@ -24,11 +24,11 @@ from raftctl.startup import when_ready
 from raftkv import system
 from raftkv.client import Client, ClientError, Delete, Event, Put, Unavailable, Watch
 from raftkv.client.rpcs import RANGE
-from raftkv.observe.progress_bars import progress_bars
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.prefix import prefix_end
-from raftkv.status import Code
-from raftkv.streams import StreamError
+from raftkv.protocol.prefix import prefix_end
+from raftkv.protocol.status import Code
+from raftkv.system.progress_bars import progress_bars
+from raftkv.system.stdio import StreamError
 
 REPORT_SECONDS = 30.0
 BATCH_BYTES = 1 << 20

@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Iterator, Sequence
 
-from raftkv.observe.progress_bars import progress_bars
+from raftkv.system.progress_bars import progress_bars
 
 
 @contextlib.contextmanager

@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO, NamedTuple
 
-from raftkv.client.paging import Pages
+from raftkv.client._core.paging import Pages
 from raftkv.errors import Compacted
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 

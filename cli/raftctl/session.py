@@ -18,7 +18,7 @@ import click
 
 from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
-from raftkv.duration import parse_duration
+from raftkv.protocol.duration import parse_duration
 
 if TYPE_CHECKING:
     from raftctl.printers import Printer
@@ -233,7 +233,7 @@ class Session:
         cert, key, ca = map(self._file, ("cert", "key", "cacert"))
         if (cert is None) != (key is None):
             raise Failure(f"--{self._prefix}cert and --{self._prefix}key must be used together", BAD_ARGUMENTS)
-        from raftkv.client.tls import ClientTls, is_encrypted
+        from raftkv.client._core.tls import ClientTls, is_encrypted
 
         if key and is_encrypted(key.read_bytes()):
             remedy = f"openssl pkey -in {shlex.quote(str(key))} -out NEW"

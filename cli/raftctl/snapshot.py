@@ -15,11 +15,11 @@ from raftctl.ranges import whole
 from raftctl.session import TABLE_FORMATS, session
 from raftctl.signals import unwinding_on_signals
 from raftctl.startup import when_ready
-from raftkv.backup import EtcdFile, OfflineError, Summary, examine, range_of_file
-from raftkv.observe.progress_bars import progress_bars
+from raftkv.backup.snapshot import EtcdFile, OfflineError, Summary, examine, range_of_file
+from raftkv.system.progress_bars import progress_bars
 
 if TYPE_CHECKING:
-    from raftkv.salvage import Report
+    from raftkv.tools.salvage import Report
 
 snapshot = CommandGroup(
     "snapshot",
@@ -170,7 +170,7 @@ def restore(
     if mark_compacted != bool(bump_revision):
         raise Failure("--bump-revision and --mark-compacted must be used together", BAD_ARGUMENTS)
     # Imported here because it is slow, and only this command needs it.
-    from raftkv.member.restore import Plan, restore
+    from raftkv.server.datadir.restore import Plan, restore
 
     plan = Plan(
         path=path,
@@ -207,7 +207,7 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
       raftctl snapshot salvage /mnt/read-only-copy salvaged.db -w json > missing.json
     """
     # Imported here because it is slow, and only this command needs it.
-    from raftkv.salvage import salvage
+    from raftkv.tools.salvage import salvage
 
     printer = session().printer("json", "simple", "table")
     with _refusals(), unwinding_on_signals(), progress_bars() as bars:
@@ -274,7 +274,7 @@ def hashkv(path: str, *, rev: int) -> None:
     Example:
       raftctl hashkv backup.db --rev 1000
     """
-    from raftkv.member.offline import hash_offline
+    from raftkv.server.datadir.offline import hash_offline
 
     printer = session().printer(*TABLE_FORMATS)
     with _refusals():
@@ -300,7 +300,7 @@ def changes_of_file(path: str, *, skip_hash_check: bool) -> Iterator[tuple[int, 
 
 def defragment_directory(path: str) -> None:
     """Defragment the store of a stopped member, and print its size before and after to stderr."""
-    from raftkv.member.offline import defragment
+    from raftkv.server.datadir.offline import defragment
 
     with _refusals():
         before, after = defragment(path)

@@ -21,8 +21,8 @@ from raftctl.startup import without_limit
 from raftctl.txn import split_words
 from raftkv.client import Client, ClientError, Closed, Refused, Watch, WatchCompacted
 from raftkv.errors import NotSupportedForLearner
-from raftkv.observe.enum_names import enum_name
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.enum_names import enum_name
 
 
 def _variable(name: str) -> str:

@@ -1,22 +1,40 @@
 """The Python client: `Client` for threads, `AsyncClient` for asyncio. docs/guides/client.md is the guide."""
 
 from raftkv.client import codecs
-from raftkv.client.aio.admin import AsyncAdmin
-from raftkv.client.aio.auth import AsyncAuth
-from raftkv.client.aio.client import AsyncClient
-from raftkv.client.aio.election import AsyncElection, AsyncTerm
-from raftkv.client.aio.job import AsyncJob
-from raftkv.client.aio.lease import AsyncLease
-from raftkv.client.aio.lock import AsyncHeldLock, AsyncLock
-from raftkv.client.aio.mirror import AsyncMirror
-from raftkv.client.aio.namespace import AsyncNamespace
-from raftkv.client.aio.queue import AsyncQueue
-from raftkv.client.aio.registration import AsyncRegistration
-from raftkv.client.aio.stm import AsyncTransaction
-from raftkv.client.aio.watch import AsyncWatch
-from raftkv.client.cluster import Alarm, AuthStatus, KeyHash, Member, Permission, Snapshot, Status
+from raftkv.client._async.admin import AsyncAdmin
+from raftkv.client._async.auth import AsyncAuth
+from raftkv.client._async.client import AsyncClient
+from raftkv.client._async.lease import AsyncLease
+from raftkv.client._async.namespace import AsyncNamespace
+from raftkv.client._async.recipes.election import AsyncElection, AsyncTerm
+from raftkv.client._async.recipes.job import AsyncJob
+from raftkv.client._async.recipes.lock import AsyncHeldLock, AsyncLock
+from raftkv.client._async.recipes.mirror import AsyncMirror
+from raftkv.client._async.recipes.queue import AsyncQueue
+from raftkv.client._async.recipes.registration import AsyncRegistration
+from raftkv.client._async.stm import AsyncTransaction
+from raftkv.client._async.watch import AsyncWatch
+from raftkv.client._core.cluster import Alarm, AuthStatus, KeyHash, Member, Permission, Snapshot, Status
+from raftkv.client._core.conditions import Condition, Key
+from raftkv.client._core.operations import Delete, Get, GetRange, Operation, Put, Txn
+from raftkv.client._core.scope import NO_END
+from raftkv.client._core.tls import ClientTls
+from raftkv.client._core.view import MirrorView
+from raftkv.client._results import Batch, Event, Header, Item, LeaseInfo, Range, TxnResult
+from raftkv.client._sync.admin import Admin
+from raftkv.client._sync.auth import Auth
+from raftkv.client._sync.client import Client
+from raftkv.client._sync.lease import Lease
+from raftkv.client._sync.namespace import Namespace
+from raftkv.client._sync.recipes.election import Election, Term
+from raftkv.client._sync.recipes.job import Job
+from raftkv.client._sync.recipes.lock import HeldLock, Lock
+from raftkv.client._sync.recipes.mirror import Mirror
+from raftkv.client._sync.recipes.queue import Queue
+from raftkv.client._sync.recipes.registration import Registration
+from raftkv.client._sync.stm import Transaction
+from raftkv.client._sync.watch import Watch
 from raftkv.client.codecs import Codec
-from raftkv.client.conditions import Condition, Key
 from raftkv.client.errors import (
     ClientError,
     Closed,
@@ -33,24 +51,6 @@ from raftkv.client.errors import (
     Unavailable,
     WatchCompacted,
 )
-from raftkv.client.operations import Delete, Get, GetRange, Operation, Put, Txn
-from raftkv.client.results import Batch, Event, Header, Item, LeaseInfo, Range, TxnResult
-from raftkv.client.scope import NO_END
-from raftkv.client.sync.admin import Admin
-from raftkv.client.sync.auth import Auth
-from raftkv.client.sync.client import Client
-from raftkv.client.sync.election import Election, Term
-from raftkv.client.sync.job import Job
-from raftkv.client.sync.lease import Lease
-from raftkv.client.sync.lock import HeldLock, Lock
-from raftkv.client.sync.mirror import Mirror
-from raftkv.client.sync.namespace import Namespace
-from raftkv.client.sync.queue import Queue
-from raftkv.client.sync.registration import Registration
-from raftkv.client.sync.stm import Transaction
-from raftkv.client.sync.watch import Watch
-from raftkv.client.tls import ClientTls
-from raftkv.client.view import MirrorView
 
 __all__ = [
     "NO_END",

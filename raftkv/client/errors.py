@@ -21,9 +21,9 @@ from functools import cache
 from typing import Any
 
 from raftkv import errors
-from raftkv.client.results import Header, Item
-from raftkv.sent_away import SENT_AWAY
-from raftkv.status import Code
+from raftkv.client._results import Header, Item
+from raftkv.protocol.drain import SENT_AWAY
+from raftkv.protocol.status import Code
 
 
 class ClientError(Exception):

@@ -7,9 +7,9 @@ docs/explanations/architecture.md has a picture.
 From the outside:
     replica             `Replica`: start and close
     api                 `ReplicaApi`: the twelve names that the services see
-    ports               network, threads, clock and randomness, which the caller provides; options
+    environment         network, threads, clock and randomness, which the caller provides; options
     inbox               messages from other members
-    feed                what the continuous backup sees
+    archive_source      what the continuous backup sees
     wiring              who receives what
 
 The path of a write:

@@ -7,23 +7,23 @@ importing `Replica`, its wiring, the pump, the log writer, the applier and the i
 from dataclasses import dataclass
 from typing import Protocol
 
-from raftkv.auth import AuthStore
-from raftkv.auth.authorizer import Authorizer
-from raftkv.lease import LeaseStore
-from raftkv.mvcc import Store
-from raftkv.replica.alarms import Alarms
-from raftkv.replica.authentication import Authenticator
-from raftkv.replica.consensus import Consensus
-from raftkv.replica.key_reader import KeyReader
-from raftkv.replica.leadership import Leadership
-from raftkv.replica.leases import LeaseManager
-from raftkv.replica.maintenance import Maintenance
-from raftkv.replica.member_changes import MemberChanges
-from raftkv.replica.membership import Membership
-from raftkv.replica.quota import Quota
-from raftkv.replica.read_scheduler import ReadScheduler
-from raftkv.replica.status import MemberStatus
-from raftkv.watch import Hub
+from raftkv.replica.driver.consensus import Consensus
+from raftkv.replica.driver.leadership import Leadership
+from raftkv.replica.persistence.maintenance import Maintenance
+from raftkv.replica.persistence.quota import Quota
+from raftkv.replica.requests.authentication import Authenticator
+from raftkv.replica.requests.key_reader import KeyReader
+from raftkv.replica.requests.leases import LeaseManager
+from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.requests.status import MemberStatus
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.replica.state.alarms import Alarms
+from raftkv.replica.state.membership import Membership
+from raftkv.store.auth import AuthStore
+from raftkv.store.auth.authorizer import Authorizer
+from raftkv.store.lease import LeaseStore
+from raftkv.store.mvcc import Store
+from raftkv.store.watch import Hub
 
 
 class StateView(Protocol):

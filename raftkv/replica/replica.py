@@ -5,14 +5,14 @@ the clock, and randomness, threads and the network are passed in as `Ports`, so 
 """
 
 from raftkv import errors
-from raftkv.mvcc import Store
 from raftkv.raft import RaftNode
-from raftkv.replica.failures import StateDiffers
-from raftkv.replica.headers import HeaderEncoder
-from raftkv.replica.membership import Membership
-from raftkv.replica.ports import Ports, ReplicaOptions
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.environment import Ports, ReplicaOptions
+from raftkv.replica.runtime.failures import StateDiffers
+from raftkv.replica.state.membership import Membership
 from raftkv.replica.wiring import connect
-from raftkv.wal import Log
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Log
 
 
 class Replica:

@@ -9,62 +9,62 @@ import random
 from dataclasses import dataclass
 from functools import partial
 
-from raftkv.auth.tokens import SimpleTokens
-from raftkv.lease import Lessor
-from raftkv.mvcc import Store
 from raftkv.raft import InstallSnapshot, RaftNode
-from raftkv.replica.alarm_owners import AlarmOwners
 from raftkv.replica.api import ReplicaApi
-from raftkv.replica.applier import Applier
-from raftkv.replica.authentication import Authenticator
-from raftkv.replica.availability import Availability
-from raftkv.replica.background import BackgroundJobs
-from raftkv.replica.borrowing import Borrower
-from raftkv.replica.compaction import CompactionTask
-from raftkv.replica.conf_changes import ConfChanges
-from raftkv.replica.consensus import Consensus
-from raftkv.replica.corruption import Comparisons
-from raftkv.replica.disk_monitor import DiskMonitor
-from raftkv.replica.feed import Feed
-from raftkv.replica.flush import Flusher
-from raftkv.replica.headers import HeaderEncoder
-from raftkv.replica.inbox import Inbox
-from raftkv.replica.installer import SnapshotInstaller
-from raftkv.replica.key_reader import KeyReader
-from raftkv.replica.leadership import Leadership
-from raftkv.replica.leases import LeaseManager
-from raftkv.replica.lifecycle import Lifecycle
-from raftkv.replica.log_retention import LogRetention
-from raftkv.replica.log_writer import LogWriter
-from raftkv.replica.maintenance import Maintenance
-from raftkv.replica.member_changes import MemberChanges
-from raftkv.replica.membership import Membership
-from raftkv.replica.ports import Ports, ReplicaOptions
-from raftkv.replica.proposals import Proposals
-from raftkv.replica.pump import Pump
-from raftkv.replica.quota import Quota
-from raftkv.replica.read_scheduler import ReadScheduler
-from raftkv.replica.reads import LinearizableReads
-from raftkv.replica.reclaimer import Reclaimer
-from raftkv.replica.recovery import RecoveryLog
-from raftkv.replica.repairs import Repairs
-from raftkv.replica.responder import Responder
-from raftkv.replica.scan import Scanner
-from raftkv.replica.shortage import Shortage
-from raftkv.replica.snapshot_files import SnapshotReceiver
-from raftkv.replica.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots, receiver_beside
-from raftkv.replica.stalled_leader import StallHandover
-from raftkv.replica.state import ReplicatedState
-from raftkv.replica.state_hashes import StateHashes
-from raftkv.replica.status import MemberStatus
-from raftkv.replica.ticker import Ticker
-from raftkv.replica.timings import SlowRequestLog, Timings
-from raftkv.replica.vote_exchange import VoteExchange
-from raftkv.replica.wakeup import Wakeup
-from raftkv.replica.watches import Watches
-from raftkv.storage import Backend
-from raftkv.wal import Log
-from raftkv.watch import Hub
+from raftkv.replica.archive_source import Feed
+from raftkv.replica.driver.applier import Applier
+from raftkv.replica.driver.conf_changes import ConfChanges
+from raftkv.replica.driver.consensus import Consensus
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.driver.inbox import Inbox
+from raftkv.replica.driver.installer import SnapshotInstaller
+from raftkv.replica.driver.leadership import Leadership
+from raftkv.replica.driver.log_recovery import RecoveryLog
+from raftkv.replica.driver.log_retention import LogRetention
+from raftkv.replica.driver.log_writer import LogWriter
+from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.driver.reads import LinearizableReads
+from raftkv.replica.driver.ready_loop import Pump
+from raftkv.replica.driver.responder import Responder
+from raftkv.replica.driver.stalled_leader import StallHandover
+from raftkv.replica.driver.ticker import Ticker
+from raftkv.replica.driver.watches import Watches
+from raftkv.replica.environment import Ports, ReplicaOptions
+from raftkv.replica.integrity.borrowing import Borrower
+from raftkv.replica.integrity.consistency import Comparisons
+from raftkv.replica.integrity.repairs import Repairs
+from raftkv.replica.integrity.scrubber import Scanner
+from raftkv.replica.integrity.state_hashes import StateHashes
+from raftkv.replica.integrity.vote_exchange import VoteExchange
+from raftkv.replica.persistence.alarm_owners import AlarmOwners
+from raftkv.replica.persistence.compaction import CompactionTask
+from raftkv.replica.persistence.flush import Flusher
+from raftkv.replica.persistence.maintenance import Maintenance
+from raftkv.replica.persistence.quota import Quota
+from raftkv.replica.persistence.reclaimer import Reclaimer
+from raftkv.replica.persistence.shortage import Shortage
+from raftkv.replica.persistence.snapshot_files import SnapshotReceiver
+from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots, receiver_beside
+from raftkv.replica.requests.authentication import Authenticator
+from raftkv.replica.requests.availability import Availability
+from raftkv.replica.requests.key_reader import KeyReader
+from raftkv.replica.requests.leases import LeaseManager
+from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.requests.status import MemberStatus
+from raftkv.replica.runtime.background import BackgroundJobs
+from raftkv.replica.runtime.disk_monitor import DiskMonitor
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.replica.runtime.timings import SlowRequestLog, Timings
+from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.auth.tokens import SimpleTokens
+from raftkv.store.engine import Backend
+from raftkv.store.lease import Lessor
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Log
+from raftkv.store.watch import Hub
 
 TOKEN_TTL_SECONDS = 300.0
 

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Literal
 
 from raftkv import system
-from raftkv.client.tls import ClientTls
-from raftkv.observe import failpoints
+from raftkv.client._core.tls import ClientTls
+from raftkv.system import failpoints
 from raftkv.testing.damage import Copy, Damage, damage_file
 from raftkv.testing.faults import ActiveFault
 from raftkv.testing.group import MemberGroup, MemberRef

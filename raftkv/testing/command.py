@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 
 from raftkv import system
-from raftkv.streams import StreamError
+from raftkv.system.stdio import StreamError
 from raftkv.testing import layout
 from raftkv.testing.addresses import Address, Ports
 from raftkv.testing.group import MemberGroup

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from raftkv.storage import MANIFEST, StoreDamaged
-from raftkv.storage.manifest import decode_manifest
+from raftkv.store.engine import MANIFEST, StoreDamaged
+from raftkv.store.engine.manifest import decode_manifest
 from raftkv.testing.waiting import until
 
 FILES = {

@@ -6,8 +6,8 @@ import tempfile
 from collections.abc import Sequence
 
 from raftkv import system
-from raftkv.config.flags import parse
-from raftkv.member import Member
+from raftkv.server.config.flags import parse
+from raftkv.server.member import Member
 from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.loop_thread import LoopThread

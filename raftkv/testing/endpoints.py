@@ -5,7 +5,7 @@ from abc import ABC, abstractmethod
 from typing import Any, Self
 
 from raftkv.client import AsyncClient, Client
-from raftkv.client.tls import ClientTls
+from raftkv.client._core.tls import ClientTls
 
 
 class Endpoints(ABC):

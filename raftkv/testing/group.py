@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 
 from raftkv import errors, system
 from raftkv.client import Client, Member
-from raftkv.client.tls import ClientTls
+from raftkv.client._core.tls import ClientTls
 from raftkv.system import real_monotonic
 from raftkv.testing.addresses import Address
 from raftkv.testing.endpoints import Endpoints

@@ -9,9 +9,9 @@ from functools import cached_property, partial
 from typing import Literal
 
 from raftkv.pb import peer_pb2
-from raftkv.peer import codec
 from raftkv.raft import Message
 from raftkv.testing.process import MemberProcess
+from raftkv.transport.peer import codec
 
 Fate = Literal["delivered", "cut", "lost", "held", "duplicated", "late"]
 

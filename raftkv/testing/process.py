@@ -11,7 +11,7 @@ from signal import Signals
 from typing import Any
 
 from raftkv.client import Client, ClientError, Status, rpcs
-from raftkv.client.tls import ClientTls
+from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2
 from raftkv.system import SIGCONT, SIGSTOP, is_stopped
 from raftkv.testing.addresses import Address

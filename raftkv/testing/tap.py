@@ -10,14 +10,14 @@ import struct
 from collections.abc import Iterator
 from functools import partial
 
-from raftkv.http import frames
-from raftkv.http.hpack import Decoder
-from raftkv.http.requests import MAX_HEADER_BYTES
 from raftkv.pb import peer_pb2
-from raftkv.peer import MESSAGES, SNAPSHOT
 from raftkv.testing.messages import Envelope, MessageRouter
 from raftkv.testing.pipe import Pipe
 from raftkv.testing.process import MemberProcess
+from raftkv.transport.http import frames
+from raftkv.transport.http.hpack import Decoder
+from raftkv.transport.http.requests import MAX_HEADER_BYTES
+from raftkv.transport.peer import MESSAGES, SNAPSHOT
 
 _STREAM = 1
 """ID of the stream of messages or of a snapshot. Each has a connection of its own."""

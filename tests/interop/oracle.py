@@ -8,10 +8,10 @@ from typing import Any
 from google.protobuf.message import Message
 
 from raftkv.client import Client, Refused, rpcs
-from raftkv.mvcc import Store, validate
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.status import StatusError
-from raftkv.steps import finish
+from raftkv.protocol.status import StatusError
+from raftkv.store.cooperative import finish
+from raftkv.store.mvcc import Store, validate
 from tests.support.etcd_programs import etcd_cluster
 
 Response = pb.RangeResponse | pb.TxnResponse | pb.CompactionResponse

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.archive.sealing import Opener, Sealer, read_identities, zstd
+from raftkv.backup.archive.block_codec import Opener, Sealer, read_identities, zstd
 from tests.support.blocks import framed, pieces
 
 

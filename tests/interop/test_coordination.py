@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.locking import ETCDCTL, RAFTCTL, running, wait_queued
+from tests.integration.cli.locking import ETCDCTL, RAFTCTL, running, wait_queued
 from tests.support.etcd_programs import required
 from tests.support.processes import Cluster, cluster
 

@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from raftkv.config.flags import parse
-from raftkv.config.settings import ConfigError
+from raftkv.server.config.flags import parse
+from raftkv.server.config.settings import ConfigError
 from tests.support.etcd_programs import find, required
 
 

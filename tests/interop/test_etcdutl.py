@@ -13,9 +13,9 @@ import pytest
 from raftkv import ETCD_API_VERSION
 from raftkv.client import Client
 from raftkv.client.rpcs import HASH_KV
-from raftkv.member.offline import hash_offline
-from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2
+from raftkv.server.datadir.offline import hash_offline
+from raftkv.store.mvcc import Store
 from tests.support.etcd_programs import required, run, serving
 from tests.support.processes import Cluster, cluster
 from tests.support.raftctl import run as run_program

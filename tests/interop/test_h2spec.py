@@ -7,7 +7,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from raftkv.client.tls import ClientTls
+from raftkv.client._core.tls import ClientTls
 from tests.support.certificates import Authority
 from tests.support.go_programs import program
 from tests.support.processes import cluster
@@ -26,7 +26,7 @@ OBSOLETE = {
 """Cases that may fail, because they test rules of RFC 7540 that RFC 9113 no longer has."""
 RACY = {"http2/5.1/5", "http2/6.1/2"}
 """Cases that send DATA after the end of a request. If the response closes the stream first, they equal 5.1/11.
-tests/unit/http/test_connection.py tests their rule without that race."""
+tests/unit/transport/http/test_connection.py tests their rule without that race."""
 INVALID_PREFACE = "http2/3.5/2"
 """Without TLS, the port also serves HTTP/1.1, and answers this case with status 400."""
 

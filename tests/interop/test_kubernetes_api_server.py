@@ -16,7 +16,7 @@ import yaml
 
 from raftctl.kubernetes.compression import decompress
 from raftctl.kubernetes.yaml import dump
-from raftkv.client.tls import ClientTls
+from raftkv.client._core.tls import ClientTls
 from tests.interop.widgets import DEFINITION, DEFINITIONS, WIDGETS, widget
 from tests.support.certificates import Authority
 from tests.support.kubernetes import AMBIGUOUS_TEXTS, ApiServer, Object

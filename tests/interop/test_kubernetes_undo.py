@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.archive import format_time
+from raftkv.backup.archive import format_time
 from raftkv.client import Client
 from raftkv.testing import until
 from tests.support.control_plane import ControlPlane

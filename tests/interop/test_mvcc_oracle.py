@@ -10,15 +10,15 @@ from google.protobuf.message import Message
 
 from raftkv import errors
 from raftkv.client import Client
-from raftkv.mvcc import Store, validate
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.status import StatusError
-from raftkv.steps import finish
+from raftkv.protocol.status import StatusError
+from raftkv.store.cooperative import finish
+from raftkv.store.mvcc import Store, validate
 from tests.interop.oracle import ask_etcd, ask_store, started_etcd_endpoint
 from tests.support.etcd_programs import required
 from tests.support.processes import CALL_SECONDS
 from tests.support.store_steps import open_backend
-from tests.unit.mvcc.requests import ENDS, Requests
+from tests.unit.store.mvcc.requests import ENDS, Requests
 
 pytestmark = required
 

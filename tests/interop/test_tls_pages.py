@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.client.tls import ClientTls
+from raftkv.client._core.tls import ClientTls
 from tests.support.certificates import Authority, trusting
 from tests.support.etcd_programs import etcd_cluster, required
 from tests.support.processes import CALL_SECONDS, cluster, free_ports

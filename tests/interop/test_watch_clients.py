@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, ClientError
-from tests.cli.streaming import Running
+from tests.integration.cli.streaming import Running
 from tests.support.processes import START_SECONDS, Cluster, cluster
 
 END = b"end"

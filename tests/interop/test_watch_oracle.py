@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, rpcs
-from raftkv.mvcc.interval import interval
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.store.mvcc.interval import interval
 from tests.interop.oracle import started_etcd_endpoint
 from tests.support.etcd_programs import required
 from tests.support.processes import cluster
 from tests.support.watching import Stream
-from tests.unit.watch.world import History
+from tests.unit.store.watch.world import History
 
 pytestmark = required
 

@@ -2,9 +2,9 @@
 
 import asyncio
 
-from raftkv.member.states import State
 from raftkv.pb import rpc_pb2
-from raftkv.simulation.cluster import SimulatedCluster
+from raftkv.server.member.states import State
+from raftkv.tools.simulation.cluster import SimulatedCluster
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"

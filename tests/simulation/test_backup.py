@@ -2,10 +2,10 @@
 
 import json
 
-from raftkv.archive import Catalog
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.faults import KINDS
-from raftkv.simulation.options import BACKUP, SEEDS_WITHOUT_BACKUP, Options, draw
+from raftkv.backup.archive import Catalog
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.faults import KINDS
+from raftkv.tools.simulation.options import BACKUP, SEEDS_WITHOUT_BACKUP, Options, draw
 from tests.simulation.calls import put
 from tests.simulation.searching import sim
 

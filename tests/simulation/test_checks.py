@@ -9,24 +9,24 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.archive.names import Copy, Moment
-from raftkv.checkers.history import ClientOperation
-from raftkv.checkers.linearizability import Access
-from raftkv.checkers.violation import Violation
+from raftkv.backup.archive.names import Copy, Moment
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntriesResponse, Entry, EntryKind, HeartbeatResponse, RequestVoteResponse, Role
-from raftkv.simulation.archive_checks import ArchiveChecks
-from raftkv.simulation.archivers import AMPLE_BYTES, Archivers
-from raftkv.simulation.clients import RandomWatcher
-from raftkv.simulation.invariants import HASH_INTERVAL, LOOK_BACK
-from raftkv.simulation.machine import Process
-from raftkv.simulation.members import Operator
-from raftkv.simulation.options import BACKUP, REPAIRS, Options
-from raftkv.simulation.rejoin_checks import ReplacementCheck
-from raftkv.simulation.run import Simulation
-from raftkv.simulation.stalls import StallTrial
-from raftkv.status import Code, StatusError
-from raftkv.storage import AUTH, StoreDamaged
+from raftkv.store.engine import AUTH, StoreDamaged
+from raftkv.testing.checkers.history import ClientOperation
+from raftkv.testing.checkers.linearizability import Access
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.archive_checks import ArchiveChecks
+from raftkv.tools.simulation.archivers import AMPLE_BYTES, Archivers
+from raftkv.tools.simulation.clients import RandomWatcher
+from raftkv.tools.simulation.invariants import HASH_INTERVAL, LOOK_BACK
+from raftkv.tools.simulation.machine import Process
+from raftkv.tools.simulation.members import Operator
+from raftkv.tools.simulation.options import BACKUP, REPAIRS, Options
+from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
+from raftkv.tools.simulation.run import Simulation
+from raftkv.tools.simulation.stalls import StallTrial
 from tests.simulation.calls import PUT, begin, call, put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"

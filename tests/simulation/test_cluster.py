@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftkv.checkers.violation import Violation
 from raftkv.pb import rpc_pb2
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.options import Options
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.options import Options
 from tests.simulation.calls import PUT, RANGE, begin, get, put, wait_serving
 from tests.support.paths import PYTHONPATH
 
@@ -151,8 +151,8 @@ def test_applying_an_entry_before_it_is_durable_is_a_violation(cluster: Simulate
 
 SCRIPT = """
 from tests.simulation.calls import put
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.options import Options
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.options import Options
 cluster = SimulatedCluster(Options(seed=3))
 for number in range(3):
     cluster.start(number)

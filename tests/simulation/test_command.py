@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from raftkv.simulation import command
-from raftkv.simulation.faults import Fault
-from raftkv.simulation.shrink import fewest
+from raftkv.tools.simulation import command
+from raftkv.tools.simulation.faults import Fault
+from raftkv.tools.simulation.shrink import fewest
 from tests.simulation.searching import python, sim
 
 
@@ -41,7 +41,7 @@ def test_the_number_of_processes_does_not_change_the_results() -> None:
 
 FAILURES_WHILE_FREEING = """
 import asyncio
-from raftkv.simulation import command
+from raftkv.tools.simulation import command
 async def task():
     try:
         await asyncio.sleep(0)
@@ -64,7 +64,7 @@ def test_only_the_failures_of_killed_tasks_are_hidden() -> None:
 
 FORK_AFTER_A_SEARCH = """
 import multiprocessing, signal
-from raftkv.simulation import command
+from raftkv.tools.simulation import command
 assert command.main(["--seeds", "2", "--seconds", "1", "--jobs", "2"]) == 0
 assert signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL
 with multiprocessing.get_context("fork").Pool(1) as pool:
@@ -82,8 +82,8 @@ def test_a_worker_can_be_terminated_while_it_starts() -> None:
 FAULTY = """
 import sys
 from asyncio import CancelledError
-from raftkv.simulation import command
-from raftkv.simulation.run import Simulation
+from raftkv.tools.simulation import command
+from raftkv.tools.simulation.run import Simulation
 original = Simulation.{method}
 def faulty(self, *args):
     if (args[0] if args else self.options).seed == 2:
@@ -117,8 +117,8 @@ def test_an_exception_fails_only_its_seed(method: str, error: str, tmp_path: Pat
 
 INTERRUPTED = """
 import os, signal, sys, time
-from raftkv.simulation import command
-from raftkv.simulation.run import Simulation
+from raftkv.tools.simulation import command
+from raftkv.tools.simulation.run import Simulation
 def press_ctrl_c(self):
     os.killpg(0, signal.SIGINT)
     time.sleep(60)
@@ -139,9 +139,9 @@ def test_ctrl_c_prints_no_traceback(flag: str) -> None:
 
 LONG_SEARCH = """
 import os, signal, sys
-from raftkv.simulation import command
-from raftkv.simulation.liveness import BeyondRepair
-from raftkv.simulation.run import Simulation
+from raftkv.tools.simulation import command
+from raftkv.tools.simulation.liveness import BeyondRepair
+from raftkv.tools.simulation.run import Simulation
 recover, progress = Simulation.recover, command._Search.progress
 def excused(self):
     if self.options.seed == 2:

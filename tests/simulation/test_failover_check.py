@@ -3,9 +3,9 @@
 import contextlib
 import random
 
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.failover import FailoverTrial
-from raftkv.simulation.options import Options
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.failover import FailoverTrial
+from raftkv.tools.simulation.options import Options
 from tests.simulation.calls import put
 
 

@@ -5,17 +5,17 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from raftkv import errors
-from raftkv.checkers.history import ClientOperation, WatchRecord, WatchSegment
-from raftkv.checkers.linearizability import Access
-from raftkv.checkers.violation import Violation
 from raftkv.pb import rpc_pb2
-from raftkv.simulation import run
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.liveness import BeyondRepair, excuse
-from raftkv.simulation.options import REPAIRS, Options
-from raftkv.simulation.repair_checks import MARK
-from raftkv.simulation.run import Simulation
-from raftkv.storage import MANIFEST, META
+from raftkv.store.engine import MANIFEST, META
+from raftkv.testing.checkers.history import ClientOperation, WatchRecord, WatchSegment
+from raftkv.testing.checkers.linearizability import Access
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation import run
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.liveness import BeyondRepair, excuse
+from raftkv.tools.simulation.options import REPAIRS, Options
+from raftkv.tools.simulation.repair_checks import MARK
+from raftkv.tools.simulation.run import Simulation
 from tests.simulation.calls import call, put
 
 

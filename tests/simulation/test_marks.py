@@ -4,11 +4,11 @@ import contextlib
 
 import pytest
 
-from raftkv.checkers.violation import Violation
-from raftkv.member import marks
 from raftkv.raft import ConflictingHistories
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.options import REJOINS, Options
+from raftkv.server.recovery import markers
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.options import REJOINS, Options
 from tests.simulation.calls import put
 
 
@@ -20,7 +20,7 @@ def test_a_member_with_a_conflicting_history_does_not_rejoin(log: str) -> None:
         put(cluster, 2, b"key", b"value")
         cluster.kill(2, power=False)
         disk, data_dir = cluster.machines[2].disk, cluster.machines[2].data_dir
-        marks.write_mark(disk, data_dir, ConflictingHistories("two leaders"))
+        markers.write_mark(disk, data_dir, ConflictingHistories("two leaders"))
         for path in [path for path in disk.synced_files(data_dir.wal) if path.endswith(".wal")]:
             if log == "damaged":
                 disk.flip(path, 20, 0)

@@ -7,11 +7,11 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import StatusError
 from raftkv.raft import AppendEntriesResponse, Message, NodeId, TimeoutNow
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.options import Options
-from raftkv.simulation.scheduler import SECOND
-from raftkv.status import StatusError
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.scheduler import SECOND
 from tests.simulation.calls import RANGE, call, get, put
 from tests.simulation.searching import sim
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from raftkv.simulation.faults import KINDS, plan_faults
-from raftkv.simulation.options import REJOINS, SEEDS_WITHOUT_BACKUP, Options, draw
+from raftkv.tools.simulation.faults import KINDS, plan_faults
+from raftkv.tools.simulation.options import REJOINS, SEEDS_WITHOUT_BACKUP, Options, draw
 from tests.simulation.searching import GUARANTEES
 
 SEEDS = range(1, 60)

@@ -7,10 +7,10 @@ import statistics
 
 import pytest
 
-from raftkv.replica import reads
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.network import LinkConditions
-from raftkv.simulation.options import Options
+from raftkv.replica.driver import reads
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.network import LinkConditions
+from raftkv.tools.simulation.options import Options
 from tests.simulation.calls import put
 
 CLIENTS = 20

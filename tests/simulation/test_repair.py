@@ -11,32 +11,32 @@ from typing import Any
 
 import pytest
 
-from raftkv.checkers.violation import Violation
-from raftkv.member import marks
-from raftkv.member.identity import Identity
-from raftkv.member.kept import DIFFERED, Kept
-from raftkv.member.known_peers import KnownPeers, note_heard
-from raftkv.member.log_voter import LogVoter
-from raftkv.member.rejoin_check import INTRODUCE
-from raftkv.member.repair import StoreRepair
-from raftkv.member.states import State
 from raftkv.pb import peer_pb2, rpc_pb2
-from raftkv.peer.authentication import call_metadata
-from raftkv.replica.alarms import CORRUPT
-from raftkv.replica.borrowing import Borrower
-from raftkv.replica.corruption import Comparisons
-from raftkv.replica.repairs import Repairs
-from raftkv.replica.scan import RESULT_SECONDS, Scanner
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.disk import FaultyDisk, Outage
-from raftkv.simulation.liveness import BeyondRepair, excuse
-from raftkv.simulation.machine import THREADS, Machine, Process
-from raftkv.simulation.options import REJOINS, REPAIRS, Options
-from raftkv.simulation.repair_checks import MARK
-from raftkv.simulation.run import Simulation
-from raftkv.status import StatusError
-from raftkv.storage import MANIFEST, META
-from raftkv.wal import Wal
+from raftkv.protocol.status import StatusError
+from raftkv.replica.integrity.borrowing import Borrower
+from raftkv.replica.integrity.consistency import Comparisons
+from raftkv.replica.integrity.repairs import Repairs
+from raftkv.replica.integrity.scrubber import RESULT_SECONDS, Scanner
+from raftkv.replica.state.alarms import CORRUPT
+from raftkv.server.datadir.identity import Identity
+from raftkv.server.datadir.known_peers import KnownPeers, note_heard
+from raftkv.server.datadir.quarantine import DIFFERED, Kept
+from raftkv.server.member.states import State
+from raftkv.server.recovery import markers
+from raftkv.server.recovery.log_voter import LogVoter
+from raftkv.server.recovery.rejoin_check import INTRODUCE
+from raftkv.server.recovery.repair import StoreRepair
+from raftkv.store.engine import MANIFEST, META
+from raftkv.store.wal import Wal
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.disk import FaultyDisk, Outage
+from raftkv.tools.simulation.liveness import BeyondRepair, excuse
+from raftkv.tools.simulation.machine import THREADS, Machine, Process
+from raftkv.tools.simulation.options import REJOINS, REPAIRS, Options
+from raftkv.tools.simulation.repair_checks import MARK
+from raftkv.tools.simulation.run import Simulation
+from raftkv.transport.peer.authentication import call_metadata
 from tests.simulation.calls import begin, call, get, put
 from tests.simulation.mutants import MUTANTS
 from tests.simulation.searching import sim
@@ -394,7 +394,7 @@ def test_a_store_that_is_older_than_the_log_is_refused(
     assert cluster.repair_checks.repairs == 0
     assert files.items() <= machine.disk.synced_files(machine.data_dir.store).items()
     # Otherwise a later start would accept a store, once the others have passed this log's commit index.
-    assert marks.CONFLICTS in machine.disk.list(machine.data_dir.wal)
+    assert markers.CONFLICTS in machine.disk.list(machine.data_dir.wal)
 
 
 def test_a_store_that_no_majority_confirms_is_not_installed(

@@ -9,11 +9,11 @@ import pytest
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
-from raftkv.simulation.disk import FaultyDisk
-from raftkv.simulation.members import Operator
-from raftkv.simulation.options import Options
-from raftkv.simulation.run import Simulation
-from raftkv.simulation.scheduler import SECOND, ProcessLoop, Scheduler
+from raftkv.tools.simulation.disk import FaultyDisk
+from raftkv.tools.simulation.members import Operator
+from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.run import Simulation
+from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop, Scheduler
 from tests.simulation.calls import PUT, begin, call, get, put
 
 GRANT = "/etcdserverpb.Lease/LeaseGrant"

@@ -7,15 +7,15 @@ from dataclasses import replace
 import pytest
 
 from raftkv import errors
-from raftkv.member.assembly import known_members
-from raftkv.member.kept import DAMAGED, DIFFERED, LOST, Kept
 from raftkv.pb import rpc_pb2
-from raftkv.replica.alarms import NOSPACE
+from raftkv.protocol.status import StatusError
 from raftkv.replica.replica import Replica
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.machine import Machine
-from raftkv.simulation.options import REPAIRS, Options
-from raftkv.status import StatusError
+from raftkv.replica.state.alarms import NOSPACE
+from raftkv.server.assembly import known_members
+from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Kept
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.machine import Machine
+from raftkv.tools.simulation.options import REPAIRS, Options
 from tests.simulation.calls import call, get, put
 from tests.simulation.searching import sim
 

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from raftkv.member import rejoin_check
 from raftkv.pb import rpc_pb2
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.options import MEMBER_CHANGES, REJOINS, Options
+from raftkv.server.recovery import rejoin_check
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.options import MEMBER_CHANGES, REJOINS, Options
 from tests.simulation.calls import call, put
 
 

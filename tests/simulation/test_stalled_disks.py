@@ -8,9 +8,9 @@ import pytest
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import NOBODY, Message, Role, TimeoutNow
 from raftkv.replica.replica import Replica
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.options import Options
-from raftkv.simulation.stalls import GRANT, PUT, Probe, StallTrial
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.stalls import GRANT, PUT, Probe, StallTrial
 
 HANDOVER_SECONDS = 1.8
 """An election timeout, a few ticks, and the pause between two requests of a probe."""

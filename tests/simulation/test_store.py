@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from raftkv.checkers.violation import Violation
-from raftkv.mvcc.index import KeyIndex
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.disk import FaultyDisk, Outage
-from raftkv.simulation.options import Options
-from raftkv.simulation.run import run
-from raftkv.storage import Backend, StoreDamaged
+from raftkv.store.engine import Backend, StoreDamaged
+from raftkv.store.mvcc.index import KeyIndex
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.disk import FaultyDisk, Outage
+from raftkv.tools.simulation.options import Options
+from raftkv.tools.simulation.run import run
 from tests.simulation.calls import get, put
 
 

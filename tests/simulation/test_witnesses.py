@@ -5,10 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftkv.member.known_peers import KnownPeers, note_heard
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.disk import FaultyDisk, PowerCut
-from raftkv.simulation.options import Options
+from raftkv.server.datadir.known_peers import KnownPeers, note_heard
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
+from raftkv.tools.simulation.options import Options
 from tests.simulation.calls import put
 
 

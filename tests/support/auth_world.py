@@ -4,18 +4,18 @@ import random
 from typing import Any
 
 from raftkv import errors
-from raftkv.auth import Caller
-from raftkv.auth.authorizer import Authorizer
-from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.replica import proposals as p
-from raftkv.replica.headers import HeaderEncoder
-from raftkv.replica.membership import Membership
-from raftkv.replica.responder import Responder
-from raftkv.replica.state import ReplicatedState
-from raftkv.steps import finish
-from raftkv.storage import Backend
+from raftkv.replica.driver import proposals as p
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.driver.responder import Responder
+from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.auth import Caller
+from raftkv.store.auth.authorizer import Authorizer
+from raftkv.store.cooperative import finish
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
 
 READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
 

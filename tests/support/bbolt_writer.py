@@ -3,7 +3,7 @@
 import struct
 from collections.abc import Sequence
 
-from raftkv.backup.bbolt.pages import fnv1a
+from raftkv.backup.snapshot.bbolt.pages import fnv1a
 
 PAGE = 4096
 Items = Sequence[tuple[bytes, bytes]]

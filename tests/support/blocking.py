@@ -46,7 +46,7 @@ class EventLoop:
             raise StopIteration from None
 
     def wrap(self, value: Any) -> Any:
-        is_async = inspect.isasyncgen(value) or type(value).__module__.startswith("raftkv.client.aio")
+        is_async = inspect.isasyncgen(value) or type(value).__module__.startswith("raftkv.client._async")
         return Blocking(value, self) if is_async else value
 
 

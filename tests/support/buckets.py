@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftkv.archive.bucket import Bucket
-from raftkv.archive.errors import ObjectMissing
+from raftkv.backup.archive.bucket import Bucket
+from raftkv.backup.archive.errors import ObjectMissing
 
 
 def check_bucket(bucket: Bucket) -> None:

@@ -9,10 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from raftkv.client import Client, ClientError
-from raftkv.disk import OsDisk
+from raftkv.store.wal import extent
 from raftkv.system import SIGKILL
+from raftkv.system.disk import OsDisk
 from raftkv.testing import MemberProcess, until
-from raftkv.wal import extent
 from tests.support.processes import Cluster
 
 CLIENTS = 8

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from raftkv.disk import File, OsDisk
+from raftkv.system.disk import File, OsDisk
 
 
 class WrappedDisk:

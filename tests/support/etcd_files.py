@@ -5,7 +5,7 @@ import struct
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from raftkv.backup import bbolt
+from raftkv.backup.snapshot import bbolt
 from raftkv.pb import kv_pb2
 from tests.support.bbolt_writer import Builder, inline_bucket
 

@@ -10,7 +10,7 @@ import h2.connection
 import h2.events
 
 from raftkv.client import rpcs
-from raftkv.status import Code
+from raftkv.protocol.status import Code
 
 Fault = Callable[["FaultyServer", h2.connection.H2Connection, int], bool]
 """Handles a complete request on a stream; returns False to close the connection."""

@@ -6,9 +6,9 @@ It prints the last index of each acknowledged write.
 import random
 import sys
 
-from raftkv.disk import OsDisk
 from raftkv.raft import Entry, EntryKind
-from raftkv.wal import Wal
+from raftkv.store.wal import Wal
+from raftkv.system.disk import OsDisk
 
 SEGMENT_BYTES = 64 << 10
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from raftkv.simulation.disk import FaultyDisk
+from raftkv.tools.simulation.disk import FaultyDisk
 
 
 class RecordingDisk(FaultyDisk):

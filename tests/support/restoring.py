@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from raftkv.backup import EtcdFile
-from raftkv.backup.conversion import convert
+from raftkv.backup.snapshot import EtcdFile
+from raftkv.backup.snapshot.conversion import convert
 from raftkv.client import Client, Event, Item
-from raftkv.mvcc import hash_as_etcd
-from raftkv.storage import Backend
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import hash_as_etcd
 from raftkv.testing import until
 from tests.support import zygote
 from tests.support.processes import CALL_SECONDS, Cluster

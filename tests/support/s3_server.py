@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks.servers.etcd_build import CACHE
-from raftkv.archive.errors import ArchiveError
-from raftkv.archive.s3 import S3Bucket
+from raftkv.backup.archive.errors import ArchiveError
+from raftkv.backup.archive.s3 import S3Bucket
 from raftkv.testing import until
 from raftkv.testing.program import spawn
 from tests.support.processes import free_ports

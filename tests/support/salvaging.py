@@ -6,19 +6,19 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from raftkv.backup import EtcdFile
-from raftkv.backup.conversion import convert
-from raftkv.disk import OsDisk
-from raftkv.member.identity import Identity
-from raftkv.mvcc import Store
+from raftkv.backup.snapshot import EtcdFile
+from raftkv.backup.snapshot.conversion import convert
 from raftkv.pb import kv_pb2, log_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind
-from raftkv.replica.membership import Membership, encode_conf_state
-from raftkv.replica.state import ReplicatedState
-from raftkv.steps import finish
-from raftkv.storage import Backend
-from raftkv.wal import Wal
+from raftkv.replica.state.membership import Membership, encode_conf_state
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.server.datadir.identity import Identity
+from raftkv.store.cooperative import finish
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal
+from raftkv.system.disk import OsDisk
 
 MEMBER = 1
 LOG_SEGMENT_BYTES = 4 << 10

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftkv.client.tls import ClientTls
+from raftkv.client._core.tls import ClientTls
 from raftkv.testing import Loopback, MemberGroup, Ports
 from tests.support.certificates import Authority
 from tests.support.etcd_programs import etcd_cluster, required

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from raftkv.disk import Disk
-from raftkv.mvcc import Store
-from raftkv.storage import Backend
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.system.disk import Disk
 
 
 def open_backend(directory: str | Path, disk: Disk | None = None) -> Backend:

@@ -6,8 +6,8 @@ It prints the number of puts so far when a flush begins, and again when the flus
 import struct
 import sys
 
-from raftkv.mvcc import Store
 from raftkv.pb import rpc_pb2 as pb
+from raftkv.store.mvcc import Store
 from tests.support.store_steps import open_backend
 
 APPLIED = b"applied"

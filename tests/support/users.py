@@ -5,12 +5,12 @@ from typing import Any
 
 import grpc
 
-from raftkv.auth import AuthStore
 from raftkv.client import Client, rpcs
-from raftkv.mvcc import Store
 from raftkv.pb import auth_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.storage import Backend
+from raftkv.store.auth import AuthStore
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
 from tests.support.processes import Cluster, Process
 
 PASSWORD = "correct horse"

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from raftkv.lab.tour import SCENES
+from raftkv.tools.lab.tour import SCENES
 from tests.support.paths import ROOT
 
 SOURCES = {path: path.read_text() for tree in ("raftkv", "cli") for path in (ROOT / tree).rglob("*.py")}

@@ -6,9 +6,9 @@ import re
 import yaml
 
 from raftctl.kubernetes.yaml import _Loader
-from raftkv.config.flags import parse
-from raftkv.config.help import shown_default
-from raftkv.member.peer_port import PEER_INFLIGHT_BYTES
+from raftkv.server.config.flags import parse
+from raftkv.server.config.help import shown_default
+from raftkv.server.member.peer_port import PEER_INFLIGHT_BYTES
 from tests.support.paths import ROOT
 from tests.support.promises import SECURITY
 

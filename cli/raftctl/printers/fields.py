@@ -9,9 +9,9 @@ from google.protobuf.message import Message
 from raftctl import golang
 from raftctl.golang import raw
 from raftctl.printers import Printer, write, write_line
-from raftkv.observe.enum_names import enum_name
 from raftkv.pb import rpc_pb2
 from raftkv.pb.descriptors import is_repeated
+from raftkv.protocol.enum_names import enum_name
 
 _ORDER = {
     "DowngradeInfo": "targetVersion enabled",

@@ -6,8 +6,8 @@ from google.protobuf.message import Message
 
 from raftctl import golang
 from raftctl.printers import Printer, Row, write, write_line
-from raftkv.observe.enum_names import enum_name
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.enum_names import enum_name
 
 
 class SimplePrinter(Printer):

@@ -11,16 +11,16 @@ from raftctl.backup import identity_option
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import INT, Command, GoType, switch
 from raftctl.golang import raw
-from raftctl.moments import parse_time
 from raftctl.printers import write_line
+from raftctl.restore_points import parse_time
 from raftctl.revert import sources
 from raftctl.revert.diff import describe
 from raftctl.revert.plan import Selection, make_plan, split
 from raftctl.revert.writing import write
 from raftctl.session import session
-from raftkv.diagnosis.wording import plural
-from raftkv.observe.progress_bars import progress_bars
 from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.system.progress_bars import progress_bars
+from raftkv.tools.doctor.wording import plural
 
 MAX_TXN_OPS = 128
 MAX_TXN_BYTES = 1_500_000

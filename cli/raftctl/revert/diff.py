@@ -7,8 +7,8 @@ from itertools import islice
 
 from raftctl import golang
 from raftctl.revert.plan import Change, Plan
-from raftkv.diagnosis.wording import plural, size
 from raftkv.pb.kv_pb2 import KeyValue
+from raftkv.tools.doctor.wording import plural, size
 
 TEXT_BYTES = 64 << 10
 """Maximum size of a value that is compared line by line, which can take quadratic time."""

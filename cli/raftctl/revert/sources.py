@@ -13,13 +13,13 @@ from raftctl.ranges import fetch
 from raftctl.revert.plan import Selection
 from raftctl.signals import unwinding_on_signals
 from raftkv import errors
-from raftkv.backup import EtcdFile, OfflineError
+from raftkv.backup.snapshot import EtcdFile, OfflineError
 from raftkv.client import Client
 from raftkv.client.rpcs import RANGE
-from raftkv.observe.progress_bars import ProgressBars
 from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
-from raftkv.prefix import prefix_end
+from raftkv.protocol.prefix import prefix_end
+from raftkv.system.progress_bars import ProgressBars
 
 _PROGRESS_RECORDS = 1000
 
@@ -148,8 +148,8 @@ def from_archive(
         Failure: the moment cannot be restored, or there is no room for the temporary files.
     """
     # Imported here because it is slow, and the other sources do not need it.
-    from raftkv.archive import Target, export
-    from raftkv.archive.exporting import scratch_directory
+    from raftkv.backup.archive import Target, export
+    from raftkv.backup.archive.exporting import scratch_directory
 
     def progress(stage: str, done: int, total: int) -> None:
         bars.counter(stage, golang.humanize)(done, total)

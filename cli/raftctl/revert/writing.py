@@ -10,9 +10,9 @@ from raftctl.revert.plan import Change, check, transaction
 from raftkv import errors
 from raftkv.client import Client, ClientError, NotConnected, Refused
 from raftkv.client.rpcs import TXN
-from raftkv.diagnosis.wording import plural
-from raftkv.observe.progress_bars import progress_bars
 from raftkv.pb.rpc_pb2 import TxnRequest
+from raftkv.system.progress_bars import progress_bars
+from raftkv.tools.doctor.wording import plural
 
 
 class _Conflict(Exception):

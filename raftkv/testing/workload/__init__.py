@@ -1,7 +1,7 @@
 """Clients that record their operations during faults, and the checks of what they recorded
 (docs/explanations/guarantees.md)."""
 
-from raftkv.checkers.violation import Violation
+from raftkv.testing.checkers.violation import Violation
 from raftkv.testing.workload.recorder import Recorder
 from raftkv.testing.workload.verdict import WorkloadSummary, verify
 

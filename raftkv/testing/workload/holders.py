@@ -12,12 +12,12 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 
-from raftkv.checkers.history import ClientOperation, History
-from raftkv.checkers.linearizability import FOREVER
-from raftkv.checkers.model import Model
-from raftkv.checkers.violation import Violation
 from raftkv.client import rpcs
 from raftkv.pb import rpc_pb2, v3lock_pb2
+from raftkv.testing.checkers.history import ClientOperation, History
+from raftkv.testing.checkers.linearizability import FOREVER
+from raftkv.testing.checkers.model import Model
+from raftkv.testing.checkers.violation import Violation
 from raftkv.testing.workload.recording_client import RecordingClient
 
 LEASERS, LOCKERS = 2, 3

@@ -13,13 +13,13 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Self
 
-from raftkv.checkers.history import WatchRecord, WatchSegment
-from raftkv.checkers.linearizability import FOREVER, Access
-from raftkv.checkers.responses import LOGGED
 from raftkv.client import AsyncClient, AsyncWatch, ClientError, Event, Item, WatchCompacted, rpcs
+from raftkv.client._core.scope import key_bytes
 from raftkv.client.errors import is_transient
-from raftkv.client.scope import key_bytes
 from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.testing.checkers.history import WatchRecord, WatchSegment
+from raftkv.testing.checkers.linearizability import FOREVER, Access
+from raftkv.testing.checkers.responses import LOGGED
 from raftkv.testing.workload.holders import LEASERS, LOCKERS, LeasingClient, LockingClient, is_gone
 from raftkv.testing.workload.recording import Recording
 from raftkv.testing.workload.recording_client import RecordingClient

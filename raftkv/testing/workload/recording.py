@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from raftkv.checkers.history import History
-from raftkv.checkers.linearizability import Access
+from raftkv.testing.checkers.history import History
+from raftkv.testing.checkers.linearizability import Access
 
 
 class Recording:

@@ -3,10 +3,10 @@
 import random
 import time
 
-from raftkv.checkers.history import ClientOperation, marked
-from raftkv.checkers.responses import LOGGED
 from raftkv.client import AsyncClient, ClientError, NotConnected, Refused, rpcs
-from raftkv.status import StatusError
+from raftkv.protocol.status import StatusError
+from raftkv.testing.checkers.history import ClientOperation, marked
+from raftkv.testing.checkers.responses import LOGGED
 from raftkv.testing.workload.recording import Recording
 
 CALL_SECONDS = 1.0

@@ -10,19 +10,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from raftkv.checkers import guarantees, responses
-from raftkv.checkers.history import ClientOperation, one_line
-from raftkv.checkers.linearizability import linearizable
-from raftkv.checkers.model import Model
-from raftkv.checkers.violation import Violation
 from raftkv.client import Client, ClientError, Member, rpcs
-from raftkv.disk import OsDisk
 from raftkv.pb import kv_pb2, log_pb2, rpc_pb2
+from raftkv.store.wal.log import Wal
+from raftkv.system.disk import OsDisk
+from raftkv.testing.checkers import guarantees, responses
+from raftkv.testing.checkers.history import ClientOperation, one_line
+from raftkv.testing.checkers.linearizability import linearizable
+from raftkv.testing.checkers.model import Model
+from raftkv.testing.checkers.violation import Violation
 from raftkv.testing.cluster import Cluster
 from raftkv.testing.waiting import until
 from raftkv.testing.workload.holders import check_fenced, check_left, known_committed_at
 from raftkv.testing.workload.recorder import WRITES, Recorder
-from raftkv.wal.log import Wal
 
 _NORMAL = 0
 _EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")

@@ -2,7 +2,7 @@
 
 import sys
 
-from raftkv.simulation.command import main
+from raftkv.tools.simulation.command import main
 from tests.simulation.mutants import MUTANTS
 
 if __name__ == "__main__":

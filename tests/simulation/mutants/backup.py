@@ -3,14 +3,14 @@
 import asyncio
 from typing import Any
 
-from raftkv.archive import ArchiveOptions, Archiver, Target, retention, upkeep
-from raftkv.archive.bucket import Bucket
-from raftkv.archive.catalog import Timeline
-from raftkv.archive.names import Stretch
-from raftkv.archive.replay import Replay
-from raftkv.archive.upkeep import Upkeep
+from raftkv.backup.archive import ArchiveOptions, Archiver, Target, maintenance, retention
+from raftkv.backup.archive.bucket import Bucket
+from raftkv.backup.archive.catalog import Timeline
+from raftkv.backup.archive.maintenance import Upkeep
+from raftkv.backup.archive.names import Stretch
+from raftkv.backup.archive.replay import Replay
 from raftkv.pb import archive_pb2, log_pb2
-from raftkv.storage import AUTH, META
+from raftkv.store.engine import AUTH, META
 from tests.simulation.mutants.registry import replaces
 
 
@@ -70,7 +70,7 @@ def expires_copies_by_age(original: Any) -> Any:
     return expired
 
 
-@replaces(upkeep, "merge")
+@replaces(maintenance, "merge")
 def merges_delete_first(original: Any) -> Any:
     """Objects are deleted before the one that replaces them is stored."""
 

@@ -6,17 +6,17 @@ from typing import Any
 from unittest.mock import patch
 
 from raftkv.pb import log_pb2
-from raftkv.peer.addresses import AddressBook
 from raftkv.raft import ConfState, Entry, RaftNode
 from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
 from raftkv.raft.read_only import Read, ReadRounds
 from raftkv.raft.succession import Succession
-from raftkv.replica.member_changes import MemberChanges
-from raftkv.replica.membership import Membership
-from raftkv.replica.reads import LinearizableReads
-from raftkv.replica.stalled_leader import StallHandover
+from raftkv.replica.driver.reads import LinearizableReads
+from raftkv.replica.driver.stalled_leader import StallHandover
+from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.state.membership import Membership
+from raftkv.transport.peer.addresses import AddressBook
 from tests.simulation.mutants.registry import replaces
 
 # Consensus

@@ -6,16 +6,16 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from raftkv.member import launcher
 from raftkv.raft import RaftNode, RequestVoteResponse
 from raftkv.raft.leader import Leader
 from raftkv.raft.log import RaftLog
 from raftkv.raft.progress import Progress
-from raftkv.replica.log_writer import LogWriter
-from raftkv.wal import Wal
-from raftkv.wal import format as wal_format
-from raftkv.wal import log as wal_log
-from raftkv.wal.votes import VoteFiles
+from raftkv.replica.driver.log_writer import LogWriter
+from raftkv.server.member import launcher
+from raftkv.store.wal import Wal
+from raftkv.store.wal import format as wal_format
+from raftkv.store.wal import log as wal_log
+from raftkv.store.wal.votes import VoteFiles
 from tests.simulation.mutants.registry import replaces
 
 # Durability

@@ -4,25 +4,28 @@ import asyncio
 from typing import Any
 from unittest.mock import patch
 
-from raftkv.member import marks
-from raftkv.member.kept import Kept
-from raftkv.member.known_peers import KnownPeers
-from raftkv.member.log_voter import LogVoter
-from raftkv.member.repair import StoreRepair
 from raftkv.pb import peer_pb2
+from raftkv.protocol.status import StatusError
 from raftkv.raft import InstallSnapshot
 from raftkv.raft.progress import Progress
-from raftkv.replica import applier, changes, replacement, state_hashes
-from raftkv.replica.borrowing import Borrower
-from raftkv.replica.member_changes import MemberChanges
-from raftkv.replica.membership import Membership
-from raftkv.replica.repairs import Repairs
-from raftkv.replica.scan import Scanner
-from raftkv.replica.snapshot_files import StoreCopy
-from raftkv.replica.snapshot_transfer import REPAIR_TERM
-from raftkv.replica.state_hashes import StateHashes
-from raftkv.status import StatusError
-from raftkv.storage.files import SegmentFile
+from raftkv.replica.driver import applier
+from raftkv.replica.integrity import state_hashes
+from raftkv.replica.integrity.borrowing import Borrower
+from raftkv.replica.integrity.repairs import Repairs
+from raftkv.replica.integrity.scrubber import Scanner
+from raftkv.replica.integrity.state_hashes import StateHashes
+from raftkv.replica.persistence.snapshot_files import StoreCopy
+from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM
+from raftkv.replica.requests import replacement
+from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.state import changes
+from raftkv.replica.state.membership import Membership
+from raftkv.server.datadir.known_peers import KnownPeers
+from raftkv.server.datadir.quarantine import Kept
+from raftkv.server.recovery import markers
+from raftkv.server.recovery.log_voter import LogVoter
+from raftkv.server.recovery.repair import StoreRepair
+from raftkv.store.engine.files import SegmentFile
 from tests.simulation.mutants.registry import replaces
 
 # Rejoining
@@ -74,7 +77,7 @@ def rejoins_with_the_old_id(original: Any) -> Any:
     return keep
 
 
-@replaces(marks, "write_mark")
+@replaces(markers, "write_mark")
 def forgets_rollbacks(original: Any) -> Any:
     """A member that has noticed a rollback of its data stops, but writes nothing."""
     return lambda disk, data_dir, error: None

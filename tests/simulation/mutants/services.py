@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Any
 
-from raftkv.api.lock_queue import QueuePlace
-from raftkv.lease import Lessor
-from raftkv.replica.leases import LeaseManager
-from raftkv.replica.state import ReplicatedState
-from raftkv.watch import Hub
-from raftkv.watch.history import HistorySlice
+from raftkv.replica.requests.leases import LeaseManager
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.server.api.lock_queue import QueuePlace
+from raftkv.store.lease import Lessor
+from raftkv.store.watch import Hub
+from raftkv.store.watch.history import HistorySlice
 from tests.simulation.mutants.registry import replaces
 
 # Watches

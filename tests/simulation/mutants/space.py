@@ -4,9 +4,9 @@ import asyncio
 from typing import Any
 from unittest.mock import patch
 
-from raftkv.member.kept import Kept
-from raftkv.replica.alarm_owners import AlarmOwners
-from raftkv.replica.room import Room
+from raftkv.replica.persistence.alarm_owners import AlarmOwners
+from raftkv.replica.persistence.room import Room
+from raftkv.server.datadir.quarantine import Kept
 from tests.simulation.mutants.registry import replaces
 
 

@@ -6,22 +6,22 @@ from functools import partial
 from typing import Any
 from unittest.mock import patch
 
-from raftkv.mvcc.keyspace import Keyspace
-from raftkv.mvcc.store import Store
-from raftkv.mvcc.txn import Txn
-from raftkv.mvcc.view import ReadView
 from raftkv.pb import log_pb2
 from raftkv.raft import Entry, EntryKind
-from raftkv.replica.applier import Applier
-from raftkv.replica.flush import Flusher
-from raftkv.replica.pump import Pump
-from raftkv.replica.reclaimer import Reclaimer
-from raftkv.replica.snapshot_transfer import IncomingSnapshots
-from raftkv.replica.state import _APPLIED, ReplicatedState, applied_position, set_applied_position
-from raftkv.simulation.disk import FaultyFile
-from raftkv.storage import META, Backend, Flush, Rewrite, StoreDamaged
-from raftkv.storage.files import Files
-from raftkv.storage.segment import Segment
+from raftkv.replica.driver.applier import Applier
+from raftkv.replica.driver.ready_loop import Pump
+from raftkv.replica.persistence.flush import Flusher
+from raftkv.replica.persistence.reclaimer import Reclaimer
+from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
+from raftkv.replica.state.state_machine import _APPLIED, ReplicatedState, applied_position, set_applied_position
+from raftkv.store.engine import META, Backend, Flush, Rewrite, StoreDamaged
+from raftkv.store.engine.files import Files
+from raftkv.store.engine.segment import Segment
+from raftkv.store.mvcc.keyspace import Keyspace
+from raftkv.store.mvcc.store import Store
+from raftkv.store.mvcc.txn import Txn
+from raftkv.store.mvcc.view import ReadView
+from raftkv.tools.simulation.disk import FaultyFile
 from tests.simulation.mutants.registry import replaces
 
 # Applying

@@ -6,10 +6,10 @@ from typing import Any
 from unittest import mock
 
 from raftkv.client import AsyncClient, rpcs
-from raftkv.client.aio.transport import Transport
+from raftkv.client._async.transport import Transport
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.status import Code, StatusError
+from raftkv.protocol.status import Code, StatusError
 from tests.support import virtual
 
 ENDPOINTS = ("a:1", "b:1", "c:1")
@@ -100,7 +100,7 @@ def run(transport: FakeTransport, test: Callable[[AsyncClient], Awaitable[None]]
     async def main() -> None:
         with (
             mock.patch("time.monotonic", asyncio.get_running_loop().time),
-            mock.patch("raftkv.client.aio.connections.Transport", return_value=transport),
+            mock.patch("raftkv.client._async.connections.Transport", return_value=transport),
         ):
             async with asyncio.timeout(3600), AsyncClient(**{"endpoints": ENDPOINTS} | options) as client:
                 await test(client)

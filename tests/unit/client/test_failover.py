@@ -5,13 +5,14 @@ import pickle
 import pytest
 
 from raftkv import errors
-from raftkv.client import OutcomeUnknown, Refused, Unavailable, endpoints
+from raftkv.client import OutcomeUnknown, Refused, Unavailable
+from raftkv.client._core import endpoints
+from raftkv.client._core.failover import FIRST_PROBE_SECONDS, Attempts, Rotation
+from raftkv.client._core.paging import Pages
+from raftkv.client._core.scope import key_range
 from raftkv.client.errors import classify
-from raftkv.client.failover import FIRST_PROBE_SECONDS, Attempts, Rotation
-from raftkv.client.paging import Pages
-from raftkv.client.scope import key_range
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.status import Code
+from raftkv.protocol.status import Code
 
 
 def test_key_range() -> None:

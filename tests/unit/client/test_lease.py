@@ -13,7 +13,7 @@ import pytest
 from raftkv import errors
 from raftkv.client import AsyncClient, AsyncLease, LeaseLost, Refused, Unavailable
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.status import Code, StatusError
+from raftkv.protocol.status import Code, StatusError
 from tests.unit.client.fakes import ENDPOINTS, FakeStream, FakeTransport, now, scenario, settle
 
 TTL = 9

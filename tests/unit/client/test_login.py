@@ -8,7 +8,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.client import rpcs
-from raftkv.client.aio.login import AsyncLogin
+from raftkv.client._async.login import AsyncLogin
 from raftkv.client.errors import ClientError, classify
 
 

@@ -1,8 +1,8 @@
 """Where a watcher resumes, and who leads an election."""
 
 from raftkv.client import Event, Item
-from raftkv.client.candidates import Candidates
-from raftkv.client.resume import ResumePoint
+from raftkv.client._core.candidates import Candidates
+from raftkv.client._core.resume import ResumePoint
 from raftkv.pb import rpc_pb2 as pb
 from tests.unit.client.fakes import events
 

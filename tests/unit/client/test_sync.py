@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from raftkv import client
-from raftkv.client import aio
+from raftkv.client import _async
 
-MODULES = [module.name for module in pkgutil.iter_modules(aio.__path__)]
+MODULES = [one.name.partition("_async.")[2] for one in pkgutil.walk_packages(_async.__path__, f"{_async.__name__}.")]
 ONLY_ASYNC = {"Opening", "opens"}
 """What allows `async with client.method()`, which needs no help without asyncio."""
 SPECIAL = {f"__a{name}__": f"__{name}__" for name in ("enter", "exit", "iter", "next")}
@@ -39,7 +39,7 @@ def classes(side: str, name: str) -> dict[str, object]:
 
 @pytest.mark.parametrize("module", MODULES)
 def test_both_clients_have_the_same_classes_methods_and_parameters(module: str) -> None:
-    assert classes("sync", module) == classes("aio", module)
+    assert classes("_sync", module) == classes("_async", module)
 
 
 def test_the_constructors_have_the_same_parameters() -> None:
@@ -50,4 +50,4 @@ def test_each_class_is_exported_for_both_clients() -> None:
     def exported(side: str) -> set[str]:
         return {name for name in client.__all__ if f".{side}." in getattr(getattr(client, name), "__module__", "")}
 
-    assert {f"Async{name}" for name in exported("sync")} == exported("aio") >= {"AsyncClient"}
+    assert {f"Async{name}" for name in exported("_sync")} == exported("_async") >= {"AsyncClient"}

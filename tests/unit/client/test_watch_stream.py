@@ -9,9 +9,9 @@ import pytest
 
 from raftkv import errors
 from raftkv.client import AsyncClient, AsyncWatch, Closed, NotConnected, Refused, Unavailable
-from raftkv.client.aio.watch_stream import ALL_WATCHERS, MAX_BUFFER_BYTES
+from raftkv.client._async.watch_stream import ALL_WATCHERS, MAX_BUFFER_BYTES
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.status import Code, StatusError
+from raftkv.protocol.status import Code, StatusError
 from tests.unit.client.fakes import ENDPOINTS, FakeStream, FakeTransport, events, now, run, scenario, settle
 
 FULL = "rpc error: code = ResourceExhausted desc = no room"

@@ -1,4 +1,5 @@
-"""Lost tails during membership changes (docs/decisions/0027). tests/model checks these rules in all small cases."""
+"""Lost tails during membership changes (docs/decisions/0027). tests/simulation/model checks these rules in all small
+cases."""
 
 import pytest
 

@@ -11,9 +11,6 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.disk import OsDisk
-from raftkv.lease import LeaseStore
-from raftkv.mvcc import Store, hash_history
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import (
     AppendEntries,
@@ -28,35 +25,38 @@ from raftkv.raft import (
     Role,
     SnapshotMetadata,
 )
-from raftkv.replica.applier import Applier
-from raftkv.replica.conf_changes import ConfChanges
-from raftkv.replica.consensus import Consensus
-from raftkv.replica.disk_monitor import WriteTimer
-from raftkv.replica.flush import Flusher
-from raftkv.replica.headers import HeaderEncoder
-from raftkv.replica.inbox import Inbox
-from raftkv.replica.installer import SnapshotInstaller
-from raftkv.replica.key_reader import KeyReader
-from raftkv.replica.log_retention import LogRetention
-from raftkv.replica.log_writer import LogWriter
-from raftkv.replica.maintenance import Maintenance
-from raftkv.replica.pump import Pump
-from raftkv.replica.quota import Quota
-from raftkv.replica.read_scheduler import ReadScheduler
-from raftkv.replica.reclaimer import Reclaimer
-from raftkv.replica.snapshot_files import LoadedStore
-from raftkv.replica.stalled_leader import StallHandover
-from raftkv.replica.status import MemberStatus
-from raftkv.replica.ticker import Ticker
-from raftkv.replica.timings import Timings
-from raftkv.replica.wakeup import Wakeup
-from raftkv.replica.watches import Watches
-from raftkv.storage import Backend
-from raftkv.wal import Wal
-from raftkv.watch import Hub
-from tests.unit.replica.alone import apply, in_virtual_time, new_state, settle
-from tests.unit.replica.follower import HEARTBEAT, Follower
-from tests.unit.replica.threads import Thread
+from raftkv.replica.driver.applier import Applier
+from raftkv.replica.driver.conf_changes import ConfChanges
+from raftkv.replica.driver.consensus import Consensus
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.driver.inbox import Inbox
+from raftkv.replica.driver.installer import SnapshotInstaller
+from raftkv.replica.driver.log_retention import LogRetention
+from raftkv.replica.driver.log_writer import LogWriter
+from raftkv.replica.driver.ready_loop import Pump
+from raftkv.replica.driver.stalled_leader import StallHandover
+from raftkv.replica.driver.ticker import Ticker
+from raftkv.replica.driver.watches import Watches
+from raftkv.replica.persistence.flush import Flusher
+from raftkv.replica.persistence.maintenance import Maintenance
+from raftkv.replica.persistence.quota import Quota
+from raftkv.replica.persistence.reclaimer import Reclaimer
+from raftkv.replica.persistence.snapshot_files import LoadedStore
+from raftkv.replica.requests.key_reader import KeyReader
+from raftkv.replica.requests.status import MemberStatus
+from raftkv.replica.runtime.disk_monitor import WriteTimer
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.replica.runtime.timings import Timings
+from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.store.engine import Backend
+from raftkv.store.lease import LeaseStore
+from raftkv.store.mvcc import Store, hash_history
+from raftkv.store.wal import Wal
+from raftkv.store.watch import Hub
+from raftkv.system.disk import OsDisk
+from tests.support.replica.alone import apply, in_virtual_time, new_state, settle
+from tests.support.replica.follower import HEARTBEAT, Follower
+from tests.support.replica.threads import Thread
 
 SNAPSHOT = InstallSnapshot(2, 1, 1, SnapshotMetadata(index=1, term=1, conf_state=ConfState(voters=(1, 2, 3))))
 PUT = rpc_pb2.PutRequest(key=b"a")

@@ -13,25 +13,25 @@ from unittest.mock import Mock
 import pytest
 
 from raftkv import errors
-from raftkv.disk import OsDisk
-from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, InstallSnapshot, RaftNode
-from raftkv.replica.headers import HeaderEncoder
-from raftkv.replica.membership import Membership
-from raftkv.replica.ports import ReplicaOptions
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.environment import ReplicaOptions
+from raftkv.replica.persistence.snapshot_files import LoadedStore
+from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots, receiver_beside
 from raftkv.replica.replica import Replica
-from raftkv.replica.snapshot_files import LoadedStore
-from raftkv.replica.snapshot_transfer import IncomingSnapshots, receiver_beside
-from raftkv.replica.state import ReplicatedState, applied_position
-from raftkv.status import Code, StatusError
-from raftkv.steps import finish
-from raftkv.storage import Backend
-from raftkv.wal import Wal
+from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.state_machine import ReplicatedState, applied_position
+from raftkv.store.cooperative import finish
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal
+from raftkv.system.disk import OsDisk
+from tests.support.replica.environment import make_ports
+from tests.support.replica.stores import OLD, contents, copy_of, generations, make_store, receive
+from tests.support.replica.threads import Thread
 from tests.support.store_steps import compact, open_backend
-from tests.unit.replica.ports import make_ports
-from tests.unit.replica.stores import OLD, contents, copy_of, generations, make_store, receive
-from tests.unit.replica.threads import Thread
 
 LEADER, FOLLOWER, TERM = 1, 2, 5
 

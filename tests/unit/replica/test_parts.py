@@ -6,30 +6,30 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.disk import OsDisk
-from raftkv.lease import LeaseStore
-from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.raft import Message, RequestVote
-from raftkv.replica.alarms import ACTIVATE, NOSPACE
-from raftkv.replica.background import BackgroundJobs
-from raftkv.replica.conf_changes import ConfChanges
-from raftkv.replica.disk_monitor import DiskMonitor, WriteTimer
-from raftkv.replica.flush import Flusher
-from raftkv.replica.lifecycle import Lifecycle
-from raftkv.replica.log_retention import LogRetention
-from raftkv.replica.log_writer import LogWriter
-from raftkv.replica.member_changes import MemberChanges
-from raftkv.replica.membership import Membership
-from raftkv.replica.state import ReplicatedState, applied_position
-from raftkv.replica.wakeup import Wakeup
-from raftkv.steps import finish
-from raftkv.storage import Backend
-from raftkv.wal import Wal
+from raftkv.replica.driver.conf_changes import ConfChanges
+from raftkv.replica.driver.log_retention import LogRetention
+from raftkv.replica.driver.log_writer import LogWriter
+from raftkv.replica.persistence.flush import Flusher
+from raftkv.replica.requests.member_changes import MemberChanges
+from raftkv.replica.runtime.background import BackgroundJobs
+from raftkv.replica.runtime.disk_monitor import DiskMonitor, WriteTimer
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.replica.state.alarms import ACTIVATE, NOSPACE
+from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.state_machine import ReplicatedState, applied_position
+from raftkv.store.cooperative import finish
+from raftkv.store.engine import Backend
+from raftkv.store.lease import LeaseStore
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal
+from raftkv.system.disk import OsDisk
+from tests.support.replica.alone import apply, in_virtual_time, new_node, new_state, settle
+from tests.support.replica.stores import all_keys
+from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
-from tests.unit.replica.alone import apply, in_virtual_time, new_node, new_state, settle
-from tests.unit.replica.stores import all_keys
-from tests.unit.replica.threads import Thread
 
 # Wakeup
 

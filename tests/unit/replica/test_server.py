@@ -9,8 +9,6 @@ from pathlib import Path
 import pytest
 
 from raftkv import errors
-from raftkv.disk import OsDisk
-from raftkv.mvcc import Store
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import (
     AppendEntries,
@@ -25,13 +23,15 @@ from raftkv.raft import (
     RequestVoteResponse,
     Role,
 )
-from raftkv.replica.compaction import CompactionTask
-from raftkv.replica.leases import SLICE_KEYS
-from raftkv.replica.timings import Timings
-from raftkv.storage import Backend
-from raftkv.wal import Wal
+from raftkv.replica.persistence.compaction import CompactionTask
+from raftkv.replica.requests.leases import SLICE_KEYS
+from raftkv.replica.runtime.timings import Timings
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal
+from raftkv.system.disk import OsDisk
 from tests.support import virtual
-from tests.unit.replica.members import member_of_three
+from tests.support.replica.members import member_of_three
 
 
 def test_a_failed_member_does_not_acknowledge_writes_that_end_later(tmp_path: Path) -> None:
@@ -297,7 +297,7 @@ def test_a_compaction_that_begins_as_another_ends_is_completed(
     """The second compaction used to be forgotten: its history remained, and a task that waited for its end blocked the
     event loop."""
     # Each pause then lasts one iteration, so that the first compaction ends within the tested ones.
-    monkeypatch.setattr("raftkv.replica.compaction.PAUSE", 0)
+    monkeypatch.setattr("raftkv.replica.persistence.compaction.PAUSE", 0)
 
     async def scenario() -> None:
         def run_wal(work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:

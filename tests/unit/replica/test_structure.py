@@ -22,14 +22,14 @@ def test_the_services_see_at_most_a_dozen_names() -> None:
 
 
 def test_no_part_receives_all_ports_or_options() -> None:
-    assert [path.stem for path in MODULES if "replica.ports import" in path.read_text()] == ["replica", "wiring"]
+    assert [path.stem for path in MODULES if "replica.environment import" in path.read_text()] == ["replica", "wiring"]
 
 
 def test_no_object_assigns_an_attribute_of_a_collaborator() -> None:
     """A collaborator is an argument of a constructor, or what an attribute of the object holds."""
     found = []
-    for package in ("api", "gateway", "lease", "member", "peer", "replica", "watch"):
-        for path in (ROOT / package).glob("*.py"):
+    for package in ("replica", "server", "store/lease", "store/watch", "transport/peer"):
+        for path in (ROOT / package).rglob("*.py"):
             for function in ast.walk(ast.parse(path.read_text())):
                 if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
                     found += [f"{package}/{path.name}: {target}" for target in foreign_targets(function)]

@@ -1,0 +1,56 @@
+"""Continuous backup: an archive of full copies and changes, from which any moment can be restored
+(docs/guides/backup.md).
+
+Writing, in every member, through `raftkv.replica.archive_source`:
+    archiver    keeps applied changes, and uploads them while this member leads
+    backlog     those changes, within a limit
+    upkeep      takes full copies, merges and deletes; `retention` is its policy
+    status      counters, and retries
+    options     limits, threads and the clock
+
+Reading, without a cluster:
+    catalog     what can be restored, from the names alone
+    targets     the span for a revision or a time
+    replay      rebuilds the store of that moment
+    exporting   writes it as a snapshot file
+    verifying   restores everything, and compares hashes
+
+The archive:
+    names       what the name of an object says
+    blocks      what an object holds
+    sealing     checksums, compression and encryption
+    bucket      where objects are kept: `directory` or `s3`, as `urls` chooses
+"""
+
+from raftkv.backup.archive.archiver import Archiver
+from raftkv.backup.archive.block_codec import Opener, Sealer, read_identities
+from raftkv.backup.archive.bucket import Bucket
+from raftkv.backup.archive.catalog import Catalog, Span
+from raftkv.backup.archive.errors import ArchiveError
+from raftkv.backup.archive.exporting import Exported, export
+from raftkv.backup.archive.names import Moment, format_time
+from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
+from raftkv.backup.archive.targets import Target
+from raftkv.backup.archive.urls import open_bucket
+from raftkv.backup.archive.verifying import Verified, verify
+
+__all__ = [
+    "ArchiveError",
+    "ArchiveOptions",
+    "ArchivePorts",
+    "Archiver",
+    "Bucket",
+    "Catalog",
+    "Exported",
+    "Moment",
+    "Opener",
+    "Sealer",
+    "Span",
+    "Target",
+    "Verified",
+    "export",
+    "format_time",
+    "open_bucket",
+    "read_identities",
+    "verify",
+]

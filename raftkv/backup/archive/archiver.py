@@ -1,0 +1,294 @@
+"""The archiver: every member keeps a backlog of applied changes, and the leader uploads it (docs/decisions/0031).
+
+Safety does not depend on there being one uploader. Only committed entries are archived, so objects of one timeline can
+overlap, but never disagree. Marks in the log tell the other members what they may forget.
+"""
+
+import asyncio
+import contextlib
+import logging
+import math
+from collections.abc import Coroutine, Sequence
+from functools import partial
+from typing import Any
+
+from raftkv import errors
+from raftkv.backup.archive.backlog import Applied, Backlog
+from raftkv.backup.archive.block_codec import Sealer
+from raftkv.backup.archive.blocks import encode_changes
+from raftkv.backup.archive.bucket import Bucket
+from raftkv.backup.archive.catalog import Catalog
+from raftkv.backup.archive.errors import ArchiveError
+from raftkv.backup.archive.maintenance import Upkeep
+from raftkv.backup.archive.names import CHANGES, MICROSECONDS, Moment, Stretch, changes_from, new_timeline
+from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
+from raftkv.backup.archive.status import ArchiveStatus
+from raftkv.pb import log_pb2
+from raftkv.replica.archive_source import Feed, is_mark
+from raftkv.replica.runtime.background import in_thread
+from raftkv.replica.state.changes import EntryChanges, StateHash
+
+logger = logging.getLogger(__name__)
+
+CLOSE_SECONDS = 2.0
+"""Longest wait for the last upload when the member stops."""
+HELP_SECONDS = 1.0
+"""Time that the others get to upload what a new leader lacks, before it looks for a gap."""
+LATE_SECONDS, WARNING_SECONDS = 10.0, 60.0
+"""Age of the backup at which the leader warns, and the pause between two warnings."""
+HASH_PAUSE = 1000
+"""Ratio of the pause between two hashes to the time that one takes. `verify` computes each of them again."""
+
+
+class Archiver:
+    """The continuous backup of one replica. Start it before the replica applies anything.
+
+    Invariants:
+    1. Nothing is uploaded to a timeline before a leader of this history has put it into a mark.
+    2. The times of the backlog's entries increase.
+    3. No entry of a term is uploaded before the first mark of that term. Its leader would take that for a rollback.
+    """
+
+    def __init__(
+        self, feed: Feed, bucket: Bucket, sealer: Sealer, options: ArchiveOptions, ports: ArchivePorts
+    ) -> None:
+        self.status = ArchiveStatus()
+        self._feed = feed
+        self._bucket = bucket
+        self._sealer = sealer
+        self._options = options
+        self._ports = ports
+        self._loop = asyncio.get_running_loop()
+        self._backlog = Backlog(feed.index, options.backlog_bytes)
+        self._uploaded = Moment(0, 0, ports.now_us())
+        """The last entry that is archived or lost, according to the marks and to this member's uploads."""
+        self._time_us = 0
+        self._term = 0
+        """Term of the last applied entry."""
+        self._timeline = ""
+        """The timeline that this member has last led."""
+        self._upkeep: Upkeep | None = None
+        """Set while it leads."""
+        self._leading: asyncio.Task[None] | None = None
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._hashes: list[StateHash] = []
+        """Recorded, but not uploaded yet."""
+        self._hashed = (-1, 0)
+        """`_writes` and the number of full copies at the last hash."""
+        self._hash_at = 0.0
+        """Loop time before which writes make no hash due."""
+        self._writes = 0
+        """Number of uploads with a write."""
+        self._unmarked_bytes = 0
+        """Size of the uploads since the last mark."""
+        self._follow(feed.mark)
+
+    def start(self) -> None:
+        """Begin to keep changes, and to archive them whenever this member leads."""
+        self._feed.subscribe(self._applied)
+        self._spawn(self._warn())
+
+    async def close(self, *, upload: bool = True) -> None:
+        """Stop. A member that has led first tries to `upload` its backlog, so that a restart leaves no gap."""
+        for task in self._tasks:
+            task.cancel()
+        if upload and self._timeline and self._timeline == self._feed.mark.timeline:
+            try:
+                async with asyncio.timeout(CLOSE_SECONDS):
+                    await self._upload()
+            except (ArchiveError, TimeoutError) as error:
+                logger.warning("the last changes were not archived: %s", str(error) or "the archive is too slow")
+
+    @property
+    def backlog_bytes(self) -> int:
+        """Memory for the changes that this member keeps."""
+        return self._backlog.size_bytes
+
+    @property
+    def age_seconds(self) -> float:
+        """Age of the oldest write that this member does not know to be restorable; 0 if there is none."""
+        uploaded, now_us = self._uploaded, self._ports.now_us()
+        lost_us = uploaded.time_us if self._backlog.start > uploaded.index else now_us
+        exposed_us = (self._upkeep or self._feed.mark).exposed_since_us or now_us
+        waiting = self._backlog.first_write(uploaded.index)
+        waited = 0.0 if waiting is None else self._loop.time() - waiting.applied_at
+        return max(waited, (now_us - min(lost_us, exposed_us)) / MICROSECONDS)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._loop.create_task(work)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        return task
+
+    # On every member
+
+    def _applied(self, changes: EntryChanges) -> None:
+        self._time_us = max(self._ports.now_us(), self._time_us + 1)
+        self._backlog.add(changes, self._time_us, self._loop.time())
+        if changes.term != self._term:
+            self._term = changes.term
+            self._begin_term(changes.term, changes.applied_index)
+        for table, key, value, _ in changes.journal.tables:
+            if is_mark(table, key) and value is not None:
+                mark = log_pb2.ArchiveMark.FromString(value)
+                self._help(mark)
+                self._follow(mark)
+
+    def _begin_term(self, term: int, first: int) -> None:
+        if self._leading is not None:
+            self._leading.cancel()
+        self._upkeep = None
+        self._leading = self._spawn(self._lead(term, first)) if self._feed.leads(term) else None
+
+    def _follow(self, mark: log_pb2.ArchiveMark) -> None:
+        self._time_us = max(self._time_us, mark.time_us)
+        if mark.index > self._uploaded.index:
+            self._uploaded = Moment(mark.index, 0, mark.time_us)
+        self._backlog.trim(mark.index)
+
+    def _help(self, mark: log_pb2.ArchiveMark) -> None:
+        """Upload the changes that a new leader lacks, because it has restarted or was sent a snapshot."""
+        if mark.lacks_until > max(mark.index, self._backlog.start):
+            entries = self._backlog.after(mark.index, self._options.backlog_bytes)
+            wanted = [entry for entry in entries if entry.changes.applied_index <= mark.lacks_until]
+            self._spawn(self._try_put(mark.timeline, wanted))
+
+    async def _try_put(self, timeline: str, entries: Sequence[Applied]) -> None:
+        # After a failure, the leader finds the gap.
+        with contextlib.suppress(ArchiveError):
+            await self._put(timeline, entries, ())
+
+    async def _put(self, timeline: str, entries: Sequence[Applied], hashes: Sequence[StateHash]) -> None:
+        name = Stretch(timeline, CHANGES, entries[0].changes.applied_index, entries[-1].moment).name
+        blocks = encode_changes(timeline, entries, hashes, self._options.block_bytes)
+        await in_thread(
+            self._ports.upload_thread, lambda: self._bucket.put(name, b"".join(map(self._sealer.seal, blocks)))
+        )
+
+    async def _warn(self) -> None:
+        while True:
+            await asyncio.sleep(LATE_SECONDS / 2)
+            if self._feed.leads(self._term) and (age := self.age_seconds) >= LATE_SECONDS:
+                cause = self.status.problem or "the archive is slow, or a full copy is in progress"
+                logger.warning("the backup is %d s old: %s", age, cause)
+                await asyncio.sleep(WARNING_SECONDS)
+
+    # On the leader
+
+    async def _lead(self, term: int, first: int) -> None:
+        """Archive during a term, whose first entry has the index `first`."""
+        mark = await self.status.persist(partial(self._choose_timeline, term, first))
+        if mark is None:
+            return
+        await self.status.persist(partial(self._feed.put_mark, mark))
+        if self._feed.mark != mark:
+            return
+        logger.info("archiving to %s, on timeline %s", self._bucket.url, mark.timeline)
+        self._timeline, self._hashes = mark.timeline, []
+        if mark.lacks_until > self._uploaded.index:
+            self._uploaded = self._uploaded._replace(index=mark.lacks_until)
+        upkeep = self._upkeep = Upkeep(
+            self._feed,
+            self._bucket,
+            self._sealer,
+            self._options,
+            self._ports,
+            self.status,
+            uploaded=lambda: self._uploaded.index,
+        )
+        tasks = self._spawn(self._keep_uploading()), self._spawn(self._keep_marking(term, upkeep))
+        try:
+            await asyncio.sleep(HELP_SECONDS if mark.lacks_until else 0)
+            await upkeep.run()
+        finally:
+            for task in tasks:
+                task.cancel()
+
+    async def _choose_timeline(self, term: int, first: int) -> log_pb2.ArchiveMark | None:
+        """Return the first mark of a term; None if this member no longer leads."""
+        mark = self._feed.mark
+        mark.term = term
+        if mark.timeline:
+            listing = await in_thread(
+                self._ports.upload_thread, partial(self._bucket.list, changes_from(mark.timeline, first))
+            )
+            if not Catalog(listing).timeline(mark.timeline).changes:
+                mark.lacks_until = self._backlog.start if self._backlog.start > mark.index else 0
+                return mark
+            # Only this leader or a later one can have archived entries from `first` on.
+            if not await self._feed.confirm(term):
+                return None
+            logger.warning(
+                "timeline %s of the backup has entries that this cluster lacks, so its data was rolled back or copied; "
+                "beginning a new timeline",
+                mark.timeline,
+            )
+        now_us = self._ports.now_us()
+        timeline = new_timeline(now_us, self._ports.rng)
+        return log_pb2.ArchiveMark(
+            term=term, timeline=timeline, index=self._feed.index, time_us=now_us, exposed_since_us=now_us
+        )
+
+    async def _keep_uploading(self) -> None:
+        while True:
+            started = self._loop.time()
+            with contextlib.suppress(errors.Stopped):
+                self._record_hash()
+            await self.status.persist(self._upload)
+            await asyncio.sleep(started + self._options.upload_seconds - self._loop.time())
+
+    async def _upload(self) -> None:
+        """Upload the entries that are applied now, as far as the backlog has them."""
+        end = self._feed.index
+        while self._uploaded.index < end and (entries := self._next_upload()):
+            before, hashes = self._uploaded, self._hashes[:]
+            await self._put(self._timeline, entries, hashes)
+            del self._hashes[: len(hashes)]
+            self._uploaded = max(self._uploaded, entries[-1].moment)
+            self._writes += any(entry.is_write for entry in entries)
+            self._unmarked_bytes += sum(entry.size_bytes for entry in entries)
+            if self._upkeep is not None and entries[0].changes.applied_index > before.index + 1:
+                self._upkeep.lost_changes(before.time_us)
+
+    def _next_upload(self) -> list[Applied]:
+        term = self._feed.mark.term
+        entries = self._backlog.after(self._uploaded.index, self._options.object_bytes)
+        return [entry for entry in entries if entry.changes.term <= term]
+
+    async def _keep_marking(self, term: int, upkeep: Upkeep) -> None:
+        options, marked_at, marked = self._options, self._loop.time(), (self._writes, upkeep.exposed_since_us)
+        while True:
+            await asyncio.sleep(options.upload_seconds)
+            # Hashes are uploaded with the next entry, which an idle cluster lacks.
+            changed = bool(self._hashes) or marked != (self._writes, upkeep.exposed_since_us)
+            due = self._loop.time() - marked_at >= (options.mark_seconds if changed else options.idle_seconds)
+            if self._feed.leads(term) and (due or self._unmarked_bytes > options.backlog_bytes // 8):
+                marked_at, marked, self._unmarked_bytes = self._loop.time(), (self._writes, upkeep.exposed_since_us), 0
+                mark = log_pb2.ArchiveMark(
+                    term=term,
+                    timeline=self._timeline,
+                    index=self._uploaded.index,
+                    time_us=self._uploaded.time_us,
+                    exposed_since_us=upkeep.exposed_since_us,
+                )
+                await self.status.persist(partial(self._feed.put_mark, mark))
+
+    def _record_hash(self) -> None:
+        """Hash the state after each full copy, and from time to time while there are writes.
+
+        The entry announces the hash, so it must not have been uploaded yet. The hash follows when it is ready.
+        """
+        last, started = self._backlog.last, self._loop.time()
+        writes, copies = self._hashed
+        if last is None or last.hashed or last.changes.applied_index <= self._uploaded.index:
+            return
+        if copies == self.status.copies and (writes == self._writes or started < self._hash_at):
+            return
+
+        def done(hashing: asyncio.Future[StateHash]) -> None:
+            self._hashes.append(hashing.result())
+            self._hash_at = started + max(self._options.hash_seconds, HASH_PAUSE * (self._loop.time() - started))
+
+        if (hashing := self._feed.hash(self._ports.store_thread)) is not None:
+            last.hashed, self._hashed, self._hash_at = True, (self._writes, self.status.copies), math.inf
+            hashing.add_done_callback(done)

@@ -1,0 +1,91 @@
+"""The changes that a member has applied, and does not know to be archived.
+
+Followers keep them too, so that a new leader can continue without a gap. The memory is bounded: when the archive falls
+too far behind, the oldest changes are dropped, and a new full copy makes up for them.
+"""
+
+from collections import deque
+from dataclasses import dataclass
+from itertools import islice
+
+from raftkv.backup.archive.names import Moment
+from raftkv.replica.archive_source import is_mark
+from raftkv.replica.state.changes import EntryChanges
+
+ENTRY_BYTES, CHANGE_BYTES = 640, 100
+"""Memory of an entry and of each of its changes, besides keys and values."""
+
+
+@dataclass(slots=True)
+class Applied:
+    """One entry."""
+
+    changes: EntryChanges
+    time_us: int
+    applied_at: float
+    """Loop time (seconds). Unlike `time_us`, it does not depend on the clock of an earlier leader."""
+    size_bytes: int
+    is_write: bool
+    """Whether it has changed more than the mark."""
+    hashed: bool = False
+    """Whether the hash of the state after it is recorded."""
+
+    @property
+    def moment(self) -> Moment:
+        """The state after it."""
+        return Moment(self.changes.applied_index, self.changes.revision, self.time_us)
+
+
+class Backlog:
+    """Consecutive entries, up to the last one that was applied."""
+
+    def __init__(self, start: int, max_bytes: int) -> None:
+        self.start = start
+        """Index before that of the first entry."""
+        self.size_bytes = 0
+        self._max_bytes = max_bytes
+        self._entries: deque[Applied] = deque()
+
+    @property
+    def last(self) -> Applied | None:
+        """The newest entry."""
+        return self._entries[-1] if self._entries else None
+
+    def add(self, changes: EntryChanges, time_us: int, applied_at: float) -> None:
+        """Append an entry, and drop the oldest ones that no longer fit."""
+        if changes.applied_index != self.start + len(self._entries) + 1:
+            self.trim(changes.applied_index - 1)
+            self.start = changes.applied_index - 1
+        _, keys, values, tables = changes.journal
+        size = ENTRY_BYTES + CHANGE_BYTES * len(keys) + sum(map(len, keys)) + sum(map(len, values))
+        is_write = bool(keys)
+        for table, key, value, _place in tables:
+            size += CHANGE_BYTES + len(key) + len(value or b"")
+            is_write = is_write or not is_mark(table, key)
+        # The deletion of a million keys must not cause a gap. Its journal shares the keys with the store.
+        size = min(size, self._max_bytes // 2)
+        self._entries.append(Applied(changes, time_us, applied_at, size, is_write))
+        self.size_bytes += size
+        while self.size_bytes > self._max_bytes:
+            self.trim(self.start + 1)
+
+    def trim(self, index: int) -> None:
+        """Drop the entries up to an index."""
+        while self._entries and self.start < index:
+            self.size_bytes -= self._entries.popleft().size_bytes
+            self.start += 1
+
+    def after(self, index: int, max_bytes: int) -> list[Applied]:
+        """Return the first entries after an index, until they exceed `max_bytes`. The very first may be gone."""
+        found = []
+        for entry in islice(self._entries, max(0, index - self.start), None):
+            found.append(entry)
+            max_bytes -= entry.size_bytes
+            if max_bytes <= 0:
+                break
+        return found
+
+    def first_write(self, index: int) -> Applied | None:
+        """Return the first write after an index, if there is one."""
+        later = islice(self._entries, max(0, index - self.start), None)
+        return next((entry for entry in later if entry.is_write), None)

@@ -1,0 +1,204 @@
+"""Blocks: compressed, optionally encrypted, and checked. An object of an archive is a concatenation of blocks.
+
+A block has this layout, with integers in little-endian order:
+
+    magic "RKVA" | version u8 | encrypted u8 | length of the payload u32 | CRC-32C u32 | payload
+
+The CRC covers the fields before it and the payload, so blocks can be checked and merged without a key. The payload is
+one zstd frame with a checksum. For encryption, that frame is cut into pieces. Each piece becomes a complete age file,
+preceded by its length (u32).
+
+Encryption keeps the contents secret, but does not prove who wrote them: anyone with the public key can seal a block.
+Refusing unencrypted blocks would therefore stop no attacker. An `Opener` accepts them even if it has identities, so an
+archive stays readable after encryption is turned on.
+"""
+
+import os
+import struct
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import google_crc32c
+
+from raftkv.backup.archive.errors import ArchiveError, missing_extra
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+_MAGIC = b"RKVA"
+_VERSION = 1
+_FIELDS = struct.Struct("<4sBBI")
+_U32 = struct.Struct("<I")
+_PIECE_BYTES = 1 << 20
+"""Maximum bytes encrypted at once. pyrage holds the interpreter lock meanwhile, which stalls the event loop."""
+_ZSTD_OPTIONS: dict[int, int] = {
+    zstd.CompressionParameter.compression_level: 1,
+    zstd.CompressionParameter.checksum_flag: 1,
+}
+_SECRET_KEY = "AGE-SECRET-KEY-"
+
+
+class Sealer:
+    """Makes blocks. If there are recipients (age public keys), the private key of any of them opens a block.
+
+    Raises:
+        ArchiveError: a recipient is invalid, or the extra `age` is not installed.
+    """
+
+    def __init__(self, recipients: Sequence[str] = ()) -> None:
+        self._recipients = [_recipient(one) for one in recipients]
+
+    def seal(self, plain: bytes) -> bytes:
+        """Return one block that contains `plain`."""
+        payload = zstd.compress(plain, options=_ZSTD_OPTIONS)
+        if self._recipients:
+            encrypt, starts = _pyrage().encrypt, range(0, len(payload), _PIECE_BYTES)
+            pieces = (encrypt(payload[start : start + _PIECE_BYTES], self._recipients) for start in starts)
+            payload = b"".join(_U32.pack(len(piece)) + piece for piece in pieces)
+        fields = _FIELDS.pack(_MAGIC, _VERSION, bool(self._recipients), len(payload))
+        return b"".join((fields, _checksum(fields, payload), payload))
+
+
+class Opener:
+    """Reads blocks, using identities (age private keys) for the encrypted ones.
+
+    Raises:
+        ArchiveError: an identity is invalid, or the extra `age` is not installed.
+    """
+
+    def __init__(self, identities: Sequence[str] = ()) -> None:
+        self._identities = [_identity(one) for one in identities]
+
+    def open(self, name: str, data: bytes) -> Iterator[bytes]:
+        """Yield the contents of each block of the object `name`.
+
+        Raises:
+            ArchiveError: the object is damaged or foreign, or no identity fits.
+        """
+        for encrypted, payload in _blocks(name, data):
+            try:
+                plain = zstd.decompress(b"".join(self._decrypt(name, payload)) if encrypted else payload)
+            except (zstd.ZstdError, struct.error):
+                raise _damaged(name, "a block cannot be decompressed") from None
+            yield plain
+
+    def _decrypt(self, name: str, payload: bytes) -> Iterator[bytes]:
+        if not self._identities:
+            raise ArchiveError(f"{name} is encrypted: pass the file with the private key as --identity")
+        pyrage, end = _pyrage(), 0
+        while end < len(payload):
+            start = end + _U32.size
+            end = start + _U32.unpack_from(payload, end)[0]
+            try:
+                piece = pyrage.decrypt(payload[start:end], self._identities)
+            except (pyrage.DecryptError, OSError) as error:
+                if "no matching keys" not in str(error).lower():
+                    raise _damaged(name, "a block was altered after it was encrypted") from None
+                given = ", ".join(str(one.to_public()) for one in self._identities)
+                raise ArchiveError(
+                    f"{name} was encrypted for another key than {given}: "
+                    "pass the private key of the cluster's --backup-recipient as --identity"
+                ) from None
+            yield piece
+
+
+def check_blocks(name: str, data: bytes) -> None:
+    """Check the framing and the CRCs of the object `name`. This needs no key.
+
+    An object that was cut exactly between two blocks passes. Its reader must compare the contents with the name.
+
+    Raises:
+        ArchiveError: the object is damaged or foreign.
+    """
+    for _ in _blocks(name, data):
+        pass
+
+
+def read_identities(path: "str | os.PathLike[str]") -> list[str]:
+    """Return the private keys in a file as `age-keygen` writes it: one per line, with comments after `#`.
+
+    Raises:
+        ArchiveError: the file cannot be read, has no key, or has other lines.
+    """
+    if _SECRET_KEY in os.fspath(path).upper():
+        raise ArchiveError("a private key was given in place of a file name: put the key into a file, and pass that")
+    try:
+        with open(path, encoding="utf-8-sig", errors="replace") as file:
+            lines = [line.strip() for line in file]
+    except OSError as error:
+        raise ArchiveError(f"cannot read the private key in {path} ({error.strerror}): check the path") from None
+    keys = [line for line in lines if line and not line.startswith("#")]
+    if not keys or not all(key.startswith(_SECRET_KEY) for key in keys):
+        raise ArchiveError(
+            f"{path} is not a file of age private keys ({_SECRET_KEY}1…): pass the file that age-keygen wrote"
+        )
+    return keys
+
+
+def _blocks(name: str, data: bytes) -> Iterator[tuple[bool, bytes]]:
+    """Yield whether each block is encrypted, and its checked payload."""
+    if not data:
+        raise _damaged(name, "it is empty")
+    if not _MAGIC.startswith(data[: len(_MAGIC)]):
+        raise ArchiveError(f"{name} is damaged, or raftkv did not write it: replace it with an intact copy")
+    offset = 0
+    while offset < len(data):
+        start = offset + _FIELDS.size + _U32.size
+        if start > len(data):
+            raise _damaged(name, f"it ends inside the block at byte {offset}")
+        fields = data[offset : offset + _FIELDS.size]
+        _, version, encrypted, length = _FIELDS.unpack(fields)
+        payload = data[start : start + length]
+        if len(payload) < length:
+            raise _damaged(name, f"it ends inside the block at byte {offset}")
+        if _checksum(fields, payload) != data[start - _U32.size : start]:
+            raise _damaged(name, f"the block at byte {offset} has a wrong checksum")
+        # Checked after the CRC, so that a flipped bit is not taken for a new version. Later versions keep this header.
+        if version != _VERSION:
+            raise ArchiveError(f"{name} has format {version}, but this raftkv reads format {_VERSION}: upgrade raftkv")
+        yield bool(encrypted), payload
+        offset = start + length
+
+
+def _checksum(fields: bytes, payload: bytes) -> bytes:
+    return _U32.pack(google_crc32c.extend(google_crc32c.value(fields), payload))
+
+
+def _damaged(name: str, reason: str) -> ArchiveError:
+    return ArchiveError(f"{name} is damaged ({reason}): replace it with an intact copy")
+
+
+def _pyrage() -> Any:
+    try:
+        import pyrage
+    except ModuleNotFoundError:
+        raise missing_extra("an encrypted archive", "age") from None
+    return pyrage
+
+
+def _recipient(text: str) -> Any:
+    if _SECRET_KEY in text.upper():
+        raise ArchiveError(
+            "a recipient is a private key, which members must not have: pass its public key, which age-keygen -y prints"
+        )
+    pyrage = _pyrage()
+    try:
+        return pyrage.x25519.Recipient.from_str(text)
+    except pyrage.RecipientError:
+        raise ArchiveError(
+            f"the recipient {text[:70]!r} is not an X25519 public key of age: pass the age1… that age-keygen prints"
+        ) from None
+
+
+def _identity(text: str) -> Any:
+    pyrage = _pyrage()
+    try:
+        return pyrage.x25519.Identity.from_str(text)
+    except pyrage.IdentityError:
+        raise ArchiveError(
+            f"a private key is incomplete, or not an X25519 key of age ({_SECRET_KEY}1…): "
+            "pass the file that age-keygen wrote"
+        ) from None

@@ -1,0 +1,102 @@
+"""The contents of an archive's objects: blocks of changes, and pieces of a store (proto/raftkv/pb/archive.proto).
+
+An archive holds the effects of entries, not their requests. So a restore does not depend on the code that applied them,
+needs no clock, and finds no login tokens. Each block says where it belongs, so a renamed object is noticed.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TypeVar
+
+from google.protobuf.message import DecodeError
+
+from raftkv.backup.archive.backlog import Applied
+from raftkv.backup.archive.errors import ArchiveError
+from raftkv.backup.archive.names import MAX_TIME_US, Copy, Stretch
+from raftkv.pb import archive_pb2
+from raftkv.protocol.wire import bytes_field, field_tag
+from raftkv.replica.state.changes import StateHash
+from raftkv.store.mvcc.encoding import encode_tombstone
+
+Block = TypeVar("Block", archive_pb2.ArchivedChanges, archive_pb2.ArchivedPiece)
+_ENTRY = field_tag(archive_pb2.ArchivedChanges, "entries")
+
+
+def encode_changes(
+    timeline: str, entries: Sequence[Applied], hashes: Sequence[StateHash], block_bytes: int
+) -> Iterator[bytes]:
+    """Yield the blocks for some entries. The last one has the hashes."""
+    head = archive_pb2.ArchivedChanges(timeline=timeline)
+    parts: list[bytes] = []
+    size = 0
+    for entry in entries:
+        if size >= block_bytes:
+            yield b"".join([head.SerializeToString(), *parts])
+            parts, size = [], 0
+        parts.append(bytes_field(_ENTRY, _encode_entry(entry)))
+        size += len(parts[-1])
+    for index, version, digest in hashes:
+        head.hashes.add(index=index, version=version, digest=digest)
+    yield b"".join([head.SerializeToString(), *parts])
+
+
+def _encode_entry(entry: Applied) -> bytes:
+    index, term, _, (revisions, keys, values, tables) = entry.changes
+    head = archive_pb2.ArchivedEntry(index=index, term=term, time_us=entry.time_us, hashed=entry.hashed)
+    for table, key, value, place in tables:
+        head.items.add(table=table, key=key, value=value, place=place)
+    if not all(values):
+        values = [
+            value or encode_tombstone(key, main) for main, key, value in zip(revisions, keys, values, strict=True)
+        ]
+    return b"".join([head.SerializeToString(), *values])
+
+
+def decode_changes(stretch: Stretch, blocks: Iterable[bytes]) -> Iterator[archive_pb2.ArchivedChanges]:
+    """Decode the blocks of an object.
+
+    Raises:
+        ArchiveError: they do not hold exactly the entries that its name promises.
+    """
+    expected = stretch.first
+    for encoded in blocks:
+        block = _decode(archive_pb2.ArchivedChanges, stretch.name, encoded)
+        end = expected + len(block.entries)
+        indexes = [entry.index for entry in block.entries]
+        if block.timeline != stretch.timeline or indexes != [*range(expected, end)] or end > stretch.last.index + 1:
+            raise _foreign(stretch.name)
+        if not all(0 <= entry.time_us <= MAX_TIME_US for entry in block.entries):
+            raise _foreign(stretch.name)
+        expected = end
+        yield block
+    if expected <= stretch.last.index:
+        raise ArchiveError(f"{stretch.name} is truncated: it ends before entry {expected}")
+
+
+def encode_pieces(copy: Copy, offset: int, data: bytes, block_bytes: int) -> Iterator[bytes]:
+    """Yield the blocks for the bytes of a packed store that begin at an offset."""
+    for start in range(0, len(data), block_bytes):
+        piece = archive_pb2.ArchivedPiece(copy=copy.stem, offset=offset + start, data=data[start : start + block_bytes])
+        yield piece.SerializeToString()
+
+
+def decode_piece(copy: Copy, name: str, offset: int, encoded: bytes) -> bytes:
+    """Return the bytes in a block of the object `name`, which must begin at an offset of the packed store.
+
+    Raises:
+        ArchiveError: the block belongs elsewhere.
+    """
+    piece = _decode(archive_pb2.ArchivedPiece, name, encoded)
+    if (piece.copy, piece.offset) != (copy.stem, offset):
+        raise _foreign(name)
+    return piece.data
+
+
+def _decode(kind: type[Block], name: str, encoded: bytes) -> Block:
+    try:
+        return kind.FromString(encoded)
+    except DecodeError as error:
+        raise _foreign(name) from error
+
+
+def _foreign(name: str) -> ArchiveError:
+    return ArchiveError(f"{name} does not hold what its name says: it comes from another cluster or another place")

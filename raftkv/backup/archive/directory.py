@@ -1,0 +1,103 @@
+"""A bucket in a directory. obstore's `LocalStore` is not used, because it never syncs."""
+
+import contextlib
+import os
+import stat
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from raftkv import system
+from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+
+_UNFINISHED = ".unfinished-"
+"""Prefix of the files that are still being written."""
+_ABANDONED_SECONDS = 3600
+"""Age at which an unfinished file is deleted. It allows for a slow writer, and for the clock of a file server."""
+
+
+class DirectoryBucket:
+    """A `Bucket` with one file per object. Only the owner can read the files, because they hold all values.
+
+    The first `put` creates the directory, and until then it counts as empty. Subdirectories and names that begin with
+    a dot are not listed. `list` also deletes the unfinished files that crashed writers have left.
+    """
+
+    def __init__(self, path: str) -> None:
+        self.url = f"file://{path}"
+        self._path = Path(path)
+
+    def put(self, name: str, data: bytes) -> None:
+        with self._explained(f"write {name} to", "check that it is mounted, writable and not full"):
+            _make_directory(self._path)
+            fd, unfinished = tempfile.mkstemp(prefix=_UNFINISHED, dir=self._path)
+            path = self._path / name
+            try:
+                with open(fd, "wb") as file:
+                    file.write(data)
+                    file.flush()
+                    system.sync(fd)
+                os.replace(unfinished, path)
+            except BaseException:
+                with contextlib.suppress(OSError):
+                    os.remove(unfinished)
+                raise
+            system.sync_name(path)
+
+    def get(self, name: str) -> bytes:
+        with self._explained(f"read {name} from", "check that it is mounted and readable"):
+            try:
+                return (self._path / name).read_bytes()
+            except FileNotFoundError:
+                raise ObjectMissing(f"{name} is missing from the archive {self.url}") from None
+
+    def list(self, after: str = "") -> dict[str, int]:
+        sizes, changed = self._list(after)
+        # A merge deletes its parts after it has stored the whole, so a second listing has that.
+        return self._list(after)[0] if changed else sizes
+
+    def _list(self, after: str) -> tuple[dict[str, int], bool]:
+        """Return a listing, and whether the leader has deleted one of the files meanwhile."""
+        sizes, changed = {}, False
+        with self._explained("list", "check that it is mounted and readable"):
+            try:
+                names = os.listdir(self._path)
+            except FileNotFoundError:
+                return {}, False
+            for name in sorted(names):
+                path = self._path / name
+                if name.startswith(_UNFINISHED):
+                    # A reader may lack the permission.
+                    with contextlib.suppress(OSError):
+                        if time.time() - os.stat(path).st_mtime > _ABANDONED_SECONDS:
+                            os.remove(path)
+                elif name > after and not name.startswith("."):
+                    try:
+                        status = os.stat(path)
+                    except FileNotFoundError:
+                        changed = True
+                        continue
+                    if stat.S_ISREG(status.st_mode):
+                        sizes[name] = status.st_size
+        return sizes, changed
+
+    def delete(self, names: Sequence[str]) -> None:
+        # The directory is not synced: an object that returns after a crash is deleted again.
+        for name in names:
+            with self._explained(f"delete {name} from", "check that it is mounted and writable"):
+                (self._path / name).unlink(missing_ok=True)
+
+    @contextlib.contextmanager
+    def _explained(self, action: str, remedy: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise ArchiveError(f"cannot {action} the archive {self.url} ({error.strerror}): {remedy}") from None
+
+
+def _make_directory(path: Path) -> None:
+    if not path.exists():
+        _make_directory(path.parent)
+        path.mkdir(0o700, exist_ok=True)
+        system.sync_name(path)

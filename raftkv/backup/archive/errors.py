@@ -1,0 +1,18 @@
+"""The errors of archives."""
+
+from raftkv.backup.snapshot import OfflineError
+
+
+class ArchiveError(OfflineError):
+    """An archive cannot be read or written. The message is one line with a remedy, and never contains credentials."""
+
+
+class ObjectMissing(ArchiveError):
+    """The archive has no object with this name."""
+
+
+def missing_extra(purpose: str, extra: str) -> ArchiveError:
+    """Return the error for an optional dependency that is not installed."""
+    return ArchiveError(
+        f"{purpose} needs raftkv's extra {extra}, which is not installed: pip install 'raftkv[{extra}]'"
+    )

@@ -1,0 +1,114 @@
+"""Writing a moment of an archive as an ordinary snapshot file, which raftkv and etcd both restore."""
+
+import contextlib
+import os
+import struct
+import tempfile
+import time
+from collections.abc import Iterator
+from functools import partial
+from typing import NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from raftkv import system
+from raftkv.backup.archive.block_codec import Opener
+from raftkv.backup.archive.bucket import Bucket
+from raftkv.backup.archive.catalog import Catalog
+from raftkv.backup.archive.errors import ArchiveError
+from raftkv.backup.archive.names import Moment
+from raftkv.backup.archive.replay import Progress, no_progress, restore
+from raftkv.backup.archive.targets import Target
+from raftkv.backup.snapshot.conversion import ALL_KEYS
+from raftkv.backup.snapshot.etcd_writer import write_snapshot
+from raftkv.store.engine import StoreDamaged, View
+from raftkv.system.disk import OsDisk
+
+_INVALID_METADATA = (
+    "the restored store has leases, users or other metadata that raftkv did not write: "
+    "choose an earlier moment, or an intact copy of the archive"
+)
+
+
+class Exported(NamedTuple):
+    """The result of an export."""
+
+    timeline: str
+    moment: Moment
+    """What the target has resolved to."""
+    keys: int
+    size_bytes: int
+    entries: int
+    """Number of entries that were replayed after the full copy."""
+    revisions: int
+    """The same for revisions."""
+    replay_seconds: float
+    """Time for unpacking the full copy and replaying."""
+    bump_revision: int
+    """The `--bump-revision` that raises the revision to the current Unix time in microseconds. No client has seen such
+    a revision, even after earlier restores, because no cluster writes a million revisions a second."""
+    notes: list[str]
+    """What an operator should know."""
+
+
+@contextlib.contextmanager
+def scratch_directory(parent: str | None) -> Iterator[str]:
+    """Create a private directory in `parent`, or with the system's temporary files, and remove it afterwards.
+
+    Raises:
+        ArchiveError: it cannot be created, the disk fails while it is used, or the store in it cannot be read.
+    """
+    system.raise_file_limit()
+    try:
+        with tempfile.TemporaryDirectory(prefix=".raftkv-restore-", dir=parent) as directory:
+            yield directory
+    except OSError as error:
+        where = parent or tempfile.gettempdir()
+        raise ArchiveError(f"cannot write in {where}: {(error.strerror or str(error)).lower()}") from error
+    except StoreDamaged as error:
+        raise ArchiveError(f"the restored store is damaged: {error.problem}") from error
+    except (DecodeError, struct.error) as error:
+        # A replay copies leases, users and members without decoding them. Only hashing and exporting do.
+        raise ArchiveError(_INVALID_METADATA) from error
+
+
+def export(bucket: Bucket, opener: Opener, target: Target, path: str, *, progress: Progress = no_progress) -> Exported:
+    """Write a snapshot file, replacing any that is there. Blocks, and needs room for a store beside the file.
+
+    Raises:
+        ArchiveError: the target cannot be restored, or the file cannot be written. No file is left then.
+    """
+    catalog, disk, parent = Catalog.read(bucket), OsDisk(), os.path.dirname(os.path.abspath(path))
+    with scratch_directory(parent) as scratch:
+        directory, unfinished = os.path.join(scratch, "store"), os.path.join(scratch, "snapshot")
+        os.mkdir(directory)
+        started = time.perf_counter()
+        with contextlib.closing(restore(bucket, opener, target, disk, directory, progress, catalog=catalog)) as replay:
+            seconds, keys = time.perf_counter() - started, replay.store.count(ALL_KEYS)
+            size_bytes = _write_snapshot(replay.store.view(), unfinished, progress)
+        os.replace(unfinished, path)
+        disk.sync_directory(parent)
+    moment, notes = replay.moment, replay.notes
+    if others := [one for one in catalog.timelines if one != replay.timeline and target.timeline is None]:
+        notes.append(f"this is timeline {replay.timeline}; the archive also has {', '.join(others)} (--timeline)")
+    # The clock of this machine may be behind.
+    seen = max(max(one.end.revision + 1, one.end.time_us) for one in catalog.timelines.values())
+    return Exported(
+        timeline=replay.timeline,
+        moment=moment,
+        keys=keys,
+        size_bytes=size_bytes,
+        entries=replay.entries,
+        revisions=moment.revision - replay.copy.moment.revision,
+        replay_seconds=seconds,
+        bump_revision=max(time.time_ns() // 1000, seen) - moment.revision,
+        notes=notes,
+    )
+
+
+def _write_snapshot(view: View, path: str, progress: Progress) -> int:
+    """Write a database and its SHA-256 durably, and return their size."""
+    try:
+        return write_snapshot(view, path, partial(progress, "writing the snapshot"))
+    except ValueError as error:
+        raise ArchiveError(_INVALID_METADATA) from error

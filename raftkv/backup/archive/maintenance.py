@@ -1,0 +1,193 @@
+"""The leader's care of the archive: full copies, merging and retention.
+
+It trusts the listing, not its memory. Whenever no full copy leads to the newest changes, it takes one. That covers the
+first start, a backlog that has overflowed, a new URL, and objects that somebody has deleted.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from typing import TypeVar
+
+from raftkv import errors
+from raftkv.backup.archive import retention
+from raftkv.backup.archive.block_codec import Sealer, check_blocks
+from raftkv.backup.archive.blocks import encode_pieces
+from raftkv.backup.archive.bucket import Bucket
+from raftkv.backup.archive.catalog import Catalog, Span, Timeline
+from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.backup.archive.names import CHANGES, Copy, Moment, Stretch
+from raftkv.backup.archive.options import ArchiveOptions, ArchivePorts
+from raftkv.backup.archive.status import ArchiveStatus
+from raftkv.replica.archive_source import Feed
+from raftkv.replica.runtime.background import in_thread
+from raftkv.replica.state.state_machine import applied_position
+from raftkv.store.engine import Packer
+from raftkv.store.mvcc.records import stored_revision
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+PART_ATTEMPTS = 3
+"""Attempts to upload a part. Then the copy is given up, because it keeps the store from freeing space."""
+MERGES_PER_ROUND = 16
+"""Bounds the time for which merging delays a full copy."""
+
+
+class Upkeep:
+    """Looks after one timeline during one term."""
+
+    def __init__(
+        self,
+        feed: Feed,
+        bucket: Bucket,
+        sealer: Sealer,
+        options: ArchiveOptions,
+        ports: ArchivePorts,
+        status: ArchiveStatus,
+        *,
+        uploaded: Callable[[], int],
+    ) -> None:
+        """`uploaded` returns the index of the newest change in the archive."""
+        self._feed = feed
+        self._bucket = bucket
+        self._sealer = sealer
+        self._options = options
+        self._ports = ports
+        self._status = status
+        self._uploaded = uploaded
+        mark = feed.mark
+        self._timeline, self._term = mark.timeline, mark.term
+        self.exposed_since_us = mark.exposed_since_us
+        """Since when changes cannot be restored, although they are uploaded; 0: they can."""
+        self._wanted = asyncio.Event()
+        self._attempted: Copy | None = None
+        """The copy in progress, or one that has failed."""
+
+    def lost_changes(self, since_us: int) -> None:
+        """Look at the archive soon, because changes from that time on never got there."""
+        self._expose(since_us)
+        self._wanted.set()
+
+    def _expose(self, since_us: int) -> None:
+        if not self.exposed_since_us:
+            self.exposed_since_us = since_us
+            self._status.gaps += 1
+            logger.warning("the backup has a gap; taking a new full copy")
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        options, copies = self._options, 0
+        interval = min(options.upkeep_seconds, options.retention_seconds / 4)
+        while True:
+            self._wanted.clear()
+            if await self._status.persist(self._round):
+                # An archive that is too slow for the writes must not be sent one copy after another.
+                await asyncio.sleep(min(options.upload_seconds * (2 ** min(copies, 10) - 1), interval))
+                copies += 1
+                continue
+            copies = 0
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(interval):
+                    await self._wanted.wait()
+
+    async def _round(self) -> bool:
+        """Take a full copy if one is needed, or else merge. Return whether a copy was taken."""
+        # A copy of a stale state would claim that nothing has happened since.
+        if not self._feed.leads(self._term):
+            raise errors.NotLeader
+        uploaded = self._uploaded()
+        timeline, spans, leftovers = await self._call(self._survey)
+        self._status.verified_us = max((one.last.time_us for one in timeline.verified), default=0)
+        now_us = self._ports.now_us()
+        covered = bool(spans) and spans[-1].last.index >= uploaded
+        if not covered:
+            self._expose(spans[-1].last.time_us if spans else now_us)
+        elif not self._wanted.is_set():
+            self.exposed_since_us = 0
+        needs_copy = not covered or retention.copy_is_due(timeline, now_us, self._options)
+        # Delete before copying, because the archive may be full.
+        obsolete = retention.expired(timeline, now_us, self._options) + leftovers
+        # Nothing depends on a copy that has failed, unless it has become complete after all.
+        if self._attempted is not None and all(one.stem != self._attempted.stem for one in timeline.copies):
+            obsolete += self._attempted.names
+        try:
+            await self._call(partial(self._bucket.delete, obsolete))
+            self._attempted = None
+        except ArchiveError:
+            # Credentials that may not delete must not prevent a copy.
+            if not needs_copy:
+                raise
+        if needs_copy:
+            await self._copy()
+        else:
+            await self._merge(timeline, {*obsolete})
+        return needs_copy
+
+    def _survey(self) -> tuple[Timeline, list[Span], list[str]]:
+        """Return the timeline, its spans, and the leftovers of merges. Blocks, and sorts thousands of objects."""
+        timeline = Catalog.read(self._bucket).timeline(self._timeline)
+        return timeline, timeline.spans(), retention.merged(timeline)
+
+    def _call(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        return in_thread(self._ports.upkeep_thread, work)
+
+    # Full copies
+
+    async def _copy(self) -> None:
+        packer = await self._feed.copy()
+        tables = await self._feed.read(self._ports.store_thread, packer.tables)
+        moment = Moment(applied_position(tables)[0], stored_revision(tables), self._ports.now_us())
+        copy = self._attempted = Copy(self._timeline, moment, -(-packer.size_bytes // self._options.object_bytes))
+        for number, name in enumerate(copy.names):
+            await self._upload_part(packer, copy, name, number * self._options.object_bytes)
+        self._attempted = None
+        self._status.copies += 1
+        logger.info("archived a full copy of %s: %d bytes before compression", moment, packer.size_bytes)
+
+    async def _upload_part(self, packer: Packer, copy: Copy, name: str, offset: int) -> None:
+        options = self._options
+        data = await self._feed.read(self._ports.store_thread, partial(packer.read, options.object_bytes))
+        blocks = encode_pieces(copy, offset, data, options.block_bytes)
+        upload = partial(self._bucket.put, name, await self._call(lambda: b"".join(map(self._sealer.seal, blocks))))
+        for _ in range(PART_ATTEMPTS - 1):
+            with contextlib.suppress(ArchiveError):
+                return await self._call(upload)
+            await asyncio.sleep(options.upload_seconds)
+        return await self._call(upload)
+
+    # Merging
+
+    async def _merge(self, timeline: Timeline, deleted: set[str]) -> None:
+        timeline.changes = [one for one in timeline.changes if one.name not in deleted]
+        for run in islice(retention.merges(timeline, self._options), MERGES_PER_ROUND):
+            await self._call(partial(merge, self._bucket, run))
+
+
+def merge(bucket: Bucket, run: list[Stretch]) -> None:
+    """Replace adjacent objects with their concatenation, which needs no key. Blocks.
+
+    Nothing changes if one of them is gone, as after a stale listing, or damaged, which `verify` then reports.
+
+    Raises:
+        ArchiveError: the archive fails.
+    """
+    try:
+        parts = [bucket.get(one.name) for one in run]
+    except ObjectMissing:
+        return
+    try:
+        for one, data in zip(run, parts, strict=True):
+            check_blocks(one.name, data)
+    except ArchiveError as error:
+        logger.error(
+            "%s. If the object is damaged and you have no intact copy, move the object out of the archive, and the "
+            "leader takes a new full copy. Then check the backup with `raftctl backup verify`",
+            error,
+        )
+        return
+    bucket.put(Stretch(run[0].timeline, CHANGES, run[0].first, run[-1].last).name, b"".join(parts))
+    bucket.delete([one.name for one in run])

@@ -1,0 +1,47 @@
+"""What an archiver is given: its limits, and its ports to the outside world."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from random import Random
+
+from raftkv.replica.runtime.background import Blocking
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiveOptions:
+    """Limits and intervals. Only the retention is a setting; tests and the simulation vary the others."""
+
+    retention_seconds: float
+    upload_seconds: float = 0.5
+    """Pause between two uploads of changes. It adds to what the loss of all members can cost."""
+    mark_seconds: float = 2.0
+    """Pause between two marks while there are writes."""
+    idle_seconds: float = 30.0
+    """The same without writes. These marks tell an idle cluster from a backup that has stopped."""
+    hash_seconds: float = 10.0
+    """Shortest pause between two recorded hashes."""
+    upkeep_seconds: float = 60.0
+    """Pause between two listings of the archive."""
+    copy_seconds: float = 24 * 3600.0
+    """Longest time between two full copies. It is at most half of the retention."""
+    copy_after_bytes: int = 256 << 20
+    """Fewer changes than this never make a full copy due."""
+    backlog_bytes: int = 64 << 20
+    """Memory for changes that are not archived yet."""
+    object_bytes: int = 16 << 20
+    block_bytes: int = 1 << 20
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchivePorts:
+    """Threads, clock and randomness. A slow archive holds up only the first two threads."""
+
+    upload_thread: Blocking
+    """Uploads changes."""
+    upkeep_thread: Blocking
+    """Lists, merges, deletes, and uploads full copies."""
+    store_thread: Blocking
+    """Reads and hashes the store."""
+    now_us: Callable[[], int]
+    """Unix time in microseconds."""
+    rng: Random

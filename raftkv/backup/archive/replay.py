@@ -1,0 +1,365 @@
+"""Rebuilding the state of a moment from an archive: unpack a full copy, and repeat the changes after it.
+
+This is offline and has no clock, so no lease expires on the way. Compactions are repeated too, so it needs about as
+much space as a member did. All functions block.
+"""
+
+import contextlib
+import hashlib
+import heapq
+import struct
+from collections import deque
+from collections.abc import Callable, Iterator
+
+from raftkv import errors
+from raftkv.backup.archive.block_codec import Opener
+from raftkv.backup.archive.blocks import decode_changes, decode_piece
+from raftkv.backup.archive.bucket import Bucket
+from raftkv.backup.archive.catalog import Catalog, Span, Timeline
+from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.backup.archive.names import Copy, Moment, Stretch
+from raftkv.backup.archive.targets import Target, choose_span, nearest
+from raftkv.backup.snapshot.conversion import FLUSH_BYTES
+from raftkv.pb import archive_pb2
+from raftkv.replica.state.changes import HASH_VERSION, StateHash, hash_state
+from raftkv.replica.state.state_machine import applied_position, set_applied_position
+from raftkv.store import cluster_version
+from raftkv.store.engine import META, StoreDamaged, Unpacker, UnsupportedFormat
+from raftkv.store.mvcc import Importer, Store
+from raftkv.store.mvcc.records import COMPACTED, NUMBER
+from raftkv.system.disk import Disk
+
+Progress = Callable[[str, int, int], None]
+"""Called with the name of a stage, the bytes that it has processed so far, and their total."""
+LISTINGS = 5
+"""Number of times that the archive is listed again, because a running cluster has merged objects meanwhile."""
+_NO_END = 1 << 63
+
+
+def no_progress(stage: str, done: int, whole: int) -> None:
+    """Ignore the progress."""
+
+
+class Unusable(ArchiveError):
+    """An object is missing, damaged, foreign, or encrypted for another key. Other objects may stand in for it."""
+
+
+class Replay:
+    """A store in a scratch directory, which follows a timeline from one of its full copies."""
+
+    def __init__(
+        self, bucket: Bucket, opener: Opener, copy: Copy, disk: Disk, directory: str, progress: Progress = no_progress
+    ) -> None:
+        """Unpack a copy into an empty directory.
+
+        Raises:
+            Unusable: a part cannot be used. The directory is empty again.
+            ArchiveError, OSError: the archive or the disk fails, or the copy is too new for this version.
+        """
+        self._bucket = bucket
+        self._opener = opener
+        self._progress = progress
+        self.timeline = copy.timeline
+        self.copy = copy
+        self.moment = copy.moment
+        """What the store holds."""
+        self.entries = self.objects = self.hashes = 0
+        """Number of entries repeated, of objects read, and of recorded hashes that have matched."""
+        self.notes: list[str] = []
+        """What an operator should know."""
+        self.store = self._unpack(copy, Unpacker(disk, directory, 1))
+        self._importer = Importer(self.store.backend, self.store.index)
+        self._term = applied_position(self.store.backend)[1]
+        self._digests: dict[int, bytes] = {}
+        """Of the entries that another object also has."""
+        self._own_hashes: dict[int, StateHash] = {}
+
+    def close(self) -> None:
+        """Close the store's files."""
+        self.store.backend.close()
+
+    def _blocks(self, name: str) -> Iterator[bytes]:
+        try:
+            data = self._bucket.get(name)
+        except ObjectMissing as error:
+            raise Unusable(str(error)) from error
+        self.objects += 1
+        return self._opener.open(name, data)
+
+    def _unpack(self, copy: Copy, unpacker: Unpacker) -> Store:
+        offset = 0
+        try:
+            for number, name in enumerate(copy.names):
+                self._progress("reading the full copy", copy.size_bytes * number // copy.parts, copy.size_bytes)
+                blocks = self._blocks(name)
+                try:
+                    for block in blocks:
+                        data = decode_piece(copy, name, offset, block)
+                        unpacker.write(data)
+                        offset += len(data)
+                except ArchiveError as error:
+                    raise Unusable(str(error)) from error
+            backend = unpacker.finish()
+        except UnsupportedFormat as error:
+            unpacker.discard()
+            raise ArchiveError(f"the full copy {copy.stem} is from another version: {error}") from error
+        except (ValueError, StoreDamaged) as error:
+            unpacker.discard()
+            raise Unusable(f"the full copy {copy.stem} cannot be used: {error}") from error
+        except BaseException:
+            unpacker.discard()
+            raise
+        backend.install()
+        self._progress("reading the full copy", copy.size_bytes, copy.size_bytes)
+        return Store(backend)
+
+    def hash(self) -> StateHash:
+        """Return the hash of the state, as a member would."""
+        self.settle()
+        return hash_state(self.store.view(), self.moment.index)
+
+    def settle(self) -> None:
+        """Finish the compaction in progress, and store the position."""
+        while self.store.compaction_step():
+            pass
+        set_applied_position(self.store, self.moment.index, self._term)
+
+    # Choosing objects
+
+    def advance(self, timeline: Timeline, target: Target, end: int, *, strict: bool = False) -> None:
+        """Repeat the changes up to a target, or up to the index `end`. After a target, it cannot advance further.
+
+        `strict` also compares the recorded hashes, and lets no object stand in for another.
+
+        Raises:
+            Unusable: an object is needed, and cannot be used. `moment` is the last one before it.
+            ArchiveError: two objects disagree, a hash differs, an entry is too new, or the archive fails.
+            OSError: the disk fails.
+        """
+        for _ in range(LISTINGS):
+            try:
+                return self._advance(timeline, target, end, strict)
+            except Unusable as error:
+                problem = error
+            changes = timeline.changes
+            timeline = Catalog.read(self._bucket).timeline(self.timeline)
+            if {*changes} <= {*timeline.changes}:
+                break
+        if target.revision != self.moment.revision:
+            raise problem
+        return None
+
+    def _advance(self, timeline: Timeline, target: Target, end: int, strict: bool) -> None:
+        wanted = [one for one in timeline.changes if one.last.index > self.moment.index and one.first <= end]
+        waiting = deque(sorted(wanted, key=lambda one: one.first))
+        beyond = next((one.last.index for one in wanted if target.offset(one.last) > 0), end)
+        done, whole = 0, sum(one.size_bytes for one in wanted if one.first <= beyond)
+        ready: list[tuple[int, Stretch]] = []
+        # Objects in which the entry after this index is too late. Another member may have applied it in time.
+        late: dict[Stretch, int] = {}
+        problem: Unusable | None = None
+        while target.time_us != self.moment.time_us:
+            for one in [one for one, index in late.items() if index < self.moment.index]:
+                heapq.heappush(ready, (one.last.index, one))
+                del late[one]
+            while waiting and waiting[0].first <= self.moment.index + 1:
+                heapq.heappush(ready, (waiting[0].last.index, waiting.popleft()))
+            if not ready:
+                if late or self.moment.index >= end:
+                    break
+                raise problem or Unusable(f"the changes after entry {self.moment.index} are missing")
+            # The shortest first: of two leaders, the earlier one has the more exact times.
+            changes = heapq.heappop(ready)[1]
+            shared_from = min([one.first for _, one in ready] + [waiting[0].first if waiting else _NO_END])
+            self._progress("replaying changes", min(done, whole), whole)
+            done += changes.size_bytes
+            try:
+                if self._read(changes, target, end, shared_from, strict):
+                    if target.time_us is None:
+                        break
+                    late[changes] = self.moment.index
+            except Unusable as error:
+                if strict:
+                    raise
+                problem = error
+                self.notes.append(str(error))
+        self._progress("replaying changes", whole, whole)
+
+    def _read(self, changes: Stretch, target: Target, end: int, shared_from: int, strict: bool) -> bool:
+        """Repeat the new entries of an object, and compare the others. Return whether the target is reached."""
+        blocks = decode_changes(changes, self._blocks(changes.name))
+        while True:
+            try:
+                block = next(blocks, None)
+            except ArchiveError as error:
+                raise Unusable(str(error)) from error
+            if block is None:
+                self._digests = {index: one for index, one in self._digests.items() if index >= shared_from}
+                return False
+            for entry in block.entries:
+                if entry.index >= shared_from or entry.index <= self.moment.index:
+                    self._compare(changes, entry)
+                if not self.moment.index < entry.index <= end:
+                    continue
+                if not self._repeat(entry, target) or entry.time_us == target.time_us:
+                    return True
+                if strict and entry.hashed:
+                    self._own_hashes[entry.index] = self.hash()
+            for recorded in block.hashes:
+                self._check_hash(recorded)
+
+    def _compare(self, changes: Stretch, entry: archive_pb2.ArchivedEntry) -> None:
+        # Times, and parts of the metadata, depend on the member.
+        items = [item for item in entry.items if item.table != META]
+        common = archive_pb2.ArchivedEntry(term=entry.term, kvs=entry.kvs, items=items)
+        digest = hashlib.sha256(common.SerializeToString()).digest()
+        if self._digests.setdefault(entry.index, digest) != digest:
+            raise ArchiveError(
+                f"{changes.name} contradicts another object about entry {entry.index}: two clusters have written to "
+                f"this timeline; {nearest(self.copy.moment)}"
+            )
+
+    def _check_hash(self, recorded: archive_pb2.ArchivedHash) -> None:
+        own = self._own_hashes.pop(recorded.index, None)
+        if own is None or recorded.version != HASH_VERSION:
+            return
+        if own.digest != recorded.digest:
+            raise ArchiveError(
+                f"the restored state after entry {recorded.index} differs from the hash that the cluster recorded; "
+                + nearest(self.copy.moment)
+            )
+        self.hashes += 1
+
+    # Repeating an entry
+
+    def _repeat(self, entry: archive_pb2.ArchivedEntry, target: Target) -> bool:
+        """Repeat an entry, or its part before the target. Return whether it was all of it."""
+        if target.time_us is not None and entry.time_us > target.time_us:
+            return False
+        if problem := _too_new(entry):
+            if target.revision == self.store.revision:
+                return False
+            raise ArchiveError(f"{problem}; with this version, {nearest(self.moment)}")
+        store, importer, items = self.store, self._importer, deque(entry.items)
+        last = _NO_END if target.revision is None else target.revision
+        writing = sub = 0
+        for place, kv in enumerate(entry.kvs):
+            revision = kv.mod_revision
+            if not place or revision != writing:
+                store.commit()
+                writing, sub = revision, 0
+                while items and items[0].place <= place:
+                    self._change(entry, items.popleft())
+                if revision > last:
+                    if place:
+                        self._reached(entry)
+                    return False
+                if revision != store.revision + 1:
+                    raise ArchiveError(
+                        f"entry {entry.index} has revision {revision} after {store.revision}: two clusters have "
+                        f"written to this timeline; {nearest(self.copy.moment)}"
+                    )
+            if kv.version:
+                importer.version(revision, sub, kv)
+            else:
+                importer.deletion(revision, sub, kv.key)
+            sub += 1
+        store.commit()
+        for item in items:
+            self._change(entry, item)
+        self._reached(entry)
+        return True
+
+    def _change(self, entry: archive_pb2.ArchivedEntry, item: archive_pb2.ArchivedItem) -> None:
+        try:
+            if not item.HasField("value"):
+                self.store.backend.delete(item.table, item.key)
+            elif (item.table, item.key) == (META, COMPACTED):
+                self.store.compact(NUMBER.unpack(item.value)[0])
+            else:
+                self.store.backend.put(item.table, item.key, item.value)
+        except (KeyError, struct.error, errors.Compacted, errors.FutureRev) as error:
+            # No other object can stand in, because a part of the entry is already in the store.
+            raise ArchiveError(
+                f"entry {entry.index} has an unknown table or an impossible compaction, so this cluster did not "
+                f"write it; {nearest(self.copy.moment)}"
+            ) from error
+
+    def _reached(self, entry: archive_pb2.ArchivedEntry) -> None:
+        self.moment, self._term = Moment(entry.index, self.store.revision, entry.time_us), entry.term
+        self.entries += 1
+        backend = self.store.backend
+        if backend.pending_bytes >= FLUSH_BYTES:
+            self.settle()
+            self.store.flush()
+            while (rewrite := backend.begin_rewrite()) is not None:
+                rewrite.write()
+                backend.end_rewrite(rewrite)
+
+
+def _too_new(entry: archive_pb2.ArchivedEntry) -> str | None:
+    """Return cause and remedy if an entry puts a protocol level into force that this version does not support."""
+    for item in entry.items:
+        if (item.table, item.key) == (META, cluster_version.LEVEL_KEY):
+            return cluster_version.too_new(
+                f"entry {entry.index} of the archive", cluster_version.decode_level(item.value)
+            )
+    return None
+
+
+def restore(
+    bucket: Bucket,
+    opener: Opener,
+    target: Target,
+    disk: Disk,
+    directory: str,
+    progress: Progress = no_progress,
+    *,
+    catalog: Catalog | None = None,
+) -> Replay:
+    """Rebuild the state of a target in an empty directory. The caller closes the result, and removes the directory.
+
+    Raises:
+        ArchiveError: the target cannot be restored. The message names the nearest moment that can.
+        OSError: the disk fails.
+    """
+    catalog = catalog or Catalog.read(bucket)
+    span = choose_span(catalog, target, bucket.url)
+    timeline = catalog.timelines[span.timeline]
+    named = span.timeline if len(catalog.timelines) > 1 else None
+    problems: list[str] = []
+    for copy in reversed([copy for copy in timeline.copies_of(span) if target.offset(copy.moment) <= 0]):
+        try:
+            replay = Replay(bucket, opener, copy, disk, directory, progress)
+        except Unusable as error:
+            problems.append(str(error))
+            continue
+        try:
+            replay.notes += [f"an earlier full copy was used, because {problem}" for problem in problems]
+            replay.advance(timeline, target, span.last.index)
+            replay.settle()
+        except BaseException as error:
+            replay.close()
+            if isinstance(error, Unusable):
+                raise ArchiveError(f"{error}; {nearest(replay.moment, named)}") from error
+            raise
+        return replay
+    raise ArchiveError(f"{problems[0]}; {other_copy(bucket, opener, timeline, span, target, named)}")
+
+
+def other_copy(
+    bucket: Bucket, opener: Opener, timeline: Timeline, span: Span, target: Target, named: str | None = None
+) -> str:
+    """Return the end of the error's message when a span has no usable full copy before a target.
+
+    A copy is read before it is suggested, because a wrong key, for example, opens none of them.
+    """
+    earlier = [one for one in timeline.spans() if one.last.index < span.first.index]
+    choices = [(one.last, timeline.copies_of(one)[-1]) for one in earlier]
+    choices += [(copy.moment, copy) for copy in timeline.copies if target.offset(copy.moment) > 0]
+    for moment, copy in sorted(choices, key=lambda one: (abs(target.offset(one[0])), -one[0].index)):
+        with contextlib.suppress(ArchiveError):
+            for name in copy.names:
+                deque(opener.open(name, bucket.get(name)), maxlen=0)
+            return f"with another full copy, {nearest(moment, named)}"
+    return "no other full copy of this timeline can be used instead"

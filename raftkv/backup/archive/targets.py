@@ -1,0 +1,76 @@
+"""Choosing the part of an archive from which a moment is restored."""
+
+from dataclasses import dataclass
+
+from raftkv.backup.archive.catalog import Catalog, Span
+from raftkv.backup.archive.errors import ArchiveError
+from raftkv.backup.archive.names import Moment, format_time
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A moment to restore. With neither a revision nor a time, it is the newest one."""
+
+    revision: int | None = None
+    """The last moment at which this was the current revision."""
+    time_us: int | None = None
+    """The state after all entries that the archiving leader had applied by then (Unix microseconds)."""
+    timeline: str | None = None
+    """Needed only if several timelines have such a moment."""
+
+    def __str__(self) -> str:
+        if self.revision is not None:
+            return f"revision {self.revision}"
+        return "the newest moment" if self.time_us is None else format_time(self.time_us)
+
+    def offset(self, moment: Moment) -> int:
+        """Return how far a moment lies after the target, in its unit: negative if it lies before."""
+        if self.revision is not None:
+            return moment.revision - self.revision
+        return -1 if self.time_us is None else moment.time_us - self.time_us
+
+
+def nearest(moment: Moment, timeline: str | None = None) -> str:
+    """Return the end of an error's message, which names a moment that can be restored."""
+    where = f" --timeline {timeline}" if timeline else ""
+    return f"the nearest moment that can be restored is {moment} (--rev {moment.revision}{where})"
+
+
+def choose_span(catalog: Catalog, target: Target, url: str) -> Span:
+    """Return the span that holds a target, in the archive at `url`.
+
+    Raises:
+        ArchiveError: there is none, or spans of several timelines hold it.
+    """
+    if target.timeline is not None and target.timeline not in catalog.timelines:
+        raise ArchiveError(f"{url} has no timeline {target.timeline}: `raftctl backup list` shows those that it has")
+    spans = [span for span in catalog.spans if target.timeline in (None, span.timeline)]
+    if not spans:
+        remedy = "; ".join(catalog.incomplete) or "check that this is the cluster's --backup-url"
+        raise ArchiveError(f"{url} has no full copy, so nothing can be restored: {remedy}")
+    several = len(catalog.timelines) > 1
+    if target.revision is None and target.time_us is None:
+        return _newest(catalog, spans[-1], target, url)
+    holding = {span.timeline: span for span in spans if target.offset(span.first) <= 0 <= target.offset(span.last)}
+    if len(holding) > 1:
+        raise ArchiveError(f"several timelines of {url} have {target}: choose with --timeline {' or '.join(holding)}")
+    if holding:
+        return holding.popitem()[1]
+    ends = [(moment, span.timeline) for span in reversed(spans) for moment in (span.last, span.first)]
+    moment, timeline = min(ends, key=lambda end: abs(target.offset(end[0])))
+    raise ArchiveError(f"{url} does not cover {target}; {nearest(moment, timeline if several else None)}")
+
+
+def _newest(catalog: Catalog, span: Span, target: Target, url: str) -> Span:
+    """Return the span that ends last, unless the archive shows that the cluster went further."""
+    # Within a timeline, indexes are more reliable than clocks.
+    span = catalog.timelines[span.timeline].spans()[-1]
+    for timeline in catalog.timelines.values():
+        if target.timeline in (None, timeline.id) and timeline.changes:
+            last = timeline.changes[-1].last
+            if last.index > span.last.index if timeline.id == span.timeline else last.time_us > span.last.time_us:
+                raise ArchiveError(
+                    f"{url} has changes up to {last}, but objects before them are missing; "
+                    + nearest(span.last, span.timeline if len(catalog.timelines) > 1 else None)
+                )
+    return span

@@ -1,0 +1,36 @@
+"""The URLs of archives."""
+
+import os
+import re
+
+from raftkv.backup.archive.bucket import Bucket
+from raftkv.backup.archive.directory import DirectoryBucket
+from raftkv.backup.archive.errors import ArchiveError
+from raftkv.backup.archive.s3 import S3Bucket
+
+_FORMS = "use file:///absolute/path or s3://bucket/prefix"
+_S3 = re.compile(r"s3://([\w.-]+)((?:/(?!\.\.?(?:/|$))[\w.=+-]+)*)/?", re.ASCII)
+
+
+def open_bucket(url: str) -> Bucket:
+    """Return the bucket at `file:///path` or `s3://bucket/prefix`, without accessing it. The path is taken literally.
+
+    Raises:
+        ArchiveError: the URL or an AWS_* variable is invalid, or the extra `s3` is not installed.
+    """
+    if url.startswith("file://") and url.isprintable() and os.path.isabs(path := url.removeprefix("file://")):
+        return DirectoryBucket(path)
+    if found := _S3.fullmatch(url):
+        return S3Bucket(found[1], found[2].removeprefix("/"))
+    # A secret may contain slashes, so parsing the URL would not tell where it ends.
+    if re.search(r"[@?#]|://.*:(?!\d{1,5}(/|$))", url):
+        raise ArchiveError(
+            f"the URL of an archive must not contain credentials or parameters: {_FORMS}, "
+            "and set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"
+        )
+    if url.startswith("s3://"):
+        raise ArchiveError(
+            f"{url!r} is not the URL of an archive: use s3://bucket/prefix with only letters, digits and ._=+- "
+            "between the slashes, and name the server in AWS_ENDPOINT_URL"
+        )
+    raise ArchiveError(f"{url!r} is not the URL of an archive: {_FORMS}")

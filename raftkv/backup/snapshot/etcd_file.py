@@ -1,0 +1,220 @@
+"""Reading snapshots of etcd 3: the buckets and their contents.
+
+    key      main u64 · `_` · sub u64, big endian, and `t` for a deletion -> mvccpb.KeyValue (then the key alone)
+    lease    id i64, big endian -> leasepb.Lease
+    meta     scheduledCompactRev, finishedCompactRev -> main u64 · `_` · sub u64; storageVersion -> text
+    auth     authEnabled -> 1 byte, authRevision -> u64
+    authUsers, authRoles  name -> authpb.User, authpb.Role
+    members  id in hexadecimal -> JSON
+
+A file written by `etcdctl snapshot save` ends with its SHA-256. A copy from a data directory does not, and can only be
+read if the check is skipped; a changed bit in a value then goes unnoticed.
+"""
+
+import contextlib
+import re
+import struct
+from collections.abc import Iterator
+from typing import NamedTuple, TypeVar
+
+import google_crc32c
+from google.protobuf.message import DecodeError
+
+from raftkv.backup.snapshot.bbolt import DamagedFile, Database
+from raftkv.backup.snapshot.snapshot_file import OfflineError, Progress, Summary, content_bytes, no_progress, unreadable
+from raftkv.pb import auth_pb2, kv_pb2
+from raftkv.protocol.wire import VARINT, decode_varint, split_tag
+from raftkv.store.lease import MAX_TTL_SECONDS
+
+LEASE_ID, LEASE_TTL, LEASE_REMAINING_TTL = 1, 2, 3
+"""Field numbers of etcd's `leasepb.Lease`, which is not part of its API and has no descriptor here."""
+
+N = TypeVar("N", auth_pb2.User, auth_pb2.Role)
+
+_REVISION = struct.Struct(">Q1sQ")
+_TOMBSTONE = b"t"
+_KEY, _LEASE, _META = b"key", b"lease", b"meta"
+_COMPACTIONS = (b"scheduledCompactRev", b"finishedCompactRev")
+_ID = struct.Struct(">q")
+_MEMBER = re.compile(rb"[0-9a-f]{1,16}")
+_INT64_MAX = (1 << 63) - 1
+_SUB_MAX = (1 << 32) - 1
+
+
+class EtcdRecord(NamedTuple):
+    """One change of one key. `kv` is the new version, or only the key of a deletion."""
+
+    main: int
+    sub: int
+    deleted: bool
+    kv: kv_pb2.KeyValue
+
+
+class LeaseRecord(NamedTuple):
+    """A lease. `remaining` is the time left at the last checkpoint, 0 for the full TTL (seconds)."""
+
+    id: int
+    ttl: int
+    remaining: int
+
+
+class EtcdFile:
+    """An open snapshot of etcd.
+
+    Every method raises OfflineError if the file is damaged or not an etcd snapshot.
+    """
+
+    def __init__(self, path: str, *, skip_hash_check: bool = False, progress: Progress = no_progress) -> None:
+        """Open a file and verify the hash at its end, which takes as long as reading it."""
+        self.path = path
+        size = content_bytes(path, skip_hash_check=skip_hash_check, progress=progress)
+        with contextlib.ExitStack() as failing:
+            with self._reading("is not an etcd snapshot"):
+                self._database = Database(path, size)
+            failing.callback(self._database.close)
+            with self._reading():
+                self._buckets = dict(self._database.root.buckets())
+                self._load()
+            failing.pop_all()
+
+    def _load(self) -> None:
+        if not {_KEY, _META} <= self._buckets.keys():
+            raise DamagedFile("the buckets `key` and `meta` are missing")
+        meta = self._small(_META)
+        compacted = [_revision(meta[name])[0] for name in _COMPACTIONS if name in meta]
+        self.compacted_revision = max(compacted, default=-1)
+        """Oldest revision with a history; -1: nothing was compacted."""
+        self._version = meta.get(b"storageVersion", b"").decode("ascii", "replace")
+        self.leases = [_lease(key, value) for key, value in self._small(_LEASE).items()]
+        """Ordered by ID, positive ones first."""
+        self.members = [_member(name) for name in self._small(b"members")]
+        """IDs of the members of the cluster that was backed up."""
+        auth = self._small(b"auth")
+        self.auth_enabled = auth.get(b"authEnabled") == b"\1"
+        self.auth_revision = int.from_bytes(auth.get(b"authRevision", b"\1")[:8], "big")
+        self.users = [_named(auth_pb2.User, name, value) for name, value in self._small(b"authUsers").items()]
+        """With their password hashes."""
+        self.roles = [_named(auth_pb2.Role, name, value) for name, value in self._small(b"authRoles").items()]
+
+    def _small(self, name: bytes) -> dict[bytes, bytes]:
+        bucket = self._buckets.get(name)
+        return {} if bucket is None else dict(bucket.items())
+
+    @property
+    def size_bytes(self) -> int:
+        """Size of all allocated pages."""
+        return self._database.size_bytes
+
+    def close(self) -> None:
+        """Close the file."""
+        self._database.close()
+
+    def __enter__(self) -> "EtcdFile":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @contextlib.contextmanager
+    def _reading(self, problem: str = "is damaged") -> Iterator[None]:
+        try:
+            yield
+        except DamagedFile as error:
+            raise OfflineError(f"{self.path} {problem}: {error}") from error
+        except OSError as error:
+            raise unreadable(self.path, error) from error
+
+    def records(self) -> Iterator[EtcdRecord]:
+        """Iterate over all changes in the file, by revision."""
+        last = (0, -1)
+        with self._reading():
+            for key, value in self._buckets[_KEY].items():
+                record = _record(key, value)
+                if (record.main, record.sub) <= last:
+                    raise DamagedFile(f"revision {record.main}.{record.sub} appears twice")
+                last = record.main, record.sub
+                yield record
+
+    def summary(self) -> Summary:
+        """Return what `etcdutl snapshot status` prints. The hash is a CRC-32C over all buckets.
+
+        As there, the empty record of a bumped revision counts as a key.
+        """
+        crc = revision = 0
+        keys: set[bytes] = set()
+        with self._reading():
+            for name, bucket in self._buckets.items():
+                crc = google_crc32c.extend(crc, name)
+                for key, value in bucket.items():
+                    crc = google_crc32c.extend(google_crc32c.extend(crc, key), value)
+                    if name == _KEY:
+                        revision, _, deleted, kv = _record(key, value)
+                        (keys.discard if deleted else keys.add)(kv.key)
+        return Summary(crc, revision, len(keys), self.size_bytes, self._version)
+
+
+def _revision(packed: bytes) -> tuple[int, int]:
+    if len(packed) < _REVISION.size:
+        raise DamagedFile(f"{packed!r} is not a revision")
+    main, separator, sub = _REVISION.unpack_from(packed)
+    if separator != b"_" or not 0 < main <= _INT64_MAX or sub > _SUB_MAX:
+        raise DamagedFile(f"{packed!r} is not a revision")
+    return main, sub
+
+
+def _record(packed: bytes, encoded: bytes) -> EtcdRecord:
+    main, sub = _revision(packed)
+    mark = packed[_REVISION.size :]
+    if mark not in (b"", _TOMBSTONE):
+        raise DamagedFile(f"{packed!r} is not a revision")
+    try:
+        kv = kv_pb2.KeyValue.FromString(encoded)
+    except DecodeError:
+        raise DamagedFile(f"revision {main}.{sub} is not a key-value pair") from None
+    # `etcdutl` leaves a revision without a key when it bumps revisions.
+    sound = bool(kv.key) if mark else not encoded or _is_version(kv, main)
+    if not sound:
+        raise DamagedFile(f"revision {main}.{sub} is not a valid version of a key")
+    return EtcdRecord(main, sub, bool(mark), kv)
+
+
+def _is_version(kv: kv_pb2.KeyValue, main: int) -> bool:
+    return bool(kv.key) and kv.mod_revision == main and 0 < kv.create_revision <= main and kv.version > 0
+
+
+def _named(kind: type[N], name: bytes, encoded: bytes) -> N:
+    try:
+        found = kind.FromString(encoded)
+        name.decode()
+    except (DecodeError, UnicodeDecodeError):
+        raise DamagedFile(f"{kind.__name__.lower()} {name!r} is malformed") from None
+    if not name or found.name != name:
+        raise DamagedFile(f"{kind.__name__.lower()} {name!r} is malformed")
+    return found
+
+
+def _member(name: bytes) -> int:
+    if not _MEMBER.fullmatch(name):
+        raise DamagedFile(f"member ID {name!r} is malformed")
+    return int(name, 16)
+
+
+def _lease(packed: bytes, encoded: bytes) -> LeaseRecord:
+    fields = {LEASE_ID: 0, LEASE_TTL: 0, LEASE_REMAINING_TTL: 0}
+    offset = 0
+    try:
+        while offset < len(encoded):
+            tag, offset = decode_varint(encoded, offset)
+            value, offset = decode_varint(encoded, offset)
+            number, wire_type = split_tag(tag)
+            # Leases contain only varints, which hold signed 64-bit numbers.
+            if wire_type != VARINT or not 0 <= value < 1 << 64:
+                raise DamagedFile(f"lease {packed.hex()} is malformed")
+            fields[number] = value - (1 << 64) if value > _INT64_MAX else value
+    except IndexError:
+        raise DamagedFile(f"lease {packed.hex()} is malformed") from None
+    found = LeaseRecord(fields[LEASE_ID], fields[LEASE_TTL], fields[LEASE_REMAINING_TTL])
+    in_bounds = 0 < found.ttl <= MAX_TTL_SECONDS and 0 <= found.remaining <= found.ttl
+    if not found.id or packed != _ID.pack(found.id) or not in_bounds:
+        raise DamagedFile(f"lease {packed.hex()} is malformed")
+    return found

@@ -1,0 +1,188 @@
+"""Members and maintenance: etcd's services Cluster and Maintenance, and compaction."""
+
+import contextlib
+import hashlib
+import math
+import os
+import tempfile
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import IO
+
+from raftkv import errors, system
+from raftkv.client import rpcs
+from raftkv.client._async.runtime import run_blocking
+from raftkv.client._async.session import AsyncSession
+from raftkv.client._core.cluster import Alarm, AlarmKind, KeyHash, Member, Snapshot, Status
+from raftkv.client._core.operations import not_negative
+from raftkv.client._core.tls import File
+from raftkv.client.errors import Unavailable
+from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.protocol.status import Code
+
+
+class AsyncAdmin:
+    """The administration of a cluster. Timeouts and errors are those of the client.
+
+    Methods with an `endpoint` concern the member at that endpoint; None: any member that responds.
+    """
+
+    def __init__(self, session: AsyncSession) -> None:
+        self._session = session
+
+    async def members(self, *, linearizable: bool = False, timeout: float | None = None) -> list[Member]:
+        """Return the members, as known to the member that responds or, if `linearizable`, to the cluster."""
+        rpc = rpcs.LINEARIZABLE_MEMBER_LIST if linearizable else rpcs.MEMBER_LIST
+        response = await self._call(rpc, pb.MemberListRequest(linearizable=linearizable), timeout)
+        return [Member.of(member) for member in response.members]
+
+    async def add_member(
+        self, peer_urls: str | Iterable[str], *, learner: bool = False, timeout: float | None = None
+    ) -> Member:
+        """Add a member with these peer URLs, as a voter or as a learner, and return it."""
+        request = pb.MemberAddRequest(peerURLs=_urls(peer_urls), isLearner=learner)
+        return Member.of((await self._call(rpcs.MEMBER_ADD, request, timeout)).member)
+
+    async def remove_member(self, member_id: int, *, timeout: float | None = None) -> None:
+        """Remove a member permanently."""
+        await self._call(rpcs.MEMBER_REMOVE, pb.MemberRemoveRequest(ID=member_id), timeout)
+
+    async def update_member(
+        self, member_id: int, peer_urls: str | Iterable[str], *, timeout: float | None = None
+    ) -> None:
+        """Change the peer URLs of a member."""
+        await self._call(rpcs.MEMBER_UPDATE, pb.MemberUpdateRequest(ID=member_id, peerURLs=_urls(peer_urls)), timeout)
+
+    async def promote_member(self, member_id: int, *, timeout: float | None = None) -> None:
+        """Make a learner a voter.
+
+        Raises:
+            LearnerNotReady: it has not caught up with the leader yet.
+        """
+        await self._call(rpcs.MEMBER_PROMOTE, pb.MemberPromoteRequest(ID=member_id), timeout)
+
+    async def move_leader(self, member_id: int, *, timeout: float | None = None) -> None:
+        """Transfer the leadership to a voter.
+
+        Raises:
+            NotLeader: the leader is not among the endpoints of the client.
+        """
+        await self._call(rpcs.MOVE_LEADER, pb.MoveLeaderRequest(targetID=member_id), timeout)
+
+    async def status(self, endpoint: str | None = None, *, timeout: float | None = None) -> Status:
+        """Return the state of a member."""
+        return Status.of(await self._call(rpcs.STATUS, pb.StatusRequest(), timeout, endpoint))
+
+    async def health(self, endpoint: str | None = None, *, timeout: float | None = None) -> float:
+        """Return the seconds that a linearizable read takes. A read without permission counts as healthy."""
+        started = time.monotonic()
+        with contextlib.suppress(errors.PermissionDenied):
+            await self._call(rpcs.RANGE, pb.RangeRequest(key=b"health"), timeout, endpoint)
+        return time.monotonic() - started
+
+    async def compact(self, revision: int, *, physical: bool = False, timeout: float | None = None) -> None:
+        """Discard the history before `revision`. With `physical`, wait until the member has removed it from disk."""
+        request = pb.CompactionRequest(revision=not_negative("revision", revision), physical=physical)
+        await self._call(rpcs.COMPACT, request, timeout)
+
+    async def defragment(self, endpoint: str | None = None, *, timeout: float | None = None) -> None:
+        """Return the free pages of a member's store to the file system; None: of each endpoint in turn.
+
+        `timeout` applies to each member; None: no limit once it has responded, because a large store takes long.
+        """
+        seconds = math.inf if timeout is None else timeout
+        for target in [endpoint] if endpoint else self._session.connections.rotation.targets:
+            await self.status(target, timeout=min(seconds, self._session.timeout))
+            await self._call(rpcs.DEFRAGMENT, pb.DefragmentRequest(), seconds, target)
+
+    async def alarms(self, *, timeout: float | None = None) -> list[Alarm]:
+        """Return the active alarms."""
+        response = await self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)
+        return [Alarm.of(alarm) for alarm in response.alarms]
+
+    async def raise_alarm(self, member_id: int, kind: AlarmKind, *, timeout: float | None = None) -> None:
+        """Activate an alarm for a member. NOSPACE refuses writes that need space, and CORRUPT refuses all requests."""
+        await self._call(rpcs.ALARM, pb.AlarmRequest(action="ACTIVATE", memberID=member_id, alarm=kind), timeout)
+
+    async def disarm(self, *, timeout: float | None = None) -> list[Alarm]:
+        """Deactivate all alarms, and return them. `timeout` applies to each request."""
+        alarms = (await self._call(rpcs.ALARM_LIST, pb.AlarmRequest(), timeout)).alarms
+        for alarm in alarms:
+            request = pb.AlarmRequest(action="DEACTIVATE", memberID=alarm.memberID, alarm=alarm.alarm)
+            await self._call(rpcs.ALARM, request, timeout)
+        return [Alarm.of(alarm) for alarm in alarms]
+
+    async def hash_keys(
+        self, endpoint: str | None = None, *, revision: int = 0, timeout: float | None = None
+    ) -> KeyHash:
+        """Return the hash of a member's keys and their history up to `revision`; 0: the current one."""
+        response = await self._call(rpcs.HASH_KV, pb.HashKVRequest(revision=revision), timeout, endpoint)
+        return KeyHash(response.hash, response.hash_revision or response.header.revision, response.compact_revision)
+
+    async def hash_store(self, endpoint: str | None = None, *, timeout: float | None = None) -> int:
+        """Return the CRC-32C of a member's whole store."""
+        return (await self._call(rpcs.HASH, pb.HashRequest(), timeout, endpoint)).hash
+
+    async def downgrade(self, version: str, *, validate_only: bool = False, timeout: float | None = None) -> str:
+        """Prepare the cluster for a downgrade to `version`, or only check that. Return its current version."""
+        request = pb.DowngradeRequest(action="VALIDATE" if validate_only else "ENABLE", version=version)
+        return (await self._call(rpcs.DOWNGRADE, request, timeout)).version
+
+    async def cancel_downgrade(self, *, timeout: float | None = None) -> None:
+        """Cancel a downgrade."""
+        await self._call(rpcs.DOWNGRADE, pb.DowngradeRequest(action="CANCEL"), timeout)
+
+    async def save_snapshot(
+        self,
+        path: File,
+        endpoint: str | None = None,
+        *,
+        progress: Callable[[int, int], None] | None = None,
+        timeout: float | None = None,
+    ) -> Snapshot:
+        """Save the store of a member. The file is replaced only after the snapshot has been verified and synced.
+
+        `progress` receives the bytes so far and the expected total. `timeout` limits the transfer; None: no limit.
+
+        Raises:
+            Unavailable: the transfer broke off, or the snapshot does not match its checksum.
+            OSError: the file cannot be written.
+        """
+        final = Path(path)
+        descriptor, part = tempfile.mkstemp(".part", f"{final.name}.", final.parent)
+        try:
+            with open(descriptor, "wb") as file:
+                snapshot = await self._receive(file, endpoint, progress, timeout)
+                file.flush()
+                await run_blocking(system.sync, descriptor)
+            os.replace(part, final)
+            await run_blocking(system.sync_name, final)
+        finally:
+            Path(part).unlink(missing_ok=True)
+        return snapshot
+
+    async def _receive(
+        self, file: IO[bytes], endpoint: str | None, progress: Callable[[int, int], None] | None, timeout: float | None
+    ) -> Snapshot:
+        digest, last = hashlib.sha256(), pb.SnapshotResponse()
+        pieces = self._session.connections.call_stream(rpcs.SNAPSHOT, pb.SnapshotRequest(), timeout, endpoint)
+        async with contextlib.aclosing(pieces):
+            async for piece in pieces:
+                # The last piece is the checksum of the others.
+                digest.update(last.blob)
+                last = piece
+                file.write(piece.blob)
+                if progress is not None:
+                    progress(file.tell(), file.tell() + piece.remaining_bytes)
+        if last.blob != digest.digest():
+            raise Unavailable(Code.DATA_LOSS, "the snapshot does not match its SHA-256 checksum: save it again")
+        return Snapshot(file.tell(), last.version, may_be_stale=last.HasField("header"))
+
+    async def _call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None, endpoint: str | None = None) -> A:
+        return await self._session.connections.call(rpc, request, timeout, endpoint)
+
+
+def _urls(urls: str | Iterable[str]) -> Iterable[str]:
+    return urls.split(",") if isinstance(urls, str) else urls

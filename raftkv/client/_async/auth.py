@@ -1,0 +1,127 @@
+"""Users, roles and permissions: etcd's service Auth."""
+
+from typing import get_args
+
+from raftkv.client import rpcs
+from raftkv.client._async.session import AsyncSession
+from raftkv.client._core.cluster import Access, AuthStatus, Permission
+from raftkv.client._core.scope import AnyKey, key_range
+from raftkv.client.rpcs import A, Q, Rpc
+from raftkv.pb import auth_pb2
+from raftkv.pb import rpc_pb2 as pb
+
+
+class AsyncAuth:
+    """The access control of a cluster. Timeouts and errors are those of the client."""
+
+    def __init__(self, session: AsyncSession) -> None:
+        self._session = session
+
+    async def enable(self, *, timeout: float | None = None) -> None:
+        """Require authentication.
+
+        Raises:
+            RootUserNotExist, RootRoleNotExist: there is no user `root` with the role `root`.
+        """
+        await self._call(rpcs.AUTH_ENABLE, pb.AuthEnableRequest(), timeout)
+
+    async def disable(self, *, timeout: float | None = None) -> None:
+        """Allow all requests without authentication."""
+        await self._call(rpcs.AUTH_DISABLE, pb.AuthDisableRequest(), timeout)
+
+    async def status(self, *, timeout: float | None = None) -> AuthStatus:
+        """Return whether authentication is required."""
+        response = await self._call(rpcs.AUTH_STATUS, pb.AuthStatusRequest(), timeout)
+        return AuthStatus(response.enabled, response.authRevision)
+
+    async def authenticate(self, user: str, password: str, *, timeout: float | None = None) -> str:
+        """Return a token for another client. This client goes on using its own.
+
+        Raises:
+            AuthFailed: the user or the password is wrong.
+        """
+        return (
+            await self._call(rpcs.AUTHENTICATE, pb.AuthenticateRequest(name=user, password=password), timeout)
+        ).token
+
+    async def users(self, *, timeout: float | None = None) -> list[str]:
+        """Return the names of all users."""
+        return list((await self._call(rpcs.USER_LIST, pb.AuthUserListRequest(), timeout)).users)
+
+    async def add_user(self, user: str, password: str | None, *, timeout: float | None = None) -> None:
+        """Add a user. Without a password, the user can authenticate only with a client certificate."""
+        options = auth_pb2.UserAddOptions(no_password=password is None)
+        await self._call(rpcs.USER_ADD, pb.AuthUserAddRequest(name=user, password=password, options=options), timeout)
+
+    async def delete_user(self, user: str, *, timeout: float | None = None) -> None:
+        """Delete a user."""
+        await self._call(rpcs.USER_DELETE, pb.AuthUserDeleteRequest(name=user), timeout)
+
+    async def change_password(self, user: str, password: str, *, timeout: float | None = None) -> None:
+        """Change the password of a user."""
+        request = pb.AuthUserChangePasswordRequest(name=user, password=password)
+        await self._call(rpcs.USER_CHANGE_PASSWORD, request, timeout)
+
+    async def user_roles(self, user: str, *, timeout: float | None = None) -> list[str]:
+        """Return the names of a user's roles."""
+        return list((await self._call(rpcs.USER_GET, pb.AuthUserGetRequest(name=user), timeout)).roles)
+
+    async def grant_role(self, user: str, role: str, *, timeout: float | None = None) -> None:
+        """Give a role to a user."""
+        await self._call(rpcs.USER_GRANT_ROLE, pb.AuthUserGrantRoleRequest(user=user, role=role), timeout)
+
+    async def revoke_role(self, user: str, role: str, *, timeout: float | None = None) -> None:
+        """Take a role from a user."""
+        await self._call(rpcs.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest(name=user, role=role), timeout)
+
+    async def roles(self, *, timeout: float | None = None) -> list[str]:
+        """Return the names of all roles."""
+        return list((await self._call(rpcs.ROLE_LIST, pb.AuthRoleListRequest(), timeout)).roles)
+
+    async def add_role(self, role: str, *, timeout: float | None = None) -> None:
+        """Add a role without permissions."""
+        await self._call(rpcs.ROLE_ADD, pb.AuthRoleAddRequest(name=role), timeout)
+
+    async def delete_role(self, role: str, *, timeout: float | None = None) -> None:
+        """Delete a role, and take it from all users."""
+        await self._call(rpcs.ROLE_DELETE, pb.AuthRoleDeleteRequest(role=role), timeout)
+
+    async def permissions(self, role: str, *, timeout: float | None = None) -> list[Permission]:
+        """Return the permissions of a role."""
+        response = await self._call(rpcs.ROLE_GET, pb.AuthRoleGetRequest(role=role), timeout)
+        return [Permission.of(permission) for permission in response.perm]
+
+    async def grant_permission(
+        self,
+        role: str,
+        access: Access,
+        key: AnyKey | None = None,
+        end: AnyKey | None = None,
+        *,
+        prefix: AnyKey | None = None,
+        timeout: float | None = None,
+    ) -> None:
+        """Give a role access to one key, to [key, end), or to all keys with a prefix."""
+        if access not in get_args(Access):
+            raise ValueError(f"access must be read, write or readwrite, not {access!r}")
+        first, range_end = key_range(key, end, prefix)
+        permission = auth_pb2.Permission(permType=access.upper(), key=first, range_end=range_end)
+        request = pb.AuthRoleGrantPermissionRequest(name=role, perm=permission)
+        await self._call(rpcs.ROLE_GRANT_PERMISSION, request, timeout)
+
+    async def revoke_permission(
+        self,
+        role: str,
+        key: AnyKey | None = None,
+        end: AnyKey | None = None,
+        *,
+        prefix: AnyKey | None = None,
+        timeout: float | None = None,
+    ) -> None:
+        """Take a permission from a role. The keys must be exactly those that were granted."""
+        first, range_end = key_range(key, end, prefix)
+        request = pb.AuthRoleRevokePermissionRequest(role=role, key=first, range_end=range_end)
+        await self._call(rpcs.ROLE_REVOKE_PERMISSION, request, timeout)
+
+    async def _call(self, rpc: Rpc[Q, A], request: Q, timeout: float | None) -> A:
+        return await self._session.connections.call(rpc, request, timeout)

@@ -1,0 +1,428 @@
+"""Reads, writes, transactions, watches and leases. The recipes are built from these."""
+
+import inspect
+import itertools
+import random
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from enum import Enum
+from typing import Any, Generic, TypeVar
+
+from raftkv import errors
+from raftkv.client import codecs, rpcs
+from raftkv.client._async.holder import AsyncHolder
+from raftkv.client._async.lease import AsyncLease, lease_not_found
+from raftkv.client._async.runtime import opens, sleep
+from raftkv.client._async.session import AsyncSession
+from raftkv.client._async.stm import AsyncTransaction
+from raftkv.client._async.watch import AsyncWatch
+from raftkv.client._core.conditions import Condition, Key
+from raftkv.client._core.deadline import Deadline
+from raftkv.client._core.operations import (
+    AnyLease,
+    Delete,
+    Get,
+    GetRange,
+    Operation,
+    Put,
+    SortBy,
+    Txn,
+    not_negative,
+    put_request,
+    request_op,
+)
+from raftkv.client._core.paging import Pages
+from raftkv.client._core.scope import AnyKey, Scope, key_bytes, key_text
+from raftkv.client._results import Item, LeaseInfo, Range, TxnResult
+from raftkv.client.errors import Conflict
+from raftkv.pb import rpc_pb2
+
+T = TypeVar("T")
+V = TypeVar("V")
+
+MAX_BACKOFF_SECONDS = 0.5
+"""Maximum pause before `update` or `stm` runs its function again."""
+
+
+class _Default(Enum):
+    NONE = "no default"
+
+
+class AsyncKeyspace(Generic[V]):
+    """The keys under a prefix, with values of type `V`.
+
+    `timeout` is in seconds, and None means that of the client, unless a method says otherwise. A write with a `fence`
+    takes effect only while that lock or term is held, and otherwise raises its kind of `Lost`. All methods may raise
+    the errors of `raftkv.client.errors`: reads `Unavailable`, writes `OutcomeUnknown`, and both `Refused`.
+    """
+
+    def __init__(self, session: AsyncSession, scope: Scope[V]) -> None:
+        self._session = session
+        self._scope = scope
+
+    async def get(
+        self, key: AnyKey, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
+    ) -> Item[V] | None:
+        """Return a key, or None if it does not exist; at an old `revision` if one is given.
+
+        The read is linearizable. With `serializable`, any member answers from its own store, which may be stale.
+        """
+        request = rpc_pb2.RangeRequest(key=self._scope.key(key))
+        return self._scope.first(await self._read(request, revision, serializable, timeout))
+
+    async def range(
+        self,
+        key: AnyKey | None = None,
+        end: AnyKey | None = None,
+        *,
+        prefix: AnyKey | None = None,
+        limit: int = 0,
+        sort_by: SortBy = "key",
+        descending: bool = False,
+        revision: int = 0,
+        serializable: bool = False,
+        timeout: float | None = None,
+    ) -> Range[V]:
+        """Read [key, end), or all keys with a prefix, in one request. `limit` applies after sorting; 0: no limit."""
+        operation = GetRange(key, end, prefix=prefix, limit=limit, sort_by=sort_by, descending=descending)
+        response = await self._read(operation.request(self._scope), revision, serializable, timeout)
+        return self._scope.range(response, revision or response.header.revision)
+
+    async def count(self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None) -> int:
+        """Return the number of keys with a prefix."""
+        request = GetRange(prefix=prefix).request(self._scope)
+        request.count_only = True
+        return (await self._read(request, revision, False, timeout)).count
+
+    async def scan(
+        self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None
+    ) -> AsyncGenerator[Item[V], None]:
+        """Yield all keys with a prefix in order, as they were at one revision. `timeout` applies to each page.
+
+        Raises:
+            Compacted: that revision was compacted before the last page was read.
+        """
+        async for _, page in self._pages(GetRange(prefix=prefix).request(self._scope), revision, timeout):
+            for kv in page.kvs:
+                yield self._scope.item(kv)
+
+    async def keys(
+        self, prefix: AnyKey = "", *, revision: int = 0, timeout: float | None = None
+    ) -> AsyncGenerator[str, None]:
+        """Yield the keys that `scan` would, without reading their values."""
+        request = GetRange(prefix=prefix).request(self._scope)
+        request.keys_only = True
+        async for _, page in self._pages(request, revision, timeout):
+            for kv in page.kvs:
+                yield self._scope.name(kv.key)
+
+    async def pages(
+        self,
+        key: AnyKey | None = None,
+        end: AnyKey | None = None,
+        *,
+        prefix: AnyKey | None = None,
+        revision: int = 0,
+        timeout: float | None = None,
+    ) -> AsyncGenerator[Range[V], None]:
+        """Yield [key, end), or all keys with a prefix, as `scan` does, but in pages of about 1 MiB.
+
+        There is always a first page. The `count` of a page includes the pages after it.
+        """
+        async for read, page in self._pages(GetRange(key, end, prefix=prefix).request(self._scope), revision, timeout):
+            yield self._scope.range(page, read)
+
+    async def put(
+        self,
+        key: AnyKey,
+        value: V | str,
+        *,
+        lease: AnyLease = None,
+        if_revision: int | None = None,
+        fence: AsyncHolder[Any] | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Write a key, and return the revision of the change. The key is attached to `lease`, or to none.
+
+        Raises:
+            Conflict: `if_revision` is given, and is not the key's `Item.revision`, or 0 for a missing key.
+        """
+        if if_revision is None and fence is None:
+            request = put_request(self._scope, key, value, lease)
+            return (await self._session.connections.call(rpcs.PUT, request, timeout)).header.revision
+        return (await self._write(Put(key, value, lease=lease), if_revision, fence, timeout)).revision
+
+    async def delete(
+        self,
+        key: AnyKey | None = None,
+        *,
+        end: AnyKey | None = None,
+        prefix: AnyKey | None = None,
+        if_revision: int | None = None,
+        fence: AsyncHolder[Any] | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Delete one key, [key, end), or all keys with a prefix. Return the number of keys deleted.
+
+        Raises:
+            Conflict: `if_revision` is given, and is not the key's `Item.revision`.
+        """
+        delete = Delete(key, end=end, prefix=prefix)
+        if if_revision is None and fence is None:
+            request = delete.request(self._scope)
+            return (await self._session.connections.call(rpcs.DELETE_RANGE, request, timeout)).deleted
+        if if_revision is not None and (end is not None or prefix is not None):
+            raise TypeError("if_revision applies to one key: use txn for a condition on a range")
+        deleted: int = (await self._write(delete, if_revision, fence, timeout)).results[0]
+        return deleted
+
+    async def create(
+        self,
+        key: AnyKey,
+        value: V | str,
+        *,
+        lease: AnyLease = None,
+        fence: AsyncHolder[Any] | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """Write a key unless it exists. Return whether it was written."""
+        put = Put(key, value, lease=lease)
+        return (await self.txn(when=[Key(key).missing], then=[put], fence=fence, timeout=timeout)).succeeded
+
+    async def compare_and_swap(
+        self,
+        key: AnyKey,
+        expected: V | str,
+        value: V | str,
+        *,
+        fence: AsyncHolder[Any] | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """Replace the value of a key if it is `expected`. Return whether it was replaced. The key keeps its lease."""
+        put = Put(key, value, keep_lease=True)
+        return (await self.txn(when=[Key(key).value == expected], then=[put], fence=fence, timeout=timeout)).succeeded
+
+    async def update(
+        self,
+        key: AnyKey,
+        function: Callable[[V], V],
+        *,
+        default: V | _Default = _Default.NONE,
+        fence: AsyncHolder[Any] | None = None,
+        timeout: float | None = None,
+    ) -> V:
+        """Replace the value of a key with `function(value)`, atomically, and return the new value.
+
+        A missing key counts as `default`. The key keeps its lease. The function runs again if the key has changed in
+        the meantime, so it should have no side effects. `timeout` limits the repetitions; None: no limit.
+
+        Raises:
+            KeyError: the key does not exist, and there is no default.
+            TypeError: the function returned a coroutine, or None for a value that was not None.
+            TimeoutError: the key changed during each attempt.
+            OutcomeUnknown: the value may have been replaced. The function is not applied again.
+        """
+        deadline = Deadline(timeout)
+        for attempt in itertools.count():
+            item = await self.get(key, timeout=deadline.request_seconds(self._session.timeout))
+            if item is not None:
+                old = item.value
+            elif default is _Default.NONE:
+                raise KeyError(key)
+            else:
+                # A copy, because the function may change its argument and then run again.
+                old = self._scope.codec.decode(self._scope.encode(default))
+            value = _plain(function(old), "update")
+            # A function that only modifies its argument would otherwise replace a JSON document with null.
+            if value is None and old is not None:
+                raise TypeError(f"the function given to `update` returned None: return the new value of {key!r}")
+            unchanged = Key(key).revision == (0 if item is None else item.revision)
+            put = Put(key, value, keep_lease=item is not None)
+            seconds = deadline.request_seconds(self._session.timeout)
+            if await self.txn(when=[unchanged], then=[put], fence=fence, timeout=seconds):
+                break
+            await back_off(attempt, deadline, f"{key!r} could not be updated without a conflict")
+        return value
+
+    async def txn(
+        self,
+        *,
+        when: Iterable[Condition] = (),
+        then: Iterable[Operation] = (),
+        otherwise: Iterable[Operation] = (),
+        fence: AsyncHolder[Any] | None = None,
+        timeout: float | None = None,
+    ) -> TxnResult:
+        """Run the operations of `then` if all conditions hold, and those of `otherwise` if not, in one revision.
+
+        Raises:
+            DecodeError: the codec does not accept a value that was read. The writes have taken effect.
+        """
+        return await self._txn(Txn(when=when, then=then, otherwise=otherwise), self._scope, fence, timeout)
+
+    async def stm(
+        self,
+        function: Callable[[AsyncTransaction[V]], Awaitable[T]],
+        *,
+        fence: AsyncHolder[Any] | None = None,
+        timeout: float | None = None,
+    ) -> T:
+        """Run a function as a serializable transaction over any keys, and return its result.
+
+        The function reads and writes through its argument. It runs again if a key that it read has changed, so it
+        should have no other side effects. `timeout` limits the repetitions; None: no limit.
+
+        Raises:
+            TimeoutError: a key changed during each attempt.
+            OutcomeUnknown: the transaction may have committed. It is not run again.
+        """
+        deadline, encoded = Deadline(timeout), Scope(self._scope.prefix, codecs.BYTES)
+        for attempt in itertools.count():
+            transaction = AsyncTransaction(self._session, self._scope, deadline)
+            try:
+                result = _plain(await function(transaction), "stm")
+            except errors.Compacted:
+                # The function starts again at a newer revision, unless the error is from another read.
+                if not transaction.compacted:
+                    raise
+            else:
+                commit, seconds = transaction.finish(), deadline.request_seconds(self._session.timeout)
+                if commit is None or await self._txn(commit, encoded, fence, seconds):
+                    break
+            await back_off(attempt, deadline, "the transaction could not commit without a conflict")
+        return result
+
+    @opens
+    async def watch(
+        self,
+        key: AnyKey | None = None,
+        end: AnyKey | None = None,
+        *,
+        prefix: AnyKey | None = None,
+        start_revision: int = 0,
+        previous: bool = False,
+        puts: bool = True,
+        deletes: bool = True,
+        progress_notify: bool = False,
+        timeout: float | None = None,
+    ) -> AsyncWatch[V]:
+        """Watch one key, [key, end), or all keys with a prefix, from `start_revision` on; 0: from now on.
+
+        The watch is active when this returns, and `timeout` limits only the time until then. With `previous`, events
+        include the key before the change. With `progress_notify`, the server reports progress when it is idle.
+        """
+        first, range_end = self._scope.key_range(key, end, prefix)
+        kind = rpc_pb2.WatchCreateRequest
+        request = kind(
+            key=first,
+            range_end=range_end,
+            start_revision=not_negative("start_revision", start_revision),
+            prev_kv=previous,
+            progress_notify=progress_notify,
+            filters=[excluded for excluded, included in ((kind.NOPUT, puts), (kind.NODELETE, deletes)) if not included],
+        )
+        return await AsyncWatch.start(self._session, self._scope, request, timeout)
+
+    @opens
+    async def lease(self, ttl: int, *, lease_id: int = 0, timeout: float | None = None) -> AsyncLease:
+        """Grant a lease of `ttl` seconds, with a random ID unless one is given. An `async with` block keeps it alive.
+
+        Raises:
+            LeaseExist: a lease with the given ID exists.
+        """
+        return await AsyncLease.grant(self._session, ttl, lease_id, timeout)
+
+    async def renew_lease(self, lease_id: int, *, timeout: float | None = None) -> int:
+        """Renew any lease once, and return its TTL in seconds.
+
+        Raises:
+            LeaseNotFound: the lease does not exist.
+        """
+        request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id)
+        response = await self._session.connections.call(rpcs.LEASE_KEEP_ALIVE, request, timeout)
+        if response.TTL <= 0:
+            raise lease_not_found()
+        return response.TTL
+
+    async def revoke_lease(self, lease_id: int, *, timeout: float | None = None) -> None:
+        """Revoke any lease, and delete its keys.
+
+        Raises:
+            LeaseNotFound: the lease does not exist.
+        """
+        await self._session.connections.call(rpcs.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id), timeout)
+
+    async def lease_info(self, lease_id: int, *, keys: bool = False, timeout: float | None = None) -> LeaseInfo | None:
+        """Return the remaining time of any lease, and its `keys` if requested; None: it does not exist."""
+        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
+        response = await self._session.connections.call(rpcs.LEASE_TIME_TO_LIVE, request, timeout)
+        names = [self._scope.name(key) for key in sorted(response.keys) if key.startswith(self._scope.prefix)]
+        return LeaseInfo(lease_id, response.grantedTTL, max(0, response.TTL), names) if response.grantedTTL else None
+
+    async def lease_ids(self, *, timeout: float | None = None) -> list[int]:
+        """Return the IDs of all leases that the responding member knows."""
+        response = await self._session.connections.call(rpcs.LEASE_LEASES, rpc_pb2.LeaseLeasesRequest(), timeout)
+        return [lease.ID for lease in response.leases]
+
+    async def _read(
+        self, request: rpc_pb2.RangeRequest, revision: int, serializable: bool, timeout: float | None
+    ) -> rpc_pb2.RangeResponse:
+        if revision != 0 or serializable:
+            request.revision, request.serializable = not_negative("revision", revision), serializable
+        return await self._session.connections.call(rpcs.range_rpc(request), request, timeout)
+
+    async def _pages(
+        self, request: rpc_pb2.RangeRequest, revision: int, timeout: float | None
+    ) -> AsyncGenerator[tuple[int, rpc_pb2.RangeResponse], None]:
+        """Yield the revision that is read, and each page."""
+        request.revision = not_negative("revision", revision)
+        pages = Pages(request)
+        while True:
+            page = await self._session.connections.call(rpcs.RANGE, pages.request, timeout)
+            yield pages.request.revision or page.header.revision, page
+            if not pages.take(page):
+                return
+
+    async def _write(
+        self, write: Put | Delete, if_revision: int | None, fence: AsyncHolder[Any] | None, timeout: float | None
+    ) -> TxnResult:
+        if if_revision is None or write.key is None:
+            return await self.txn(then=[write], fence=fence, timeout=timeout)
+        unchanged = Key(write.key).revision == if_revision
+        result = await self.txn(
+            when=[unchanged], then=[write], otherwise=[Get(write.key)], fence=fence, timeout=timeout
+        )
+        if not result:
+            raise Conflict(key_text(key_bytes(write.key)), result.results[0])
+        return result
+
+    async def _txn(
+        self, txn: Txn, scope: Scope[Any], fence: AsyncHolder[Any] | None, timeout: float | None
+    ) -> TxnResult:
+        request = txn.request(scope)
+        if fence is not None:
+            if not isinstance(fence, AsyncHolder):
+                raise TypeError(f"fence must be a held lock or a term, the `x` of `with ... as x`, not {fence!r}")
+            fence.check()
+            # Nested, so that a failed fence can be distinguished from a failed condition, and runs neither branch.
+            request = rpc_pb2.TxnRequest(compare=[fence.fence()], success=[request_op(request)])
+        response = await self._session.connections.call(rpcs.txn_rpc(request), request, timeout)
+        if fence is None:
+            return txn.outcome(scope, response, response.header.revision)
+        if not response.succeeded:
+            raise fence.rejected()
+        return txn.result(scope, response.responses[0], response.header.revision)
+
+
+def _plain(result: T, method: str) -> T:
+    """Return the result of the function that was given to `method`, unless it is a coroutine."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError(f"the function given to `{method}` returned a coroutine, which has not run")
+    return result
+
+
+async def back_off(attempt: int, deadline: Deadline, failure: str) -> None:
+    """Pause for a random time that grows with each attempt, so that competing writers spread out."""
+    if not deadline.remaining:
+        raise deadline.error(failure)
+    await sleep(min(random.random() * min((1 << min(attempt, 16)) / 1000, MAX_BACKOFF_SECONDS), deadline.remaining))

@@ -1,0 +1,179 @@
+"""A lease as its holder sees it."""
+
+import contextlib
+import math
+import secrets
+import time
+import weakref
+from dataclasses import replace
+from typing import Self
+
+from raftkv import errors
+from raftkv.client import rpcs
+from raftkv.client._async.lease_stream import EXPIRED, AsyncLeaseStream, Validity
+from raftkv.client._async.session import AsyncSession
+from raftkv.client._core.deadline import MIN_REQUEST_SECONDS, Deadline
+from raftkv.client.errors import ClientError, LeaseLost, Refused, typed
+from raftkv.pb import rpc_pb2
+
+_GRANT_RANDOM_ID = replace(rpcs.LEASE_GRANT, repeatable=True)
+_REVOKE_AGAIN = replace(rpcs.LEASE_REVOKE, repeatable=True)
+
+
+class AsyncLease:
+    """A lease. Inside an `async with` block it is kept alive, and at the end of the block it is revoked.
+
+    Outside a block, it expires after its TTL unless `renew` is called. A lease that is lost stays lost.
+    """
+
+    def __init__(self, session: AsyncSession, stream: AsyncLeaseStream, validity: Validity) -> None:
+        # The session must outlive the lease. After a fork it has another stream, so the lease keeps its own.
+        self._session = session
+        self._stream = stream
+        self._validity = validity
+        self._entered = False
+
+    @classmethod
+    async def grant(cls, session: AsyncSession, ttl: int, lease_id: int = 0, timeout: float | None = None) -> Self:
+        """Grant a lease. Programs use `AsyncClient.lease`, which lists the errors."""
+        # With a random ID, a request without a response can be sent again: if the lease exists then, it is ours.
+        request = rpc_pb2.LeaseGrantRequest(TTL=valid_ttl(ttl), ID=lease_id or secrets.randbits(62) + 1)
+        stream = session.leases
+        sent, deadline = time.monotonic(), Deadline(session.timeout if timeout is None else timeout)
+        try:
+            rpc = rpcs.LEASE_GRANT if lease_id else _GRANT_RANDOM_ID
+            granted = (await stream.connections.call(rpc, request, timeout)).TTL
+        except errors.LeaseExist:
+            if lease_id:
+                raise
+            granted = 0
+        # After a slow grant, during an election for example, little of the TTL could be relied on.
+        if time.monotonic() - sent >= granted / 3:
+            sent = time.monotonic()
+            renewal = rpc_pb2.LeaseKeepAliveRequest(ID=request.ID)
+            seconds = deadline.request_seconds(timeout or session.timeout)
+            granted = (await stream.connections.call(rpcs.LEASE_KEEP_ALIVE, renewal, seconds)).TTL
+        return cls(session, stream, Validity(request.ID, granted, sent))
+
+    def __repr__(self) -> str:
+        return f"<lease {self.id:016x}, ttl {self.ttl} s{', lost' if self.lost else ''}>"
+
+    async def __aenter__(self) -> Self:
+        """Renew the lease whenever a third of its TTL has passed, at any endpoint that responds.
+
+        Raises:
+            LeaseLost: it is lost already.
+            RuntimeError: it is in another block, which would end when this one does.
+        """
+        self.check()
+        if self._entered:
+            raise RuntimeError(f"lease {self.id:016x} is already kept alive: grant another lease for this block")
+        # If an exception from a signal handler skips the end of the block, the lease must still expire.
+        weakref.finalize(self, self._stream.remove, self._validity)
+        self._entered = True
+        try:
+            self._stream.add(self._validity)
+        except BaseException:
+            # A signal handler has raised an exception, so no block will end the renewals.
+            self.abandon()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Revoke the lease. If no member responds, it expires after its TTL."""
+        try:
+            await self.revoke()
+        except ClientError:
+            pass
+        finally:
+            # A signal handler may have raised an exception before `revoke` did this.
+            self.abandon()
+
+    @property
+    def id(self) -> int:
+        """The ID of the lease."""
+        return self._validity.id
+
+    @property
+    def ttl(self) -> int:
+        """The TTL in seconds that the server granted. It may be longer than requested."""
+        return self._validity.ttl
+
+    @property
+    def remaining(self) -> float:
+        """Seconds for which the lease can be relied on without another renewal; 0 if it is lost."""
+        return 0.0 if self.lost else max(0.0, self._validity.until - time.monotonic())
+
+    @property
+    def lost(self) -> bool:
+        """Whether the lease may have expired, is known to be revoked, or belongs to a client that was closed."""
+        return bool(self.loss)
+
+    @property
+    def loss(self) -> str:
+        """Why the lease is lost; empty if it is not."""
+        loss, problem = self._validity.loss() or self._stream.connections.ended, self._stream.problem
+        return f"{loss} ({problem})" if loss == EXPIRED and self._entered and problem else loss
+
+    def check(self) -> None:
+        """Make sure that the lease can be relied on.
+
+        Raises:
+            LeaseLost: it is lost.
+        """
+        if loss := self.loss:
+            raise LeaseLost(f"lease {self.id:016x} is lost: {loss}")
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait up to `timeout` seconds for the loss of the lease; None: no limit. Return whether it is lost.
+
+        A revocation by someone else is noticed at the next renewal.
+        """
+        deadline = Deadline(timeout)
+        while not self.lost and deadline.remaining:
+            # Only leases that are kept alive are notified when the client is closed.
+            until = min(deadline.at, self._validity.until, math.inf if self._entered else time.monotonic() + 1.0)
+            await self._validity.changed.wait_for(lambda: self.lost, until)
+        return self.lost
+
+    async def renew(self, *, timeout: float | None = None) -> None:
+        """Renew the lease once.
+
+        Raises:
+            LeaseLost: it is lost.
+        """
+        self.check()
+        sent, request = time.monotonic(), rpc_pb2.LeaseKeepAliveRequest(ID=self.id)
+        self._validity.renewed((await self._stream.connections.call(rpcs.LEASE_KEEP_ALIVE, request, timeout)).TTL, sent)
+        self.check()
+
+    def abandon(self) -> None:
+        """Stop renewing the lease, and count it as lost. It expires on the server after its TTL."""
+        self._validity.lose("this client has given it up")
+
+    async def revoke(self, *, timeout: float | None = None) -> None:
+        """Revoke the lease and delete its keys, unless that has happened already."""
+        if timeout is None:
+            # Waiting longer than the lease lasts would not delete its keys sooner.
+            timeout = min(self._session.timeout, max(self._validity.until - time.monotonic(), MIN_REQUEST_SECONDS))
+        self.abandon()
+        if self._entered:
+            self._stream.remove(self._validity)
+        with contextlib.suppress(errors.LeaseNotFound):
+            await self._stream.connections.call(_REVOKE_AGAIN, rpc_pb2.LeaseRevokeRequest(ID=self.id), timeout)
+
+
+def valid_ttl(ttl: int) -> int:
+    """Return the TTL of a lease.
+
+    Raises:
+        ValueError: it is not a whole number above 0.
+    """
+    if not isinstance(ttl, int) or ttl <= 0:
+        raise ValueError(f"ttl must be a whole number of seconds above 0, not {ttl!r}")
+    return ttl
+
+
+def lease_not_found() -> ClientError:
+    """Return etcd's error for a lease that does not exist. A renewal reports that as a TTL of 0 instead."""
+    return typed(Refused, errors.LeaseNotFound.CODE, errors.LeaseNotFound.TEXT)

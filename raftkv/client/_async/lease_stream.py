@@ -1,0 +1,191 @@
+"""The stream that renews all leases of a client, and how the client detects that a lease is lost.
+
+A client may rely on a lease until its TTL has passed since it *sent* the last successful renewal. The time of the
+response proves nothing, because the response may have been delayed. After that time the lease counts as lost, even if
+it still exists on the server.
+"""
+
+import heapq
+import itertools
+import math
+import time
+from collections import deque
+
+from raftkv.client import rpcs
+from raftkv.client._async.connections import AsyncConnections
+from raftkv.client._async.runtime import Signal
+from raftkv.client._async.shared_stream import AsyncSharedStream
+from raftkv.client._async.transport import Stream
+from raftkv.client.errors import ClientError, Unavailable
+from raftkv.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from raftkv.protocol.status import Code
+
+MIN_PATIENCE_SECONDS = 1.0
+MAX_PATIENCE_SECONDS = 3.0
+"""Limits of the time, a third of the TTL, after which unanswered renewals go to another endpoint."""
+MAX_ROUNDS = 3
+"""Maximum number of times that this time is extended, once for each round over all endpoints without a response."""
+EXPIRED = "it was not renewed in time"
+GONE = "it has expired or was revoked"
+
+
+class Validity:
+    """How long one lease can be relied on. Times are in seconds on the monotonic clock.
+
+    Invariants:
+    1. Once `loss` has returned a reason, it always returns that reason.
+    """
+
+    def __init__(self, lease_id: int, ttl: int, sent: float) -> None:
+        """The lease was granted by a request that was sent at this time."""
+        self.id = lease_id
+        self.ttl = ttl
+        self.until = sent + ttl
+        self.changed = Signal()
+        """Notified when the lease is lost before `until`."""
+        self._loss = ""
+
+    @property
+    def due(self) -> float:
+        """Time of the next renewal, after a third of the TTL."""
+        return self.until - self.ttl * 2 / 3
+
+    def loss(self) -> str:
+        """Return why the lease is lost; empty if it is not."""
+        if not self._loss and time.monotonic() >= self.until:
+            self._loss = EXPIRED
+        return self._loss
+
+    def renewed(self, ttl: int, sent: float) -> None:
+        """Record the response to a renewal that was sent at this time. A TTL of 0 means that the lease is gone."""
+        if ttl <= 0:
+            self.lose(GONE)
+        elif not self.loss():
+            self.until = max(self.until, sent + ttl)
+
+    def lose(self, reason: str) -> None:
+        """Record that the lease is lost, unless it is already."""
+        self._loss = self.loss() or reason
+        self.changed.notify()
+
+
+class AsyncLeaseStream(AsyncSharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
+    """Renews leases when they are due. Any task may call the public methods."""
+
+    def __init__(self, connections: AsyncConnections) -> None:
+        super().__init__(connections, rpcs.LEASE_KEEP_ALIVE, "raftkv-leases")
+        self._leases: set[Validity] = set()
+        self._schedule: list[tuple[float, int, Validity]] = []
+        """Heap of the next renewals. Leases that were removed are skipped when they are due."""
+        self._order = itertools.count()
+        self._unanswered: deque[tuple[Validity, float]] = deque()
+        """The renewals on the stream, in order, and the times at which they were sent."""
+        self._answered_at = 0.0
+        self._patience = MAX_PATIENCE_SECONDS
+        """Seconds for which the shortest lease in `_unanswered` can wait."""
+        self._timeouts = 0
+        """Number of streams that were given up since the last response."""
+        self._works = False
+        """Whether the current stream has answered a renewal, or was ended by one."""
+
+    def add(self, lease: Validity) -> None:
+        """Renew a lease until it is lost or removed."""
+        self.post(lambda: self._add(lease))
+        self._start()
+
+    def remove(self, lease: Validity) -> None:
+        """Stop renewing a lease. A finalizer may call this."""
+        self.post(lambda: self._remove(lease))
+
+    def is_behind(self) -> bool:
+        """Return whether a renewal is due or unanswered."""
+        now = time.monotonic()
+        return any(lease.due <= now and not lease.loss() for lease in tuple(self._leases))
+
+    def _add(self, lease: Validity) -> None:
+        self._leases.add(lease)
+        self._plan(lease, lease.due)
+
+    def _remove(self, lease: Validity) -> None:
+        self._leases.discard(lease)
+        if len(self._schedule) > 2 * len(self._leases):
+            self._schedule = sorted(entry for entry in self._schedule if entry[2] in self._leases)
+
+    def _plan(self, lease: Validity, due: float) -> None:
+        if lease.loss():
+            self._remove(lease)
+        elif lease in self._leases:
+            heapq.heappush(self._schedule, (due, next(self._order), lease))
+
+    def _in_use(self) -> bool:
+        return bool(self._leases)
+
+    def _may_send(self) -> bool:
+        # The first renewal goes alone. If the stream is refused, no write is in progress that could hide the reason.
+        return bool(self._schedule) and (self._works or not self._unanswered)
+
+    def _due(self) -> float:
+        return min(self._schedule[0][0] if self._may_send() else math.inf, self._give_up_at())
+
+    def _give_up_at(self) -> float:
+        """Return the time at which the member counts as frozen, unless it answers before."""
+        if not self._unanswered:
+            return math.inf
+        # If all members are slow, none is frozen. Long leases must still get through.
+        rounds = self._timeouts // len(self.connections.rotation.targets)
+        return max(self._unanswered[0][1], self._answered_at) + self._patience * (1 + min(rounds, MAX_ROUNDS))
+
+    async def _work(self, stream: Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
+        now = time.monotonic()
+        if now >= self._give_up_at():
+            self._timeouts += 1
+            self._failed(Unavailable(Code.DEADLINE_EXCEEDED, f"no response from {self._target} in time"))
+            return
+        while self._may_send() and self._schedule[0][0] <= now:
+            _, _, lease = heapq.heappop(self._schedule)
+            if lease.loss():
+                self._remove(lease)
+            elif lease in self._leases:
+                longest = self._patience if self._unanswered else MAX_PATIENCE_SECONDS
+                self._patience = min(max(lease.ttl / 3, MIN_PATIENCE_SECONDS), longest)
+                self._unanswered.append((lease, now))
+                stream.send(LeaseKeepAliveRequest(ID=lease.id))
+
+    def _received(self, response: LeaseKeepAliveResponse) -> None:
+        self._succeeded()
+        self._answered_at, self._works, self._timeouts = time.monotonic(), True, 0
+        # Members answer in order, but a proxy need not.
+        for index, (lease, sent) in enumerate(self._unanswered):
+            if lease.id == response.ID:
+                del self._unanswered[index]
+                lease.renewed(response.TTL, sent)
+                self._plan(lease, lease.due)
+                return
+
+    def _refused(self, error: ClientError) -> None:
+        # The first unanswered renewal has ended the stream. It waits, so that it does not starve the others.
+        if self._unanswered:
+            lease, _ = self._unanswered.popleft()
+            self._plan(lease, time.monotonic() + lease.ttl / 4)
+            self._works = True
+
+    def _pause(self) -> float:
+        # Each denied renewal ends a stream. With a pause after each, many of them would let the other leases expire.
+        return 0.0 if self._works else super()._pause()
+
+    def _failed(self, error: ClientError) -> None:
+        super()._failed(error)
+        for lease in [lease for lease in self._leases if lease.loss()]:
+            self._remove(lease)
+
+    def _reset(self) -> None:
+        # The first renewal may have ended the stream, so it now goes last.
+        now = time.monotonic()
+        for index, (lease, _) in enumerate(self._unanswered):
+            self._plan(lease, lease.due if index else now)
+        self._unanswered.clear()
+        self._works = False
+
+    def _ended(self) -> None:
+        for lease in self._leases:
+            lease.lose(self.connections.ended)

@@ -1,0 +1,1 @@
+"""Coordination built on keys, leases and watches: locks, elections, queues, mirrors and registrations."""

@@ -1,0 +1,85 @@
+"""The background task of a mirror or a registration."""
+
+import weakref
+from abc import ABC, abstractmethod
+
+from raftkv.client._async.runtime import Background, Signal
+from raftkv.client._async.session import AsyncSession
+from raftkv.client._core.deadline import Deadline
+from raftkv.client.errors import Closed
+
+CHECK_SECONDS = 0.5
+"""Time between checks whether a waiting keeper should end."""
+DROPPED = "it is no longer referenced"
+
+
+class AsyncKeeper(ABC):
+    """Repeats a step until it is stopped, its client is closed, or the program drops the handle that it works for.
+
+    The keeper does not refer to that handle, so the handle can be garbage collected.
+    """
+
+    def __init__(self, session: AsyncSession, name: str) -> None:
+        self.session = session
+        # After a fork the session has other connections. The child must not use those for this keeper.
+        self.connections = session.connections
+        self.name = name
+        """What is kept, for messages."""
+        self.changed = Signal()
+        """Notified after each step, and when the keeper ends."""
+        self._stopped = ""
+        self._failure: Exception | None = None
+        self._running = False
+        self._task = Background("raftkv-keeper")
+
+    @property
+    def ended(self) -> str:
+        """Why the keeper has ended; empty if it has not."""
+        return self._stopped or self.connections.ended
+
+    def check(self) -> None:
+        """Make sure that the keeper is at work.
+
+        Raises:
+            Closed: it has ended. If an error ended it, that is the cause.
+        """
+        if self.ended:
+            raise Closed(f"{self.name} has ended: {self.ended}") from self._failure
+
+    def start(self, handle: object) -> None:
+        """Start the background task, which ends at the latest after `handle` is garbage collected."""
+        weakref.finalize(handle, self.stop, DROPPED).atexit = False
+        self._running = True
+        self._task.start(self._run)
+
+    def stop(self, reason: str) -> None:
+        """Let the background task end after its current step. A finalizer may call this."""
+        self._stopped = self._stopped or reason
+        self.changed.notify()
+
+    async def join(self) -> None:
+        """Wait for the end of a stopped task, but not for a request to a member that does not respond."""
+        await self.changed.wait_for(lambda: not self._running or self.connections.ended, Deadline(2 * CHECK_SECONDS).at)
+
+    @abstractmethod
+    async def _step(self) -> None:
+        """Do the next piece of work, or wait up to `CHECK_SECONDS` for it. An exception ends the keeper."""
+
+    @abstractmethod
+    async def _finish(self) -> None:
+        """Release what the steps have acquired."""
+
+    async def _run(self) -> None:
+        try:
+            while not self.ended:
+                await self._step()
+                self.changed.notify()
+        except Exception as error:
+            if not self.ended:
+                self._failure = error
+                self.stop(str(error))
+        finally:
+            self.stop(self.ended or "its background task was cancelled")
+            await self._finish()
+            self._running = False
+            self.changed.notify()

@@ -1,0 +1,218 @@
+"""A local mapping that follows a prefix."""
+
+import logging
+from collections.abc import AsyncGenerator, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from typing import Generic, Self, TypeVar
+
+from raftkv.client import codecs
+from raftkv.client._async.keyspace import AsyncKeyspace
+from raftkv.client._async.recipes.follower import AsyncFollower
+from raftkv.client._async.recipes.keeper import CHECK_SECONDS, AsyncKeeper
+from raftkv.client._async.runtime import sleep
+from raftkv.client._async.session import AsyncSession
+from raftkv.client._core.deadline import Deadline
+from raftkv.client._core.failover import PAUSE_SECONDS
+from raftkv.client._core.scope import Scope, key_text
+from raftkv.client._core.view import MirrorView
+from raftkv.client.errors import ClientError, is_transient
+
+V = TypeVar("V")
+
+PROGRESS_SECONDS = 1.0
+"""Time for which `catch_up` waits for the watch to advance, before the keys are listed instead."""
+
+log = logging.getLogger("raftkv.client")
+
+
+class _Copier(AsyncKeeper, Generic[V]):
+    """Replaces `view` after each change."""
+
+    def __init__(self, session: AsyncSession, scope: Scope[V]) -> None:
+        super().__init__(session, f"the mirror of {key_text(scope.prefix)!r}")
+        stored = Scope(scope.prefix, codecs.BYTES)
+        self.keys = AsyncKeyspace(session, stored)
+        self.follower = AsyncFollower(session, stored, "")
+        self.view = MirrorView(scope, {}, {}, 0, 0)
+        self.problem: ClientError | None = None
+        """The failure of the last step."""
+        self._overdue = 0
+        """A revision that the watch has not reached in time."""
+        self._compared: object = None
+        """The watch and its `creations` when the view was last compared with the revision of the store."""
+
+    async def load(self, timeout: float | None) -> None:
+        """Read all keys."""
+        self.view = self.view.after(await self.follower.read(timeout))
+
+    async def store_revision(self, timeout: float | None) -> int:
+        """Return the current revision of the store.
+
+        Raises:
+            Closed: it is older than the view. The watch would wait for its next revision, and miss all earlier changes.
+        """
+        seen = self.view.revision
+        # Any linearizable read returns the current revision. This one is permitted wherever the mirror is.
+        revision = (await self.keys.range(b"\0", timeout=timeout)).revision
+        if revision < seen:
+            self.stop(f"the store went back from revision {seen} to {revision}, as it does when a backup is restored")
+        self.check()
+        return revision
+
+    async def reach(self, revision: int, deadline: Deadline) -> bool:
+        """Wait until the view has a revision that the cluster has reached. Return whether it has."""
+        patience, seen = Deadline(PROGRESS_SECONDS), self.view.revision
+        while self.view.revision < revision and deadline.remaining and not self.ended:
+            if seen != self.view.revision:
+                patience, seen = Deadline(PROGRESS_SECONDS), self.view.revision
+            # etcd reports no progress while any watcher of the stream lags, and old versions are not trusted.
+            if not patience.remaining:
+                self._overdue = max(self._overdue, revision)
+            elif (watch := self.follower.watch) is not None:
+                watch.request_progress()
+            until = min(deadline.at, Deadline(PAUSE_SECONDS).at)
+            await self.changed.wait_for(lambda: self.view.revision >= revision or self.ended, until)
+        self.check()
+        return self.view.revision >= revision
+
+    async def _step(self) -> None:
+        try:
+            if (watch := self.follower.watch) is not None and (created := (watch, watch.creations)) != self._compared:
+                await self.store_revision(None)
+                self._compared = created
+            if self._overdue > self.view.revision:
+                await self.load(None)
+            elif (update := await self.follower.next(Deadline(CHECK_SECONDS), self.session.timeout)) is not None:
+                self.view = self.view.after(update)
+            self.problem = None
+        except ClientError as error:
+            if not is_transient(error):
+                raise
+            if self.problem is None:
+                log.warning("%s is out of date: %s", self.name, error)
+            self.problem = error
+            await sleep(PAUSE_SECONDS)
+
+    async def _finish(self) -> None:
+        await self.follower.close()
+
+
+class AsyncMirror(Mapping[str, V]):
+    """A read-only copy of the keys with a prefix, which follows the store. Its keys are given without the prefix.
+
+    Each lookup or iteration sees the store at one revision, and sends no request. Use `view` for several lookups at
+    the same revision: `dict(mirror)` is one lookup for each key. Values are shared, and must not be modified.
+
+    During an outage the mirror keeps its last contents, and `problem` says so. It ends with `close`, at the end of
+    an `async with` block, with its client, if the server refuses its watch, or if the store goes back to an older
+    revision. From then on, every use raises `Closed`.
+    """
+
+    def __init__(self, copier: _Copier[V]) -> None:
+        self._copier = copier
+        copier.start(self)
+
+    @classmethod
+    async def start(cls, session: AsyncSession, scope: Scope[V], timeout: float | None) -> Self:
+        """Return a mirror of all keys of a scope. Programs use `AsyncClient.mirror`, which lists the errors."""
+        copier = _Copier(session, scope)
+        await copier.load(timeout)
+        return cls(copier)
+
+    def __repr__(self) -> str:
+        return (
+            f"<{self._copier.name} at revision {self._copier.view.revision}{', ended' if self._copier.ended else ''}>"
+        )
+
+    async def __aenter__(self) -> Self:
+        self._copier.check()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __getitem__(self, key: str) -> V:
+        return self.view()[key]
+
+    def __contains__(self, key: object) -> bool:
+        return key in self.view()
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.view())
+
+    def __len__(self) -> int:
+        return len(self.view())
+
+    def keys(self) -> KeysView[str]:
+        """Return the keys at the current revision. The result does not follow later changes."""
+        return self.view().keys()
+
+    def values(self) -> ValuesView[V]:
+        """Return the values at the current revision. The result does not follow later changes."""
+        return self.view().values()
+
+    def items(self) -> ItemsView[str, V]:
+        """Return the keys and values at the current revision. The result does not follow later changes."""
+        return self.view().items()
+
+    @property
+    def revision(self) -> int:
+        """The revision of the store that the mirror shows."""
+        return self.view().revision
+
+    @property
+    def problem(self) -> ClientError | None:
+        """Why the mirror is out of touch with the cluster; None: it is not, as far as this client knows.
+
+        A frozen member, or one without a leader, is noticed after several seconds. To be certain, use `catch_up`.
+        """
+        self._copier.check()
+        watch = self._copier.follower.watch
+        return self._copier.problem or (None if watch is None else watch.problem)
+
+    def view(self) -> MirrorView[V]:
+        """Return the current contents, which later changes do not affect. This copies nothing."""
+        self._copier.check()
+        return self._copier.view
+
+    async def views(self, *, timeout: float | None = None) -> AsyncGenerator[MirrorView[V], None]:
+        """Yield the current contents, and again after each change. A slow reader skips to the newest contents.
+
+        Raises:
+            TimeoutError: there was no change for `timeout` seconds; None: no limit.
+        """
+        while True:
+            view = self.view()
+            yield view
+            if not await self.wait_changed(timeout, since=view.revision):
+                raise Deadline(timeout).error(f"{self._copier.name} did not change")
+
+    async def wait_changed(self, timeout: float | None = None, *, since: int | None = None) -> bool:
+        """Wait up to `timeout` seconds for a change; None: no limit. Return whether there was one.
+
+        Any change after the revision `since` counts, even one before this call. The default is the current revision.
+        """
+        copier, seen = self._copier, self.revision if since is None else since
+        await copier.changed.wait_for(lambda: copier.view.changed > seen or copier.ended, Deadline(timeout).at)
+        return self.view().changed > seen
+
+    async def catch_up(self, *, timeout: float | None = None) -> None:
+        """Wait until the mirror includes every write that was acknowledged before this call, to any client.
+
+        `timeout` is in seconds; None: three times that of the client.
+
+        Raises:
+            Unavailable: the cluster did not respond.
+            TimeoutError: the changes did not arrive in time.
+        """
+        copier = self._copier
+        copier.check()
+        deadline = copier.session.deadline(timeout)
+        revision = await copier.session.repeat(copier.store_revision, deadline)
+        if not await copier.reach(revision, deadline):
+            raise deadline.error(f"{copier.name} did not reach revision {revision}")
+
+    async def close(self) -> None:
+        """End the mirror. This also ends the waits of other tasks."""
+        self._copier.stop("it is closed")
+        await self._copier.follower.close()
+        await self._copier.join()

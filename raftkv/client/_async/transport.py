@@ -1,0 +1,287 @@
+"""Calls and streams on `grpc.aio`. `raftkv.client._sync.transport` has the same names for blocking channels."""
+
+import asyncio
+import contextlib
+import functools
+import sys
+import threading
+from collections.abc import AsyncGenerator, Callable
+from typing import Any, Generic
+
+import grpc.aio
+
+from raftkv import system
+from raftkv.client._core.channels import (
+    ChannelSettings,
+    channel_closed,
+    closed_for_fork,
+    grpc_timeout,
+    parse,
+    status,
+    stream_ended,
+)
+from raftkv.client._process import forks
+from raftkv.client._process.threads import spawn
+from raftkv.client.rpcs import A, Metadata, Q, Rpc
+from raftkv.protocol.status import Code, StatusError
+
+_LINGER_SECONDS = 0.01
+
+_tasks: set[asyncio.Task[None]] = set()
+"""Tasks that nobody awaits. The event loop keeps only weak references to them."""
+
+
+def _keep(task: asyncio.Task[None]) -> asyncio.Task[None]:
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+    return task
+
+
+class Stream(Generic[Q, A]):
+    """A bidirectional stream. It passes each response to `deliver`, and then the status that it ended with."""
+
+    def __init__(
+        self,
+        channel: "_Channel",
+        rpc: Rpc[Q, A],
+        metadata: Metadata,
+        deliver: Callable[["Stream[Q, A]", A | StatusError], None],
+    ) -> None:
+        self._channel = channel
+        self._thread = threading.get_ident()
+        self._interrupted = False
+        self._call = channel.grpc.stream_stream(rpc.path)(None, metadata=metadata)
+        self._requests: asyncio.Queue[bytes] = asyncio.Queue()
+        self._writer = _keep(asyncio.create_task(self._write()))
+        self.reader = _keep(asyncio.create_task(self._read(rpc, deliver)))
+        """Ends when the stream does."""
+
+    def send(self, request: Q) -> None:
+        """Queue a request."""
+        self._requests.put_nowait(request.SerializeToString())
+
+    def close(self) -> None:
+        """Cancel the stream."""
+        if self._call is not None and not self._channel.inherited:
+            self._call.cancel()
+            self._writer.cancel()
+
+    def _interrupt(self) -> None:
+        """Cancel the stream because of a fork. Any thread may call this."""
+        self._interrupted = True
+        if threading.get_ident() == self._thread:
+            self.close()
+        else:
+            # RuntimeError: the event loop is closed.
+            with contextlib.suppress(RuntimeError):
+                self.reader.get_loop().call_soon_threadsafe(self.close)
+
+    async def _write(self) -> None:
+        # The reader reports the end of the stream.
+        with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
+            while True:
+                await self._call.write(await self._requests.get())
+
+    async def _read(self, rpc: Rpc[Q, A], deliver: Callable[["Stream[Q, A]", A | StatusError], None]) -> None:
+        end = stream_ended()
+        try:
+            async for response in self._call:
+                deliver(self, parse(rpc, response))
+        except grpc.aio.AioRpcError as error:
+            end = status(error.code(), error.details())
+        except StatusError as error:
+            end = StatusError(error.code, error.message)
+        finally:
+            self.close()
+            # `grpc.aio` runs while any of its objects exists.
+            self._call = None
+            deliver(self, closed_for_fork() if self._interrupted else end)
+            if self.reader.cancelling():
+                # The event loop is ending. The next one would log an error if it received the end of this call.
+                await asyncio.sleep(_LINGER_SECONDS)
+
+
+class _Channel:
+    """A channel that passes bytes."""
+
+    def __init__(self, settings: ChannelSettings) -> None:
+        self.inherited = False
+        """Whether it belongs to the parent process, so that nothing may touch it."""
+        forks.PROCESS.channel_opened()
+        credentials = settings.credentials()
+        self.grpc: Any = (
+            grpc.aio.insecure_channel(settings.address, settings.options)
+            if credentials is None
+            else grpc.aio.secure_channel(settings.address, credentials, settings.options)
+        )
+        self.methods: dict[str, Any] = {}
+
+    def unary(self, path: str) -> Any:
+        method = self.methods[path] = self.grpc.unary_unary(path)
+        return method
+
+    def disown(self) -> None:
+        self.inherited = True
+        system.keep_for_ever(self)
+
+    async def close(self) -> None:
+        # Exceptions and streams may refer to this object for long, which must not keep `grpc.aio` running.
+        channel, self.grpc, self.methods = self.grpc, None, {}
+        await channel.close(None)
+
+    def close_idle(self) -> None:
+        """Close a channel that has no calls, without its event loop."""
+        asyncio.run(self.close())
+
+
+class Transport:
+    """One channel for each target, which is opened when it is needed. Calls that fail raise `StatusError`."""
+
+    def __init__(self) -> None:
+        self._settings: dict[str, ChannelSettings] = {}
+        self._channels: dict[str, _Channel] = {}
+        self._streams: set[Stream[Any, Any]] = set()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._closed = False
+
+    def obstacle(self) -> str:
+        """Return why this process cannot make calls; empty if it can."""
+        # `grpc.aio` does not restart its thread after a fork, and would take the notifications of the parent.
+        return forks.PROCESS.inheritance.value
+
+    def check_usable(self) -> None:
+        """Bind the transport to the running event loop.
+
+        Raises:
+            RuntimeError: it belongs to another one.
+        """
+        loop = asyncio.get_running_loop()
+        self._loop = self._loop or loop
+        if loop is not self._loop:
+            raise RuntimeError("an AsyncClient belongs to the event loop of its first call: create one for each loop")
+
+    async def configure(self, target: str, settings: ChannelSettings) -> None:
+        """Set the settings of a target. If they have changed, its channel is replaced."""
+        old, self._settings[target] = self._settings.get(target, settings), settings
+        if old != settings and (channel := self._channels.pop(target, None)) is not None:
+            await channel.close()
+
+    async def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
+        """Make a unary call."""
+        call = object()
+        try:
+            while not forks.ASYNC.admits(call):
+                await asyncio.sleep(forks.POLL_SECONDS)
+            channel = self._channels.get(target) or self._open_channel(target)
+            response = await (channel.methods.get(rpc.path) or channel.unary(rpc.path))(
+                request.SerializeToString(), timeout=grpc_timeout(seconds), metadata=_converted(metadata)
+            )
+        except grpc.aio.AioRpcError as error:
+            # The traceback refers to the call, which would keep `grpc.aio` running.
+            error.__traceback__ = None
+            raise status(error.code(), error.details()) from None
+        except asyncio.CancelledError:
+            _raise_if_closed()
+            raise
+        finally:
+            forks.ASYNC.calls.pop(call, None)
+        return parse(rpc, response)
+
+    async def read(
+        self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
+    ) -> AsyncGenerator[A, None]:
+        """Make a call whose response is a stream."""
+        entry, call = object(), None
+        try:
+            while not forks.ASYNC.admits(entry):
+                await asyncio.sleep(forks.POLL_SECONDS)
+            channel = self._channels.get(target) or self._open_channel(target)
+            data = request.SerializeToString()
+            call = channel.grpc.unary_stream(rpc.path)(data, timeout=grpc_timeout(seconds), metadata=metadata)
+            async for response in call:
+                yield parse(rpc, response)
+                if channel.inherited:
+                    raise channel_closed()
+        except grpc.aio.AioRpcError as error:
+            raise status(error.code(), error.details()) from None
+        except asyncio.CancelledError:
+            _raise_if_closed()
+            raise
+        finally:
+            if call is not None and not channel.inherited:
+                call.cancel()
+            forks.ASYNC.calls.pop(entry, None)
+
+    def open(
+        self, target: str, rpc: Rpc[Q, A], metadata: Metadata, deliver: Callable[[Stream[Q, A], A | StatusError], None]
+    ) -> Stream[Q, A]:
+        """Open a bidirectional stream."""
+        call = object()
+        try:
+            if not forks.ASYNC.admits(call):
+                raise closed_for_fork()
+            stream = Stream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
+        except BaseException:
+            forks.ASYNC.calls.pop(call, None)
+            raise
+        self._streams.add(stream)
+        stream.reader.add_done_callback(lambda _: self._streams.discard(stream))
+        stream.reader.add_done_callback(lambda _: forks.ASYNC.calls.pop(call, None))
+        return stream
+
+    async def close(self) -> None:
+        """Close all channels. This cancels their calls."""
+        self._closed = True
+        for channel in self._take_channels():
+            await channel.close()
+        if self._streams and self._loop is asyncio.get_running_loop():
+            await asyncio.wait([stream.reader for stream in self._streams])
+
+    def abandon(self) -> None:
+        """Close all channels without waiting. A finalizer may call this."""
+        self._closed = True
+        if self._loop is not None and self._channels and not sys.is_finalizing():
+            # RuntimeError: the event loop has just been closed, or the interpreter is exiting.
+            with contextlib.suppress(RuntimeError):
+                if self._loop.is_closed():
+                    closing = [channel.close_idle for channel in self._take_channels()]
+                    spawn("raftkv-channel", lambda: forks.run_all(closing))
+                else:
+                    self._loop.call_soon_threadsafe(lambda: _keep(asyncio.create_task(self.close())))
+
+    def interrupt_streams(self) -> None:
+        """Cancel the streams before a fork. Any thread may call this."""
+        for stream in tuple(self._streams):
+            stream._interrupt()
+
+    def detach_channels(self) -> list[Callable[[], None]]:
+        """Stop using the current channels before a fork, if all are idle. Return the functions that close them."""
+        return [] if forks.ASYNC.threads() else [channel.close_idle for channel in self._take_channels()]
+
+    def disown(self) -> None:
+        """Leave all channels to the parent process."""
+        self._closed = True
+        for channel in self._take_channels():
+            channel.disown()
+
+    def _take_channels(self) -> list[_Channel]:
+        return [channel for target in tuple(self._channels) if (channel := self._channels.pop(target, None))]
+
+    def _open_channel(self, target: str) -> _Channel:
+        if self._closed:
+            raise channel_closed()
+        channel = self._channels[target] = _Channel(self._settings[target])
+        return channel
+
+
+@functools.lru_cache(maxsize=64)
+def _converted(metadata: Metadata) -> grpc.aio.Metadata:
+    """Return metadata in the form that `grpc.aio` would otherwise create for each call."""
+    return grpc.aio.Metadata(*metadata)
+
+
+def _raise_if_closed() -> None:
+    """Raise a status for a call whose channel was closed. gRPC reports that as if the task had been cancelled."""
+    task = asyncio.current_task()
+    if task is not None and not task.cancelling():
+        raise StatusError(Code.CANCELED, "the channel was closed") from None

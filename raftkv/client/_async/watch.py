@@ -1,0 +1,193 @@
+"""A watch as its reader sees it."""
+
+import copy
+import weakref
+from collections import deque
+from collections.abc import Callable
+from typing import Generic, Self, TypeVar
+
+from raftkv.client._async.runtime import current_owner
+from raftkv.client._async.session import AsyncSession
+from raftkv.client._async.watch_stream import Watcher
+from raftkv.client._core.deadline import Deadline
+from raftkv.client._core.scope import Scope
+from raftkv.client._results import Batch, Event, Header
+from raftkv.client.errors import ClientError, Closed, DecodeError, Unavailable
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.status import Code
+
+T = TypeVar("T")
+V = TypeVar("V")
+
+
+class AsyncWatch(Generic[V]):
+    """The changes of some keys: in order and each exactly once, even if connections break or members fail.
+
+    Iterate over it, or call `next`. A wait that times out or is cancelled loses nothing. Only one task at a time
+    may read. The watch ends with `close`, at the end of an `async with` block, or when its last reference is gone.
+    """
+
+    def __init__(self, session: AsyncSession, scope: Scope[V], request: rpc_pb2.WatchCreateRequest) -> None:
+        """Begin to create the watch. Without a `start_revision`, use `start`, which waits until it is active."""
+        # The session must outlive the watch. After a fork it has another stream, so the watch keeps its own.
+        self._session = session
+        self._stream = session.watches
+        self._scope = scope
+        self._watcher = Watcher(request)
+        self._events: deque[kv_pb2.Event] = deque()
+        """The unread events of the response that `_header` belongs to."""
+        self._header = rpc_pb2.ResponseHeader()
+        self._reader: object = None
+        """The task that waits in `next` or `next_batch`."""
+        self._cancel = weakref.finalize(self, self._stream.remove, self._watcher)
+        self._cancel.atexit = False
+        self._stream.add(self._watcher)
+
+    @classmethod
+    async def start(
+        cls, session: AsyncSession, scope: Scope[V], request: rpc_pb2.WatchCreateRequest, timeout: float | None
+    ) -> Self:
+        """Return a watch once a server has created it. Programs use `AsyncClient.watch`, which lists the errors."""
+        deadline = Deadline(session.timeout if timeout is None else timeout)
+        await session.connections.connect(timeout)
+        watch = cls(session, scope, request)
+        stream, watcher = watch._stream, watch._watcher
+        try:
+            await watcher.changed.wait_for(lambda: watcher.created or watch._has_ended(), deadline.at)
+            if not watcher.created:
+                stream.connections.check()
+                late = Unavailable(Code.DEADLINE_EXCEEDED, "no member created the watch in time")
+                raise watcher.error or copy.copy(stream.problem) or late
+        except BaseException:
+            watch._cancel()
+            raise
+        return watch
+
+    async def __aenter__(self) -> Self:
+        self._check()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __aiter__(self) -> Self:
+        # A loop that begins after the block would otherwise end at once, as if nothing had changed.
+        self._check()
+        return self
+
+    async def __anext__(self) -> Event[V]:
+        """Wait for the next event, as `next` does. The iteration ends without an error only after `close`."""
+        try:
+            return await self.next()
+        except Closed:
+            if self._cancel.alive:
+                raise
+            raise StopAsyncIteration from None
+
+    @property
+    def problem(self) -> ClientError | None:
+        """Why events are delayed, while the client searches for a member that works; otherwise None."""
+        return copy.copy(self._stream.delay)
+
+    @property
+    def creations(self) -> int:
+        """Number of times that a server has created the watch. It increases whenever the watch is resumed."""
+        return self._watcher.creations
+
+    async def next(self, timeout: float | None = None) -> Event[V]:
+        """Return the next event. Wait up to `timeout` seconds for it; None: no limit.
+
+        Raises:
+            TimeoutError: there was no event in time. The watch goes on.
+            DecodeError: the codec does not accept the value. The watch goes on after this event.
+            WatchCompacted: the next revision to deliver was compacted.
+            Refused: the watch is no longer permitted, or no member has room for it.
+            Closed: the watch or its client was closed.
+            RuntimeError: another task is waiting for an event of this watch.
+        """
+        return await self._read(self._take_event, Deadline(timeout), progress=False)
+
+    async def next_batch(self, timeout: float | None = None) -> Batch[V]:
+        """Return the events of the next whole revisions, or a report of progress.
+
+        The timeout and the errors are those of `next`. After a `DecodeError`, the events of the batch are still unread.
+        """
+        return await self._read(self._take_batch, Deadline(timeout), progress=True)
+
+    async def wait(self, timeout: float | None = None) -> bool:
+        """Wait up to `timeout` seconds until `next_batch` would not have to wait. Return whether that is the case.
+
+        Raises:
+            WatchCompacted, Refused, Closed: as `next`.
+        """
+        watcher, deadline = self._watcher, Deadline(timeout)
+        if not self._events and not watcher.buffer:
+            self._check()
+            if watcher.paused:
+                self._stream.resume(watcher)
+            if not await watcher.changed.wait_for(lambda: watcher.buffer or self._has_ended(), deadline.at):
+                return False
+        self._check()
+        if watcher.error is not None and not self._events and not watcher.buffer:
+            raise watcher.error
+        return True
+
+    def request_progress(self) -> None:
+        """Ask for a report of progress, which `next_batch` returns after all events up to the report's revision.
+
+        The report may answer an earlier request on the same stream. Ask again if its revision is too old. With
+        etcd before 3.4.31 or 3.5.13, whose reports can overtake events, the revision advances only with events.
+        """
+        self._stream.request_progress(self._watcher)
+
+    async def close(self) -> None:
+        """End the watch. This also ends the wait of another task."""
+        self._cancel()
+        self._watcher.changed.notify()
+
+    def _has_ended(self) -> bool:
+        return bool(self._watcher.error or self._stream.connections.ended) or not self._cancel.alive
+
+    async def _read(self, take: Callable[[], T], deadline: Deadline, *, progress: bool) -> T:
+        """Wait for unread events, or with `progress` for any response, and return the result of `take`.
+
+        A signal handler can raise an exception after any call. So events are removed last, and without a call.
+        """
+        # A child process inherits the reader, but not its thread.
+        self._check()
+        reader = current_owner()
+        if self._reader not in (None, reader):
+            raise RuntimeError("another task is reading this watch: give each reader a watch of its own")
+        try:
+            self._reader = reader
+            while not self._events:
+                if not await self.wait(deadline.remaining):
+                    raise deadline.error("the watch had no event")
+                response, _ = self._watcher.buffer[0]
+                self._header, self._events = response.header, deque(response.events)
+                del self._watcher.buffer[0]
+                if progress:
+                    break
+            return take()
+        finally:
+            self._reader = None
+
+    def _take_event(self) -> Event[V]:
+        try:
+            event = self._scope.event(self._events[0])
+        except DecodeError:
+            del self._events[0]
+            raise
+        del self._events[0]
+        return event
+
+    def _take_batch(self) -> Batch[V]:
+        events = [self._scope.event(event) for event in self._events]
+        batch = Batch(events, events[-1].revision if events else self._header.revision, Header.of(self._header))
+        self._events = deque()
+        return batch
+
+    def _check(self) -> None:
+        if not self._cancel.alive:
+            raise Closed("the watch is closed")
+        self._stream.connections.check()

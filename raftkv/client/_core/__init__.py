@@ -1,0 +1,1 @@
+"""The logic that the asynchronous and the blocking client share."""

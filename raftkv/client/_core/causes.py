@@ -1,0 +1,93 @@
+"""Interpret the statuses that grpcio creates itself when a connection fails. Without I/O.
+
+grpcio reports the cause only in the text of a status. A text that is not recognised is passed on unchanged, and counts
+as a request that may have been sent. A new version of grpcio can therefore make errors less precise, but not wrong.
+"""
+
+import re
+
+from raftkv.client._core.endpoints import HTTPS
+from raftkv.protocol.status import Code
+
+NO_RESPONSE = "no response"
+NOT_SENT = "failed to connect"
+"""The beginning of the text for a call that found no connection."""
+
+_NOT_RESOLVED = ("errors resolving", "DNS resolution failed")
+_UNTRUSTED = "the server's certificate is not trusted: give the CA that signed it"
+_NO_CONNECTION = (f"{NOT_SENT} to all addresses; last error", f"{NOT_SENT}:", *_NOT_RESOLVED)
+_REFUSED_STREAM = r"RST_STREAM with error code 7\b"
+"""REFUSED_STREAM (RFC 9113, section 8.7). grpcio itself repeats such a call only once."""
+_CAUSES = {
+    "|".join(_NOT_RESOLVED): "the host name cannot be resolved",
+    "Connection refused": "connection refused",
+    "No such file or directory": "no such file or directory",
+    "No route to host|Network is unreachable": "no route to the host",
+    "WRONG_VERSION_NUMBER": "the server does not use TLS: write http://",
+    "is not in peer certificate|Hostname Verification": "the server's certificate is not valid for this host name",
+    "certificate has expired": "the server's certificate has expired",
+    # Another CA with the same name, such as one that was created again, fails in the check of the signature.
+    "certificate signature failure": f"{_UNTRUSTED}. If two CAs have the same subject, rename one CA",
+    "self.signed certificate(?! in)": f"{_UNTRUSTED}. If its subject is that of its CA, issue it with another subject",
+    "CERTIFICATE_VERIFY_FAILED|(ECDSA|RSA) routines": _UNTRUSTED,
+    "ALERT_CERTIFICATE_REQUIRED": "the server requires a client certificate",
+    "ALERT_UNKNOWN_CA|ALERT_BAD_CERTIFICATE": "the server does not accept the client certificate",
+    "(?i)timed out|timeout": NO_RESPONSE,
+}
+# grpcio reports a TLS alert after the handshake as "Unwrap failed".
+_CLOSED = "Socket closed|Connection reset|Broken pipe|End of TCP stream|Handshake read failed|Unwrap failed"
+
+
+def was_not_sent(code: Code, message: str) -> bool:
+    """Return whether no server has processed a call, because it found no connection or its stream was refused."""
+    return code is Code.UNAVAILABLE and bool(message.startswith(_NO_CONNECTION) or re.search(_REFUSED_STREAM, message))
+
+
+def was_reset(message: str) -> bool:
+    """Return whether the other side reset one stream, rather than the connection."""
+    return "RST_STREAM" in message
+
+
+def is_broken(code: Code, message: str) -> bool:
+    """Return whether a stream was reset or lost. grpcio reports that with several codes, which servers also use."""
+    return code is not Code.DEADLINE_EXCEEDED and message.startswith(("Stream removed", "Received RST_STREAM"))
+
+
+def is_response(code: Code, message: str) -> bool:
+    """Return whether a status shows that a server is running behind an endpoint."""
+    return code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED) or message.startswith("etcdserver:")
+
+
+def explain(target: str, code: Code, message: str, *, certificate: bool = False) -> str:
+    """Return why `target` could not be reached, with the remedy if there is a usual one.
+
+    `certificate` says whether the client has one of its own.
+
+    Example:
+        >>> explain("a:1", Code.UNAVAILABLE, "failed to connect to all addresses; last error: Connection refused")
+        'connection refused'
+    """
+    if code is Code.DEADLINE_EXCEEDED:
+        return NO_RESPONSE
+    for pattern, cause in _CAUSES.items():
+        if re.search(pattern, message):
+            return cause
+    if not re.search(_CLOSED, message):
+        return message.rpartition("last error: ")[2]
+    if target.startswith(HTTPS):
+        # With TLS 1.3, a server checks the client's certificate after the client has completed the handshake.
+        problem = "may not trust the" if certificate else "may require a"
+        return f"the server closed the connection: it {problem} client certificate, or may not use TLS"
+    return f"the server closed the connection: if it uses TLS, write {HTTPS}"
+
+
+def explain_exception(target: str, error: OSError | ValueError) -> str:
+    """Return why the TLS files or the certificate of `target` could not be read."""
+    return explain(target, Code.UNAVAILABLE, str(error)) if getattr(error, "filename", None) is None else str(error)
+
+
+def describe(target: str, code: Code, message: str) -> str:
+    """Return the message for a request that was sent. If no server wrote it, it names the endpoint."""
+    if is_response(code, message) or message.startswith(("raftkv:", "context ")):
+        return message
+    return f"no response from {target} in time" if code is Code.DEADLINE_EXCEEDED else f"{target}: {message}"

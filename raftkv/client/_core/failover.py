@@ -1,0 +1,179 @@
+"""Decide which endpoint a call goes to, how long it may take, and whether it may be sent again. Without I/O.
+
+Each call uses one `Attempts`. The rules:
+
+1. A request goes only to an endpoint that is ready: it has answered a probe since the last failure. Until a request is
+   sent, it may go to any other endpoint. If none can be reached in time, the call fails with `NotConnected`.
+2. A read that failed with UNAVAILABLE is sent again, to another endpoint if there is one, and at most once to each.
+3. If there is another endpoint, a read moves on once when a quarter of its time has passed without a response, because
+   the member may be frozen. The next attempt gets the remaining time, because the read may simply be slow.
+4. A write is sent again only if it was certainly not proposed: the member has no leader, sends its clients away, is a
+   learner or is overloaded. In the first two cases, attempts continue until the call's time is up, since an election
+   takes about a second. A read that meets a damaged store also moves on.
+5. The next call begins at another endpoint if this one could not be reached, did not respond or refused in that way.
+"""
+
+import math
+from collections.abc import Iterable
+
+from raftkv import errors
+from raftkv.client._core import causes
+from raftkv.client.errors import ClientError, NotConnected, awaits_leader, classify, concerns_member
+from raftkv.protocol.status import Code
+
+PAUSE_SECONDS = 0.1
+"""Pause before an operation is repeated at the same endpoint."""
+FIRST_PROBE_SECONDS = 0.5
+"""Time limit of a probe in the first round over several endpoints. It doubles with each round."""
+MAX_PATIENCE_SECONDS = 2.0
+"""Maximum time after which a read moves on (rule 3)."""
+MAX_RESERVE_SECONDS = 1.0
+"""Maximum time at the end of a call in which no attempt begins. A write that is cut off has an unknown outcome."""
+
+_UNANSWERED = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
+
+
+class Rotation:
+    """The endpoints of a client, of which one is current. Threads may share it: a race costs at most an attempt."""
+
+    def __init__(self, targets: Iterable[str]) -> None:
+        self._given = self.targets = tuple(targets)
+        self.current = self.targets[0]
+        """The endpoint that the next call tries first."""
+        self._ready: set[str] = set()
+
+    def is_ready(self, target: str) -> bool:
+        """Return whether `target` can be used without a probe."""
+        return target in self._ready
+
+    def responded(self, target: str) -> None:
+        """Record that `target` has answered a probe."""
+        self._ready.add(target)
+
+    def doubt(self, target: str) -> None:
+        """Require a new probe of `target`."""
+        self._ready.discard(target)
+
+    def leave(self, target: str) -> None:
+        """Record a failure of `target`. If it is the current endpoint, advance to the next one and probe that first."""
+        self._ready.discard(target)
+        if self.current == target:
+            targets = self.targets
+            following = targets[(targets.index(target) + 1) % len(targets)] if target in targets else targets[0]
+            self._ready.discard(following)
+            self.current = following
+
+    def learn(self, members: Iterable[str]) -> None:
+        """Use the targets of the current members, besides those that were given."""
+        self.targets = tuple(dict.fromkeys((*self._given, *members)))
+        if self.current not in self.targets:
+            self.leave(self.current)
+
+
+class Attempts:
+    """The attempts of one call. `now` is always the time in seconds on the same monotonic clock."""
+
+    def __init__(
+        self,
+        rotation: Rotation,
+        only: str | None = None,
+        *,
+        repeatable: bool,
+        now: float,
+        timeout: float,
+        dial_timeout: float = math.inf,
+    ) -> None:
+        """`timeout` limits the call, `dial_timeout` each search for an endpoint. `only`: use no other endpoint."""
+        self._rotation = rotation
+        self._only = only
+        self._repeatable = repeatable
+        self.deadline = now + timeout
+        # Every call runs this, and a comparison is much cheaper than `min`.
+        quarter = timeout / 4
+        self._last_start = self.deadline - (quarter if quarter < MAX_RESERVE_SECONDS else MAX_RESERVE_SECONDS)
+        self._dial_timeout = dial_timeout
+        self._dial_until = self._last_start if dial_timeout >= timeout else min(self._last_start, now + dial_timeout)
+        self._endpoints = 1 if only else len(rotation.targets)
+        self._patience = min(quarter, MAX_PATIENCE_SECONDS) if repeatable and self._endpoints > 1 else math.inf
+        self._failed_connects = 0
+        self._failed_calls = 0
+        self._causes: dict[str, str] = {}
+        self._refusals: dict[str, ClientError] = {}
+        self._pauses_left = timeout
+        """Seconds. The pauses also use up the time limit, in case a test has frozen the clock."""
+
+    @property
+    def target(self) -> str:
+        """The endpoint to try now."""
+        return self._only or self._rotation.current
+
+    def for_login(self, now: float) -> "Attempts":
+        """Return the attempts of the login that this call needs first. Any member may issue the token."""
+        timeout = max(self.deadline - now, PAUSE_SECONDS)
+        return Attempts(self._rotation, repeatable=True, now=now, timeout=timeout, dial_timeout=self._dial_timeout)
+
+    def connect_seconds(self, now: float) -> float:
+        """Return how long to wait for `target` to answer a probe."""
+        left = max(0.0, self._dial_until - now)
+        if self._endpoints == 1:
+            return left
+        rounds, tried = divmod(self._failed_connects, self._endpoints)
+        return min(left / (self._endpoints - tried), FIRST_PROBE_SECONDS * (1 << min(rounds, 4)))
+
+    def call_seconds(self, now: float) -> float:
+        """Return how long the request may take once it is sent."""
+        return max(0.0, min(self.deadline - now, self._patience))
+
+    def connect_failed(self, target: str, cause: str, now: float) -> float:
+        """Record why `target` could not be reached. Return the seconds to wait before the next attempt.
+
+        Raises:
+            ClientError: the time to connect is up. This is the refusal of another member, or else `NotConnected`.
+        """
+        self._rotation.leave(target)
+        self._failed_connects += 1
+        # The last probes have almost no time, so their timeouts say less than an earlier error.
+        if cause != causes.NO_RESPONSE or target not in self._causes:
+            self._causes[target] = cause
+        if cause != causes.NO_RESPONSE:
+            self._refusals.pop(target, None)
+        if now >= self._dial_until or self._pauses_left <= 0:
+            # Without a quorum, the error must not depend on which endpoint happens to be tried last.
+            raise next(iter(self._refusals.values()), None) or NotConnected(self._causes)
+        pause = 0.0 if self._failed_connects % self._endpoints else min(PAUSE_SECONDS, self._dial_until - now)
+        self._pauses_left -= pause
+        return pause
+
+    def call_failed(self, target: str, code: Code, message: str, now: float) -> float:
+        """Record how a request failed. Return the seconds to wait before it is sent again.
+
+        Raises:
+            ClientError: it must not be sent again.
+        """
+        if causes.was_not_sent(code, message):
+            return self.connect_failed(target, causes.explain(target, code, message), now)
+        error = classify(code, causes.describe(target, code, message), repeatable=self._repeatable)
+        if code in _UNANSWERED or concerns_member(error):
+            self._rotation.leave(target)
+        pause = None if self._only else self._pause(target, error)
+        if pause is None or now + pause >= self._last_start or self._pauses_left <= 0:
+            raise error
+        self._pauses_left -= pause
+        self._dial_until = min(self._last_start, now + self._dial_timeout)
+        return pause
+
+    def _pause(self, target: str, error: ClientError) -> float | None:
+        """Return the seconds after which a request that failed may be sent again; None: never."""
+        if concerns_member(error):
+            again = target in self._refusals
+            self._refusals[target] = error
+            if any(map(awaits_leader, self._refusals.values())):
+                return PAUSE_SECONDS
+            return None if len(self._refusals) >= self._endpoints else PAUSE_SECONDS if again else 0.0
+        if self._repeatable and isinstance(error, errors.LeaderChanged):
+            return PAUSE_SECONDS
+        if error.code is Code.DEADLINE_EXCEEDED:
+            self._patience = math.inf
+        self._failed_calls += 1
+        may_repeat = self._repeatable and error.code in _UNANSWERED and self._failed_calls < max(2, self._endpoints)
+        return 0.0 if may_repeat else None

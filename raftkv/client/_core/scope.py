@@ -1,0 +1,115 @@
+"""Translate between the keys and values of a namespace and those in the store. Without I/O."""
+
+from dataclasses import dataclass
+from typing import Generic, TypeVar, cast
+
+from raftkv.client._results import Event, Item, Range
+from raftkv.client.codecs import Codec
+from raftkv.client.errors import DecodeError
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.prefix import prefix_end
+
+V = TypeVar("V")
+
+AnyKey = str | bytes
+"""A key. Text is encoded as UTF-8."""
+NO_END = b"\0"
+"""The end of a range that includes all keys from the first one on."""
+
+
+def key_bytes(key: AnyKey) -> bytes:
+    """Return the bytes of a key.
+
+    Raises:
+        TypeError: the key is neither text nor bytes.
+    """
+    if isinstance(key, str):
+        return key.encode("utf-8", "surrogateescape")
+    if not isinstance(key, bytes):
+        raise TypeError(f"a key or prefix must be str or bytes, not {key!r}")
+    return key
+
+
+def key_text(key: bytes) -> str:
+    """Return a key as text. `key_bytes` restores it exactly, even if it is not UTF-8."""
+    return key.decode("utf-8", "surrogateescape")
+
+
+def key_range(
+    key: AnyKey | None, end: AnyKey | None = None, prefix: AnyKey | None = None, namespace: bytes = b""
+) -> tuple[bytes, bytes]:
+    r"""Return etcd's `key` and `range_end` for one key, for [key, end), or for all keys with a prefix.
+
+    Raises:
+        TypeError: there is neither a key nor a prefix, or there are both.
+        ValueError: `end` is empty.
+
+    Example:
+        >>> key_range("a"), key_range("a", "c"), key_range(None, prefix="a"), key_range("a", NO_END, namespace=b"n")
+        ((b'a', b''), (b'a', b'c'), (b'a', b'b'), (b'na', b'o'))
+    """
+    if prefix is not None and key is None and end is None:
+        first = namespace + key_bytes(prefix)
+        return first or b"\0", prefix_end(first)
+    if prefix is not None or key is None:
+        raise TypeError('give either a key, a key and an end, or only a prefix, as in prefix="jobs/"')
+    first = namespace + key_bytes(key)
+    if end is None:
+        return first, b""
+    if not (after := key_bytes(end)):
+        raise ValueError(f"the end of the range from {key!r} is empty: use NO_END for a range without an end")
+    return first or b"\0", prefix_end(namespace) if after == NO_END else namespace + after
+
+
+@dataclass(frozen=True, slots=True)
+class Scope(Generic[V]):
+    """The prefix and the codec of a namespace. Methods that decode values raise `DecodeError`."""
+
+    prefix: bytes
+    codec: Codec[V]
+
+    def key(self, key: AnyKey) -> bytes:
+        """Return a key as it is stored."""
+        return self.prefix + key_bytes(key)
+
+    def name(self, stored: bytes) -> str:
+        """Return a stored key without the prefix."""
+        return key_text(stored[len(self.prefix) :])
+
+    def key_range(self, key: AnyKey | None, end: AnyKey | None, prefix: AnyKey | None) -> tuple[bytes, bytes]:
+        """Return `key_range` within this namespace."""
+        return key_range(key, end, prefix, self.prefix)
+
+    def encode(self, value: V | str) -> bytes:
+        """Return a value as it is stored. The codec decides whether it accepts text."""
+        stored: object = self.codec.encode(cast(V, value))
+        if not isinstance(stored, bytes):
+            raise TypeError(f"the codec's `encode` must return bytes, not {type(stored).__name__}")
+        return stored
+
+    def decode(self, name: str, stored: bytes) -> V:
+        """Return the value of the key with this name."""
+        try:
+            return self.codec.decode(stored)
+        except Exception as error:
+            raise DecodeError(name, stored, str(error)) from error
+
+    def item(self, kv: kv_pb2.KeyValue) -> Item[V]:
+        """Convert a key and its value."""
+        name = self.name(kv.key)
+        return Item(name, self.decode(name, kv.value), kv.mod_revision, kv.create_revision, kv.version, kv.lease)
+
+    def first(self, response: rpc_pb2.RangeResponse) -> Item[V] | None:
+        """Convert the first key of a response, if it has one."""
+        kvs = response.kvs
+        return self.item(kvs[0]) if kvs else None
+
+    def range(self, response: rpc_pb2.RangeResponse, revision: int) -> Range[V]:
+        """Convert the response to a read at `revision`."""
+        return Range([self.item(kv) for kv in response.kvs], response.count, response.more, revision)
+
+    def event(self, event: kv_pb2.Event) -> Event[V]:
+        """Convert an event of a watch."""
+        item = self.item(event.kv) if event.type == kv_pb2.Event.PUT else None
+        previous = self.item(event.prev_kv) if event.HasField("prev_kv") else None
+        return Event(self.name(event.kv.key), event.kv.mod_revision, item, previous)

@@ -1,0 +1,112 @@
+"""The settings of a client, from its arguments and from the environment."""
+
+import math
+import os
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from raftkv.client._core.endpoints import targets
+from raftkv.client._core.tls import ClientTls
+
+DEFAULT_ENDPOINT = "localhost:2379"
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The arguments of `Client`, checked and completed."""
+
+    targets: tuple[str, ...]
+    timeout: float
+    dial_timeout: float
+    user: str
+    password: str = field(repr=False)
+    token: str = field(repr=False)
+    tls: ClientTls | None
+    follow_members: bool
+
+    @property
+    def handshake_seconds(self) -> float:
+        """Time limit of one attempt to connect.
+
+        A call can move on only after that attempt has failed, so the limit is below the timeout. A handshake takes
+        three of the five round trips of a first call, so a link that is too slow for it is too slow for the call.
+        """
+        return min(max(self.timeout * 0.6, 2.0), 20.0)
+
+
+def positive_seconds(name: str, seconds: float) -> float:
+    """Return the value of a timeout.
+
+    Raises:
+        TypeError: it is not a number.
+        ValueError: it is not above 0.
+    """
+    if not isinstance(seconds, int | float):
+        raise TypeError(f"{name} must be a number of seconds, not {seconds!r}; math.inf means no limit")
+    if not seconds > 0:
+        raise ValueError(f"{name} must be more than 0 seconds, not {seconds}; math.inf means no limit")
+    return seconds
+
+
+def configure(
+    endpoints: str | Iterable[str] | None,
+    *,
+    timeout: float,
+    dial_timeout: float | None,
+    user: str,
+    password: str,
+    token: str,
+    tls: ClientTls | None,
+    follow_members: bool,
+) -> Settings:
+    """Check the arguments of `Client`, which describes them and their errors."""
+    # The variables describe one cluster. Another one must not receive its password.
+    if endpoints is None:
+        endpoints = _variable("ENDPOINTS") or os.environ.get("ETCD_ENDPOINTS") or DEFAULT_ENDPOINT
+        tls = tls or _tls_from_environment()
+        if not token:
+            user, password, token = _login_from_environment(user, password)
+    if bool(user) != bool(password) or (user and token):
+        raise ValueError("to log in, give either `user` and `password`, or `token`")
+    if not (token.isascii() and token.isprintable()):
+        raise ValueError("the token must be printable ASCII: remove any line break at its end")
+    if not isinstance(tls, ClientTls | None):
+        raise TypeError(f'tls must be a ClientTls, such as ClientTls(ca="ca.pem"), not {tls!r}')
+    if tls is not None:
+        tls.read()
+        tls = tls.absolute()
+    return Settings(
+        tuple(targets(endpoints, tls=tls is not None)),
+        positive_seconds("timeout", timeout),
+        math.inf if dial_timeout is None else positive_seconds("dial_timeout", dial_timeout),
+        user,
+        password,
+        token,
+        tls,
+        follow_members,
+    )
+
+
+def _variable(name: str) -> str:
+    """Return the variable of raftctl with this name, or that of etcdctl."""
+    return os.environ.get(f"RAFTCTL_{name}") or os.environ.get(f"ETCDCTL_{name}", "")
+
+
+def _tls_from_environment() -> ClientTls | None:
+    ca, certificate, key = (_variable(name) or None for name in ("CACERT", "CERT", "KEY"))
+    tls = ClientTls(ca=ca, certificate=certificate, key=key, server_name=_variable("TLS_SERVER_NAME"))
+    return None if tls == ClientTls() else tls
+
+
+def _login_from_environment(user: str, password: str) -> tuple[str, str, str]:
+    """Complete the user and the password, and return them with the token."""
+    if not user and not password and (token := _variable("AUTH_JWT_TOKEN")):
+        return "", "", token
+    name, secret = _variable("USER"), _variable("PASSWORD")
+    if not secret:
+        name, _, secret = name.partition(":")
+    if user:
+        return user, password or (secret if name in ("", user) else ""), ""
+    if name and not (password or secret):
+        raise ValueError(f"the environment names the user {name}, but no password: set ETCDCTL_PASSWORD")
+    return name, password or (secret if name else ""), ""

@@ -1,0 +1,122 @@
+"""The contents of a mirror at one revision. Without I/O."""
+
+import logging
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Generic, TypeVar
+
+from raftkv.client._core.scope import Scope
+from raftkv.client._results import Batch, Item, Range
+from raftkv.client.errors import DecodeError
+
+V = TypeVar("V")
+
+log = logging.getLogger("raftkv.client")
+
+
+@dataclass(frozen=True, slots=True)
+class _Decoded(Generic[V]):
+    value: V
+    revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class _Undecodable:
+    stored: bytes
+    revision: int
+
+
+_Entry = _Decoded[V] | _Undecodable
+
+
+class MirrorView(Mapping[str, V]):
+    """The keys of a mirror at one revision, in sorted order. It never changes.
+
+    A key whose value the codec rejects is left out, and listed in `undecodable`. Looking it up raises `DecodeError`.
+    """
+
+    def __init__(
+        self,
+        scope: Scope[V],
+        base: dict[str, _Entry[V]],
+        recent: dict[str, _Entry[V] | None],
+        revision: int,
+        changed: int,
+    ) -> None:
+        self._scope = scope
+        self._base = base
+        """Shared with earlier views, so that a change does not copy all keys."""
+        self._recent = recent
+        """The changes since `_base`; None: the key was deleted."""
+        self.revision = revision
+        """The revision of the store that the view shows."""
+        self.changed = changed
+        """The revision of the last change. A change that was found by listing counts at the revision of the listing."""
+
+    def __repr__(self) -> str:
+        return f"<view of {dict(self)!r} at revision {self.revision}>"
+
+    def __getitem__(self, key: str) -> V:
+        entry = self._entry(key)
+        if entry is None:
+            raise KeyError(key)
+        # Decoding again raises a new error. A stored one would collect the tracebacks of all lookups.
+        return entry.value if isinstance(entry, _Decoded) else self._scope.decode(key, entry.stored)
+
+    def __contains__(self, key: object) -> bool:
+        return isinstance(self._entry(key), _Decoded)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+    @property
+    def undecodable(self) -> dict[str, bytes]:
+        """The keys whose values the codec rejects, with the stored bytes."""
+        return {key: entry.stored for key, entry in self._merged().items() if isinstance(entry, _Undecodable)}
+
+    def after(self, update: Range[bytes] | Batch[bytes]) -> "MirrorView[V]":
+        """Return the view that follows from a new listing, or from the next changes."""
+        if isinstance(update, Range):
+            base = {item.key: self._decode(item) for item in update.items}
+            same = _revisions(base.items()) == _revisions(self._merged().items())
+            return MirrorView(self._scope, base, {}, update.revision, self.changed if same else update.revision)
+        changes = {event.key: None if event.item is None else self._decode(event.item) for event in update.events}
+        changed = update.revision if changes else self.changed
+        view = MirrorView(self._scope, self._base, self._recent | changes, update.revision, changed)
+        # With n keys, a change then costs about the square root of n, for copying and for merging together.
+        if len(view._recent) ** 2 > len(self._base):
+            return MirrorView(self._scope, view._merged(), {}, update.revision, changed)
+        return view
+
+    @cached_property
+    def _names(self) -> list[str]:
+        return sorted(key for key, entry in self._merged().items() if isinstance(entry, _Decoded))
+
+    def _entry(self, key: object) -> _Entry[V] | None:
+        if not isinstance(key, str):
+            raise TypeError(f"the keys of a mirror are str, not {key!r}")
+        return self._recent[key] if key in self._recent else self._base.get(key)
+
+    def _merged(self) -> dict[str, _Entry[V]]:
+        merged = self._base.copy()
+        for key, entry in self._recent.items():
+            if entry is None:
+                merged.pop(key, None)
+            else:
+                merged[key] = entry
+        return merged
+
+    def _decode(self, item: Item[bytes]) -> _Entry[V]:
+        try:
+            return _Decoded(self._scope.decode(item.key, item.value), item.revision)
+        except DecodeError as error:
+            log.warning("the mirror of %r leaves out a key: %s", self._scope.prefix, error)
+            return _Undecodable(item.value, item.revision)
+
+
+def _revisions(entries: Iterable[tuple[str, _Entry[V]]]) -> dict[str, int]:
+    return {key: entry.revision for key, entry in entries}

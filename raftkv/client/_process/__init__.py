@@ -1,0 +1,1 @@
+"""Keeps clients working across forks, signals and greenlets."""

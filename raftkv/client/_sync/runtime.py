@@ -1,0 +1,99 @@
+"""Waiting and background work with threads. `raftkv.client._async.runtime` has the same names for asyncio.
+
+A signal handler can raise an exception in the main thread after almost any instruction. That can leave the lock of a
+`threading.Condition` or `Event` acquired for ever, so nothing here shares one with another thread.
+"""
+
+import contextlib
+import math
+import queue
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import ParamSpec, TypeVar
+
+from raftkv.client._process.threads import spawn
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_MAX_WAIT_SECONDS = 3600.0
+_MAX_MAIN_WAIT_SECONDS = 0.5
+"""Maximum time of one wait in the main thread. On Windows, Ctrl-C takes effect only between waits."""
+
+
+def sleep(seconds: float) -> None:
+    """Block the calling thread."""
+    time.sleep(seconds)
+
+
+def run_blocking(function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> T:
+    """Call a function that may block."""
+    return function(*arguments, **options)
+
+
+def current_owner() -> object:
+    """Return what identifies the calling thread."""
+    return threading.current_thread()
+
+
+class Signal:
+    """Wakes the threads that wait for a condition. Any thread may notify it, and so may a finalizer."""
+
+    def __init__(self) -> None:
+        self._waiters: set[queue.SimpleQueue[None]] = set()
+
+    def notify(self) -> None:
+        """Let all waiters evaluate their conditions again."""
+        for waiter in tuple(self._waiters):
+            waiter.put(None)
+
+    def wait_for(self, condition: Callable[[], object], deadline: float) -> bool:
+        """Wait until `condition` returns a true value, or until a time on the monotonic clock. Return the condition."""
+        if condition():
+            return True
+        longest = _MAX_MAIN_WAIT_SECONDS if threading.current_thread() is threading.main_thread() else _MAX_WAIT_SECONDS
+        waiter: queue.SimpleQueue[None] = queue.SimpleQueue()
+        try:
+            self._waiters.add(waiter)
+            while not condition():
+                if (seconds := deadline - time.monotonic()) <= 0:
+                    return False
+                with contextlib.suppress(queue.Empty):
+                    waiter.get(timeout=min(seconds, longest))
+            return True
+        finally:
+            self._waiters.discard(waiter)
+
+
+class Background:
+    """A function that runs at most once, in a thread of its own."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._claimed = threading.Lock()
+        self._finished = False
+        self._changed = Signal()
+
+    def start(self, function: Callable[[], None]) -> None:
+        """Start the function, unless it has been started before."""
+
+        def run_once() -> None:
+            # Callers that race, or that were interrupted here, may start several threads.
+            if self._claimed.acquire(blocking=False):
+                try:
+                    function()
+                finally:
+                    self._finished = True
+                    self._changed.notify()
+
+        if not self._claimed.locked():
+            # A daemon thread: a client that was never closed must not keep the process alive.
+            spawn(self._name, run_once)
+
+    def join(self) -> None:
+        """Wait until the function has returned, if it is running."""
+        # While the interpreter exits, daemon threads no longer run.
+        if self._claimed.locked() and not sys.is_finalizing():
+            self._changed.wait_for(lambda: self._finished, math.inf)

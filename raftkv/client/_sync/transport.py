@@ -1,0 +1,332 @@
+"""Calls and streams on grpcio's blocking channels. `raftkv.client._async.transport` has the same names for asyncio.
+
+grpcio does not expect exceptions from signal handlers, which Python raises in the main thread. So only unary calls run
+in the caller's thread, and `interrupts` repairs those. Everything else runs in threads of its own.
+"""
+
+import contextlib
+import math
+import queue
+import sys
+import time
+from collections import deque
+from collections.abc import Callable, Generator
+from typing import Any, Generic
+
+import grpc
+
+from raftkv import system
+from raftkv.client._core.channels import (
+    ChannelSettings,
+    channel_closed,
+    closed_for_fork,
+    grpc_timeout,
+    parse,
+    status,
+    stream_ended,
+)
+from raftkv.client._process import forks, greenlets, interrupts
+from raftkv.client._process.threads import are_greenlets, spawn
+from raftkv.client._sync.runtime import Signal
+from raftkv.client.rpcs import A, Metadata, Q, Rpc
+from raftkv.protocol.status import Code, StatusError
+
+_CLOSE_SECONDS = 5.0
+"""Maximum time to wait until channels are closed."""
+_LATE_SECONDS = 1.0
+"""Time after the deadline of a call at which the client no longer expects grpcio to end it."""
+_RESEND_SECONDS = 0.5
+"""Minimum timeout of a read that is sent again after a fork."""
+_THREAD = "raftkv-channel"
+
+
+class _Channel:
+    """A channel that passes bytes. grpcio would swallow an exception that a signal handler raises in a serializer."""
+
+    def __init__(self, settings: ChannelSettings) -> None:
+        self.forking = False
+        """Whether it is being closed because of a fork."""
+        self.inherited = False
+        """Whether it belongs to the parent process, so that nothing may touch it."""
+        self._futures = forks.PROCESS.inheritance is forks.Inheritance.RUNNING
+        if are_greenlets():
+            self._futures = True
+            greenlets.prepare(self)
+        forks.PROCESS.channel_opened()
+        credentials = settings.credentials()
+        self.grpc: Any = (
+            grpc.insecure_channel(settings.address, settings.options)
+            if credentials is None
+            else grpc.secure_channel(settings.address, credentials, settings.options)
+        )
+        self._methods: dict[str, Any] = {}
+
+    def call(self, path: str, request: bytes, seconds: float, metadata: Metadata) -> bytes:
+        if (method := self._methods.get(path)) is None:
+            method = self._methods[path] = self.grpc.unary_unary(path)
+        timeout = grpc_timeout(seconds)
+        if not self._futures:
+            return method(request, timeout, metadata)  # type: ignore[no-any-return]
+        # Under gevent, each blocking call would occupy a thread of the pool. Futures share one.
+        future = method.future(request, timeout, metadata)
+        try:
+            return future.result(None if timeout is None else max(timeout, 0) + _LATE_SECONDS)  # type: ignore[no-any-return]
+        except grpc.FutureTimeoutError:
+            raise StatusError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
+        finally:
+            if not self.inherited:
+                future.cancel()
+
+    def detach(self) -> Callable[[], None]:
+        self.forking = True
+        return self.close
+
+    def disown(self) -> None:
+        self.inherited = True
+        system.keep_for_ever(self)
+
+    def close(self) -> None:
+        self.grpc.close()
+
+
+class Stream(Generic[Q, A]):
+    """A bidirectional stream. It passes each response to `deliver`, and then the status that it ended with."""
+
+    def __init__(
+        self,
+        channel: _Channel,
+        rpc: Rpc[Q, A],
+        metadata: Metadata,
+        deliver: Callable[["Stream[Q, A]", A | StatusError], None],
+    ) -> None:
+        self._channel = channel
+        self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
+        self._call = channel.grpc.stream_stream(rpc.path)(iter(self._requests.get, None), metadata=metadata)
+        spawn(_THREAD, lambda: self._read(rpc, deliver))
+
+    def send(self, request: Q) -> None:
+        """Queue a request."""
+        self._requests.put(request.SerializeToString())
+
+    def close(self) -> None:
+        """Cancel the stream."""
+        if not self._channel.inherited:
+            self._call.cancel()
+            # grpcio waits for the next request in a thread of its own.
+            self._requests.put(None)
+
+    def _read(self, rpc: Rpc[Q, A], deliver: Callable[["Stream[Q, A]", A | StatusError], None]) -> None:
+        end = stream_ended()
+        try:
+            for response in self._call:
+                deliver(self, parse(rpc, response))
+        except grpc.RpcError as error:
+            end = status(error.code(), error.details())
+            # The error is the call itself, and its traceback would keep the channel alive until a garbage collection.
+            error.__traceback__ = None
+        except StatusError as error:
+            end = StatusError(error.code, error.message)
+        finally:
+            self.close()
+            deliver(self, closed_for_fork() if self._channel.forking else end)
+
+
+class _Responses:
+    """The responses of one call, which another thread reads one ahead."""
+
+    def __init__(self, start: Callable[[], Any], inherited: Callable[[], bool]) -> None:
+        self._start = start
+        self._inherited = inherited
+        self._call: Any = None
+        self._closed = False
+        self._ready: deque[bytes | Exception | None] = deque()
+        self._changed = Signal()
+
+    def run(self) -> None:
+        end: Exception | None = None
+        try:
+            _enter(forks.WRITES, self)
+            self._call = self._start()
+            while not self._closed and (response := next(self._call, None)) is not None:
+                self._ready.append(response)
+                self._changed.notify()
+                self._changed.wait_for(lambda: self._closed or not self._ready, math.inf)
+        except Exception as error:
+            end = _as_status(error) or error
+        finally:
+            self._cancel()
+            forks.WRITES.calls.pop(self, None)
+            self._ready.append(end)
+            self._changed.notify()
+
+    def take(self, deadline: float) -> bytes | None:
+        """Return the next response; None: there are no more."""
+        if not self._changed.wait_for(lambda: self._ready or self._inherited(), deadline + _LATE_SECONDS):
+            raise StatusError(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
+        if self._inherited():
+            raise channel_closed()
+        response = self._ready.popleft()
+        self._changed.notify()
+        if isinstance(response, Exception):
+            raise response
+        return response
+
+    def close(self) -> None:
+        self._closed = True
+        self._changed.notify()
+        if self in forks.WRITES.calls:
+            with contextlib.suppress(RuntimeError):
+                spawn(_THREAD, self._cancel)
+
+    def _cancel(self) -> None:
+        if self._call is not None and not self._inherited():
+            self._call.cancel()
+
+
+class Transport:
+    """One channel for each target, which is opened when it is needed. Calls that fail raise `StatusError`."""
+
+    def __init__(self) -> None:
+        self._settings: dict[str, ChannelSettings] = {}
+        self._channels: dict[str, _Channel] = {}
+        self._closed = False
+        self._inherited = False
+
+    def obstacle(self) -> str:
+        """Return why this process cannot make calls; empty if it can."""
+        inheritance = forks.PROCESS.inheritance
+        return inheritance.value if inheritance is forks.Inheritance.DAMAGED else ""
+
+    def check_usable(self) -> None:
+        """Do nothing: any thread may use the transport."""
+
+    def configure(self, target: str, settings: ChannelSettings) -> None:
+        """Set the settings of a target. If they have changed, its channel is replaced."""
+        old, self._settings[target] = self._settings.get(target, settings), settings
+        if old != settings and (channel := self._channels.pop(target, None)) is not None:
+            _close([channel], _CLOSE_SECONDS)
+
+    def call(self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata) -> A:
+        """Make a unary call."""
+        gate, call = forks.READS if rpc.repeatable else forks.WRITES, object()
+        while True:
+            channel, begun = None, time.monotonic()
+            try:
+                while not gate.admits(call):
+                    time.sleep(forks.POLL_SECONDS)
+                channel = self._channels.get(target) or self._open_channel(target)
+                return parse(rpc, channel.call(rpc.path, request.SerializeToString(), seconds, metadata))
+            except BaseException as error:
+                if (failure := _as_status(error)) is None:
+                    interrupts.release_locks(error)
+                    raise
+                if not (channel and channel.forking and rpc.repeatable):
+                    raise failure from None
+            finally:
+                gate.calls.pop(call, None)
+                # The traceback of the failure refers to this frame.
+                failure = None
+            seconds = max(seconds - (time.monotonic() - begun), min(seconds, _RESEND_SECONDS))
+
+    def read(
+        self, target: str, rpc: Rpc[Q, A], request: Q, seconds: float, metadata: Metadata
+    ) -> Generator[A, None, None]:
+        """Make a call whose response is a stream."""
+        data, deadline = request.SerializeToString(), time.monotonic() + seconds
+
+        def start() -> Any:
+            channel = self._channels.get(target) or self._open_channel(target)
+            return channel.grpc.unary_stream(rpc.path)(data, grpc_timeout(seconds), metadata)
+
+        responses = _Responses(start, lambda: self._inherited)
+        try:
+            spawn(_THREAD, responses.run)
+            while (response := responses.take(deadline)) is not None:
+                yield parse(rpc, response)
+        finally:
+            responses.close()
+
+    def open(
+        self, target: str, rpc: Rpc[Q, A], metadata: Metadata, deliver: Callable[[Stream[Q, A], A | StatusError], None]
+    ) -> Stream[Q, A]:
+        """Open a bidirectional stream. The main thread must not call this."""
+        call = object()
+        try:
+            _enter(forks.READS, call)
+            return Stream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
+        except ValueError as error:
+            raise _as_status(error) or error from None
+        finally:
+            forks.READS.calls.pop(call, None)
+
+    def close(self) -> None:
+        """Close all channels. This cancels their calls."""
+        self._closed = True
+        _close(self._take_channels(), _CLOSE_SECONDS)
+
+    def abandon(self) -> None:
+        """Close all channels without waiting. A finalizer may call this."""
+        self._closed = True
+        _close(self._take_channels(), 0)
+
+    def interrupt_streams(self) -> None:
+        """Do nothing: closing a channel ends its streams."""
+
+    def detach_channels(self) -> list[Callable[[], None]]:
+        """Stop using the current channels before a fork, and return the functions that close them."""
+        return [channel.detach() for channel in self._take_channels()]
+
+    def disown(self) -> None:
+        """Leave all channels to the parent process."""
+        self._closed = self._inherited = True
+        for channel in self._take_channels():
+            channel.disown()
+
+    def _take_channels(self) -> list[_Channel]:
+        return [channel for target in tuple(self._channels) if (channel := self._channels.pop(target, None))]
+
+    def _open_channel(self, target: str) -> _Channel:
+        self._check_open()
+        new = _Channel(self._settings[target])
+        channel = self._channels.setdefault(target, new)
+        # Another thread may have opened a channel too, or closed the transport.
+        if channel is not new:
+            _close([new], 0)
+        self._check_open()
+        return channel
+
+    def _check_open(self) -> None:
+        if self._closed:
+            self.abandon()
+            raise channel_closed()
+
+
+def _enter(gate: forks.Gate, call: object) -> None:
+    while not gate.admits(call):
+        time.sleep(forks.POLL_SECONDS)
+
+
+def _as_status(error: BaseException) -> StatusError | None:
+    """Return the status that an exception of grpcio stands for; None: it is not one."""
+    if isinstance(error, grpc.RpcError):
+        return status(error.code(), error.details())
+    # Another thread had closed the channel.
+    if isinstance(error, ValueError) and str(error).startswith("Cannot invoke RPC"):
+        return channel_closed()
+    return None
+
+
+def _close(channels: list[_Channel], seconds: float) -> None:
+    """Close channels in another thread, and wait up to `seconds` for it. If it were interrupted, grpcio could hang."""
+    closing, finished = [channel.close for channel in channels], Signal()
+
+    def run() -> None:
+        forks.run_all(closing)
+        finished.notify()
+
+    # While the interpreter exits, threads do not start, and the system is about to close the connections.
+    if closing and not sys.is_finalizing():
+        with contextlib.suppress(RuntimeError):
+            spawn(_THREAD, run)
+            if seconds:
+                finished.wait_for(lambda: not closing, time.monotonic() + seconds)

@@ -1,1 +1,0 @@
-"""The blocking client. Modules that say so in their first line are generated from `raftkv.client.aio`."""

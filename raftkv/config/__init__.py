@@ -1,5 +1,0 @@
-"""Settings of a member: flags, environment variables and the configuration file, checked before anything starts."""
-
-from raftkv.config.settings import Config, ConfigError, StartError
-
-__all__ = ["Config", "ConfigError", "StartError"]

@@ -1,1 +1,0 @@
-"""Observability: logs, histograms, progress bars and build information, and the failpoints of tests."""

@@ -1,0 +1,1 @@
+"""Encodings and constants that the server and its clients share."""

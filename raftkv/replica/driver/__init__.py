@@ -1,0 +1,1 @@
+"""Drives the Raft node: feeds it messages, ticks and proposals, and handles each `Ready`."""

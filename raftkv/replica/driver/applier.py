@@ -1,0 +1,174 @@
+"""Applies committed entries: as many steps as fit into one event loop iteration, and the rest in later ones.
+
+Ticks and messages are processed in between, so neither a large entry nor a cold disk delays heartbeats.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from raftkv.raft import Entry, RaftNode
+from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.driver.reads import LinearizableReads
+from raftkv.replica.driver.watches import Watches
+from raftkv.replica.persistence.quota import Quota
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.protocols import RunJob
+from raftkv.replica.runtime.timings import SlowRequestLog
+from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, Job, Steps, advance
+from raftkv.store.engine.files import REREAD_SECONDS
+from raftkv.store.engine.history import ColdRead
+
+OVERLOADED_SECONDS = 0.5
+"""Time that committed entries may wait to be applied before watchers lose their share for catching up."""
+HELD_SECONDS = 0.02
+"""Pause before applying is tried again while it is held back."""
+
+
+class Applier:
+    """Decides when committed entries are applied, and informs the parts that wait for them.
+
+    Invariants:
+    1. `_steps` belongs to the first entry of `_committed`.
+    2. No step runs while `watches` is busy.
+    """
+
+    def __init__(
+        self,
+        node: RaftNode,
+        state: ReplicatedState,
+        *,
+        budget: int,
+        watches: Watches,
+        reads: LinearizableReads,
+        proposals: Proposals,
+        quota: Quota,
+        slow_requests: SlowRequestLog,
+        run_job: RunJob,
+        held_back: Callable[[], bool],
+        start_compaction: Callable[[], None],
+        on_puts: Callable[[int], None],
+        on_term: Callable[[int], None],
+        lifecycle: Lifecycle,
+        wakeup: Wakeup,
+        clock: Callable[[], float],
+    ) -> None:
+        """`budget` is the number of small operations in one event loop iteration. Nothing is applied while `held_back`.
+
+        `on_puts` gets the number of puts that were just applied. `on_term` gets the term of the last applied entry.
+        `node`, `watches` and `reads` learn how far entries are applied. `quota` proposes its alarm if they have filled
+        the store. `proposals` only reports to `slow_requests` here, because `state` answers the calls.
+        """
+        self._loop = asyncio.get_running_loop()
+        self._node = node
+        self._state = state
+        self._budget = budget * OPERATION_COST
+        self._watches = watches
+        self._reads = reads
+        self._proposals = proposals
+        self._quota = quota
+        self._slow_requests = slow_requests
+        self._run_job = run_job
+        self._held_back = held_back
+        self._start_compaction = start_compaction
+        self._on_puts = on_puts
+        self._on_term = on_term
+        self._lifecycle = lifecycle
+        self._wakeup = wakeup
+        self._clock = clock
+        self._committed: deque[Entry] = deque()
+        """Committed entries that are not applied yet."""
+        self._steps: Steps[None] | None = None
+        self._backlog = (0, 0.0)
+        """Index of the last entry that waited to be applied at some time, and that time (seconds)."""
+        self._continuing = False
+        """Whether a later event loop iteration will apply more."""
+        self._suspended = False
+
+    def add(self, committed: Sequence[Entry]) -> None:
+        """Take the committed entries of a Ready, which may be none, and start to apply them."""
+        if committed:
+            self._committed.extend(committed)
+            if not self._continuing:
+                self._apply()
+        self._on_term(self._state.term)
+
+    def discard(self) -> None:
+        """Drop the entries that wait, and the one in progress, because a snapshot contains them."""
+        if self._steps is not None:
+            self._steps.close()
+            self._steps = None
+        self._committed.clear()
+
+    def suspend(self) -> None:
+        """Apply nothing until `resume`. The simulation uses this to let a member fall behind."""
+        self._suspended = True
+
+    def resume(self) -> None:
+        """Continue after `suspend`."""
+        self._suspended = False
+
+    def _apply(self) -> None:
+        self._continuing = True
+        if self._watches.busy:
+            self._watches.when_idle(self._continue)
+        elif self._suspended or self._held_back():
+            self._loop.call_later(HELD_SECONDS, self._lifecycle.run, self._continue)
+        elif (job := self._apply_now()) is not None:
+            self._run(job, 0)
+        elif self._committed:
+            self._loop.call_soon(self._lifecycle.run, self._continue)
+        else:
+            self._continuing = False
+
+    def _run(self, job: Job, failures: int) -> None:
+        self._run_job(job, lambda: self._lifecycle.run(lambda: self._ran(job, failures)))
+
+    def _ran(self, job: Job, failures: int) -> None:
+        """Repeat a failed read. An entry cannot be skipped, so its error would stop this member for a repair."""
+        error = job.error if isinstance(job, ColdRead) else None
+        if error is not None and error.may_pass and failures < len(REREAD_SECONDS):
+            self._loop.call_later(REREAD_SECONDS[failures], self._lifecycle.run, lambda: self._run(job, failures + 1))
+        else:
+            self._continue()
+
+    def _continue(self) -> None:
+        self._apply()
+        self._on_term(self._state.term)
+        self._wakeup.run()
+
+    def _apply_now(self) -> Job | None:
+        """Run steps until the budget is spent. Return the job that the next one needs, if any."""
+        started = self._clock()
+        state = self._state
+        counts, leases = state.store.counts, state.leases
+        puts, additions = counts.puts, counts.puts + leases.granted_here
+        job = self._run_steps()
+        if self._quota.used_up and counts.puts + leases.granted_here > additions:
+            self._quota.raise_alarm()
+        self._watches.notify(overloaded=self._overloaded(started))
+        self._start_compaction()
+        self._on_puts(counts.puts - puts)
+        self._node.applied_to(state.index)
+        self._reads.applied(state.index)
+        self._proposals.report(self._slow_requests, started)
+        return job
+
+    def _run_steps(self) -> Job | None:
+        budget = self._budget
+        while self._committed and budget > 0:
+            steps = self._steps = self._steps or self._state.apply(self._committed[0])
+            left, job = advance(steps, budget)
+            if left is None:
+                return job
+            self._steps = None
+            budget = left - OPERATION_COST - len(self._committed.popleft().data) // BYTES_PER_UNIT
+        return None
+
+    def _overloaded(self, now: float) -> bool:
+        """Return whether applying falls behind. The other members keep committing, so its own writes would wait."""
+        if self._state.index >= self._backlog[0]:
+            self._backlog = (self._committed[-1].index if self._committed else 0, now)
+        return now - self._backlog[1] > OVERLOADED_SECONDS

@@ -1,0 +1,90 @@
+"""The two ways in which a request uses Raft: a write is proposed, and a read waits until it is linearizable."""
+
+import asyncio
+
+from raftkv import errors
+from raftkv.raft import RaftNode
+from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.driver.reads import LinearizableReads
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.replica.state.entries import Proposal
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.auth import Caller
+from raftkv.store.cluster_version import BASE_LEVEL, OPERATION_LEVELS
+
+
+class Consensus:
+    """Queues writes and reads, and wakes the pump, which submits them to Raft."""
+
+    def __init__(
+        self,
+        node: RaftNode,
+        state: ReplicatedState,
+        proposals: Proposals,
+        reads: LinearizableReads,
+        lifecycle: Lifecycle,
+        wakeup: Wakeup,
+    ) -> None:
+        """`node` and `state` are only read: in a cluster of one, their indexes show that a read need not wait."""
+        self._node = node
+        self._state = state
+        self._proposals = proposals
+        self._reads = reads
+        self._lifecycle = lifecycle
+        self._wakeup = wakeup
+        self.current: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """A completed future: what a serializable read waits for."""
+        self.current.set_result(None)
+
+    def propose(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
+        """Replicate an operation: the name of a field of `raftkvpb.Proposal`, and the encoded message for it.
+
+        `caller` is the authenticated user, if any; `MEMBER` stands for this member itself. The future returns the
+        pieces of the encoded response once the operation is applied here. It raises the error of the operation, or
+        `Timeout` or a subclass if the outcome is unknown.
+
+        Raises:
+            RequestTooManyRequests: too many bytes of proposals are waiting.
+            StatusError: the operation needs a higher protocol level than the cluster has.
+            Stopped: this member has failed or is closed.
+        """
+        return self.submit(self._proposals.prepare(operation, request, caller))
+
+    def prepare(self, operation: str, request: bytes, caller: Caller | None) -> Proposal:
+        """Decode a request, so that it can be checked before `submit`.
+
+        Raises:
+            StatusError: the request is malformed.
+        """
+        return self._proposals.prepare(operation, request, caller)
+
+    def submit(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
+        """Replicate a prepared request, like `propose`."""
+        if self._lifecycle.stopped:
+            raise errors.Stopped
+        if OPERATION_LEVELS[proposal.operation] > BASE_LEVEL:
+            self._state.membership.versions.require(proposal.operation)
+        future = self._proposals.add(proposal)
+        self._wakeup.set()
+        return future
+
+    @property
+    def behind_leader(self) -> bool:
+        """Whether a leader is known, and a read has shown committed entries that this log lacks."""
+        return bool(self._node.leader) and self._reads.confirmed_index > self._node.log.last_index
+
+    def linearizable(self) -> asyncio.Future[None]:
+        """Wait until a read of the local state is linearizable (dissertation section 6.4).
+
+        Raises:
+            Stopped: this member has failed or is closed.
+        """
+        if self._lifecycle.stopped:
+            raise errors.Stopped
+        index = self._node.sole_read_index()
+        if index is not None and index <= self._state.index:
+            return self.current
+        future = self._reads.wait()
+        self._wakeup.set()
+        return future

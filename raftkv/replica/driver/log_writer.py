@@ -1,0 +1,176 @@
+"""Makes what Raft has ready durable, and only then lets it count: group commit of the write-ahead log.
+
+Everything that arrives during a write becomes the next write, with one fsync. Votes and acknowledgements leave after
+it. The thread sees only the encoded records, which it owns.
+"""
+
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from raftkv.raft import Message, RaftNode, Ready, SnapshotMetadata
+from raftkv.replica.driver.log_retention import LogRetention
+from raftkv.replica.runtime.background import BackgroundJobs, Blocking, Work
+from raftkv.replica.runtime.disk_monitor import WriteTimer
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.replica.state.membership import encode_conf_state
+from raftkv.store.wal import Log, RecordGroup
+from raftkv.system.disk import File
+from raftkv.system.failpoints import failpoint
+
+logger = logging.getLogger(__name__)
+
+Unsynced = tuple[Ready | SnapshotMetadata, RecordGroup | None]
+"""A Ready, or a point up to which the log will be compacted, and its records if it has any."""
+
+
+class LogWriter:
+    """The only writer of a member's log.
+
+    Invariants:
+    1. `_unsynced` holds the Readys whose write has not started, oldest first, and between them the points up to which
+       the log will be compacted. Readys are advanced in that order.
+    2. At most one write is in progress.
+    3. Nothing is advanced or sent after the member has stopped.
+    """
+
+    def __init__(
+        self,
+        node: RaftNode,
+        wal: Log,
+        retention: LogRetention,
+        *,
+        send: Callable[[Sequence[Message]], None],
+        jobs: BackgroundJobs,
+        thread: Blocking,
+        reclaim_thread: Blocking,
+        lifecycle: Lifecycle,
+        wakeup: Wakeup,
+        timer: WriteTimer,
+        clock: Callable[[], float],
+        on_synced: Callable[[float], None],
+        on_compacted: Callable[[int], None],
+    ) -> None:
+        """`wakeup` runs after each write. `on_synced` gets its duration (seconds), and `on_compacted` the last index
+        that was dropped from the log. `reclaim_thread` frees the space of removed segments."""
+        self._node = node
+        self._wal = wal
+        self._retention = retention
+        self._send = send
+        self._jobs = jobs
+        self._wal_thread = thread
+        self._reclaim_thread = reclaim_thread
+        self._lifecycle = lifecycle
+        self._wakeup = wakeup
+        self._timer = timer
+        self._clock = clock
+        self._on_synced = on_synced
+        self._on_compacted = on_compacted
+        self._unsynced: list[Unsynced] = []
+        self._installation: tuple[Work, Callable[[], None]] | None = None
+        self._started_at = 0.0
+        self.writing = False
+        """Whether a write is in progress."""
+
+    def add(self, ready: Ready) -> None:
+        """Queue a Ready for the next `sync`, or advance it now if it waits for nothing."""
+        group = self._encode(ready) if ready.must_sync else None
+        if group is not None or ready.messages_after_persist or self.writing or self._unsynced:
+            self._unsynced.append((ready, group))
+        else:
+            self._node.advance(ready)
+
+    def expect_snapshot(self, move_into_place: Work, then: Callable[[], None]) -> None:
+        """Prepare for a Ready with a snapshot.
+
+        Once the log has recorded it, `move_into_place` runs in the log's thread. `then` runs in the event loop before
+        the Ready is advanced.
+        """
+        self._installation = move_into_place, then
+
+    def compact(self, durable_index: int, *, disk_full: bool, sending: bool) -> None:
+        """Compact the log if it has grown enough. The arguments are those of `LogRetention.point`."""
+        if self._lifecycle.closed:
+            return
+        point = self._retention.point(durable_index, disk_full=disk_full, sending=sending)
+        if point is not None:
+            self._unsynced.append((point, self._wal.encode(None, (), snapshot=_recorded(point))))
+            self._wakeup.set()
+
+    def sync(self) -> bool:
+        """Start to write everything that is queued, unless a write is in progress.
+
+        Return True if the queued Readys needed no write and have been advanced, so that Raft may have another one.
+        """
+        if self.writing or not self._unsynced:
+            return False
+        batch, self._unsynced = self._unsynced, []
+        groups = [group for _, group in batch if group is not None]
+        if not groups:
+            self._persisted(batch)
+            return True
+        self.writing = True
+        self._timer.begin()
+        self._started_at = self._clock()
+        installs = any(isinstance(ready, Ready) and ready.snapshot is not None for ready, _ in batch)
+        move = self._installation[0] if installs and self._installation is not None else None
+        self._jobs.run(self._wal_thread, partial(self._write, groups, move), partial(self._written, batch))
+        return False
+
+    def _encode(self, ready: Ready) -> RecordGroup:
+        state = ready.hard_state
+        group = self._wal.encode(
+            None if state is None else (state.term, state.voted_for, state.commit),
+            ready.entries,
+            snapshot=None if ready.snapshot is None else _recorded(ready.snapshot),
+            restored=ready.snapshot is not None,
+            recovered=state is not None and not state.recovering,
+        )
+        self._retention.logged(len(group.records))
+        return group
+
+    def _write(self, groups: list[RecordGroup], move_into_place: Work | None) -> None:
+        """Write to the log, and then replace the store if the log has recorded a snapshot. Runs in a thread."""
+        self._wal.write(groups)
+        if move_into_place is not None:
+            move_into_place()
+
+    def _written(self, batch: list[Unsynced]) -> None:
+        self._on_synced(self._clock() - self._started_at)
+        self.writing = False
+        self._timer.end()
+        if not self._lifecycle.stopped:
+            self._persisted(batch)
+            self._wakeup.run()
+
+    def _persisted(self, batch: list[Unsynced]) -> None:
+        for ready, _ in batch:
+            if isinstance(ready, SnapshotMetadata):
+                self._drop_entries(ready.index)
+                continue
+            if ready.snapshot is not None:
+                assert self._installation is not None
+                then = self._installation[1]
+                self._installation = None
+                then()
+            self._node.advance(ready)
+            if ready.messages_after_persist:
+                self._send(ready.messages_after_persist)
+
+    def _drop_entries(self, index: int) -> None:
+        failpoint("log-point-recorded")
+        self._node.compact(index)
+        self._on_compacted(index)
+        logger.info("compacted the log up to %d", index)
+        removed: list[File] = []
+
+        def free_space() -> None:
+            for file in removed:
+                self._jobs.run(self._reclaim_thread, file.close, lambda: None)
+
+        self._jobs.run(self._wal_thread, lambda: removed.extend(self._wal.release(index)), free_space)
+
+
+def _recorded(point: SnapshotMetadata) -> tuple[int, int, bytes]:
+    return point.index, point.term, encode_conf_state(point.conf_state)

@@ -1,0 +1,240 @@
+"""Proposals on their way through the log, and the calls that wait for them.
+
+A proposal is decoded once, both for the checks of the request and for applying it. All proposals that wait at the same
+time become one `raftkvpb.Batch`, the data of a single log entry.
+
+A client's operation takes effect at most once. A proposal is submitted to the leader of one term, and only that leader
+accepts it. Terms never decrease along the log. Once an entry of a later term has been applied and the proposal has not,
+it is in no log and never will be, so it can safely be proposed again. Without that proof it is not repeated, and the
+call ends in a timeout, which tells the client that the outcome is unknown.
+"""
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Callable
+
+from raftkv import errors
+from raftkv.pb import log_pb2
+from raftkv.protocol.status import StatusError
+from raftkv.raft import ProposalDropped
+from raftkv.replica.runtime.timings import SlowRequestLog, Timings
+from raftkv.replica.state.entries import Proposal, encode_proposal
+from raftkv.store.auth import Caller
+from raftkv.transport.grpc.framing import decode
+
+
+class _Call:
+    """A call that waits for its proposal."""
+
+    __slots__ = ("deadline", "future", "handed_over", "proposal", "term")
+
+    def __init__(self, proposal: Proposal, future: asyncio.Future[list[bytes]], deadline: float) -> None:
+        self.proposal = proposal
+        self.future = future
+        self.deadline = deadline
+        self.term = 0
+        """Term of the leader that has the proposal; 0 while it is queued."""
+        self.handed_over = 0.0
+        """When the leader got it (loop time, seconds)."""
+
+
+class Proposals:
+    """The proposals made through this member that have not been applied yet.
+
+    Invariants:
+    1. `_waiting` holds exactly the calls that have not been answered, by ID and in the order of their deadlines.
+    2. `_queued` holds the waiting calls that have not been submitted to a leader, and calls that have ended.
+    3. `pending_bytes` is the size of all proposals in `_waiting`.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        member_id: int,
+        rng: random.Random,
+        timings: Timings | None = None,
+        *,
+        timeout_seconds: float,
+        max_pending_bytes: int = 256 << 20,
+    ) -> None:
+        self._loop = loop
+        self._timings = timings or Timings()
+        self.timeout_seconds = timeout_seconds
+        # 16 bits of the member ID, then a random start for each run of the process: when entries of an earlier run are
+        # applied again, they must not answer calls of this one.
+        self._next_id = (member_id & 0xFFFF) << 48 | rng.getrandbits(47)
+        self._oldest: _Call | None = None
+        """The oldest call answered since the last report."""
+        self.failed = 0
+        """Number of calls that ended without an answer from the log."""
+        self._queued: deque[_Call] = deque()
+        self._waiting: dict[int, _Call] = {}
+        self._submitted: deque[tuple[bytes, list[Proposal]]] = deque()
+        """Cache of the batches submitted since the last tick, encoded and decoded."""
+        self.pending_bytes = 0
+        self.max_pending_bytes = max_pending_bytes
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def awaits(self, proposal_id: int) -> bool:
+        """Return whether a call waits for this proposal."""
+        return proposal_id in self._waiting
+
+    def prepare(self, operation: str, request: bytes, caller: Caller | None = None) -> Proposal:
+        """Wrap and decode a request, so that it can be checked before it is queued.
+
+        It is decoded as part of an entry, where it is nested two messages deeper. A request that exceeds protobuf's
+        limit only there would be committed but could not be applied, and every member would stop for good.
+
+        Raises:
+            StatusError: INTERNAL if the request is malformed.
+        """
+        self._next_id += 1
+        framed = encode_proposal(self._next_id, operation, request, caller)
+        return Proposal(self._next_id, operation, decode(log_pb2.Batch, framed).proposals[0], framed)
+
+    def add(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
+        """Queue a prepared proposal. The future returns the pieces of the encoded response once it is applied.
+
+        Raises:
+            RequestTooManyRequests: `max_pending_bytes` are waiting already.
+        """
+        pending_bytes = self.pending_bytes + len(proposal.framed)
+        if pending_bytes > self.max_pending_bytes:
+            raise errors.RequestTooManyRequests
+        self.pending_bytes = pending_bytes
+        future: asyncio.Future[list[bytes]] = self._loop.create_future()
+        call = self._waiting[proposal.id] = _Call(proposal, future, self._loop.time() + self.timeout_seconds)
+        self._queued.append(call)
+        return future
+
+    # Submission to a leader
+
+    @property
+    def queued(self) -> bool:
+        """Whether proposals wait to be submitted to a leader."""
+        return bool(self._queued)
+
+    def hand_over(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
+        """Submit queued proposals to the leader of `term`, in batches of at most `max_bytes`, or of one larger
+        proposal.
+
+        If `propose` raises ProposalDropped, the remaining proposals stay queued.
+        """
+        while self._queued:
+            batch = self._take_batch(max_bytes)
+            if not batch:
+                continue
+            proposals = [call.proposal for call in batch]
+            data = b"".join([proposal.framed for proposal in proposals])
+            try:
+                propose(data)
+            except ProposalDropped:
+                self._queued.extendleft(reversed(batch))
+                return
+            self._submitted.append((data, proposals))
+            now = self._loop.time()
+            for call in batch:
+                call.term = term
+                call.handed_over = now
+
+    def _take_batch(self, max_bytes: int) -> list[_Call]:
+        batch: list[_Call] = []
+        size = 0
+        while self._queued:
+            call = self._queued[0]
+            if call.future.done():
+                # Its time is up, or the client is gone. After a long election this may be most of the queue.
+                self._remove(call.proposal.id, answered=False)
+            else:
+                size += len(call.proposal.framed)
+                if batch and size > max_bytes:
+                    break
+                batch.append(call)
+            self._queued.popleft()
+        return batch
+
+    def take_decoded(self, data: bytes) -> list[Proposal] | None:
+        """Return the proposals of a log entry if this member has recently submitted it."""
+        return self._submitted.popleft()[1] if self._submitted and self._submitted[0][0] == data else None
+
+    def term_applied(self, term: int) -> None:
+        """Queue again what was submitted to leaders before `term`: an entry of that term is about to be applied, so it
+        is lost."""
+        lost = [call for call in self._waiting.values() if 0 < call.term < term]
+        for call in lost:
+            call.term = 0
+        self._queued.extendleft(reversed(lost))
+
+    # Answers
+
+    def resolve(self, proposal_id: int, response: list[bytes]) -> None:
+        """Answer the call that waits for this proposal, if there is one."""
+        future = self.take_applied(proposal_id)
+        if future is not None:
+            future.set_result(response)
+
+    def take_applied(self, proposal_id: int) -> asyncio.Future[list[bytes]] | None:
+        """Record that a proposal has been applied. Return the future for its response, if a call still waits for it."""
+        call = self._remove(proposal_id)
+        if call is None:
+            return None
+        if self._oldest is None or call.deadline < self._oldest.deadline:
+            self._oldest = call
+        return None if call.future.done() else call.future
+
+    def reject(self, proposal_id: int, error: StatusError, *, answered: bool = True) -> None:
+        """End the call that waits for this proposal with an error, if there is one."""
+        call = self._remove(proposal_id, answered=answered)
+        if call is not None and not call.future.done():
+            call.future.set_exception(error)
+
+    def _fail(self, call: _Call, error: StatusError) -> None:
+        self.failed += 1
+        self.reject(call.proposal.id, error, answered=False)
+
+    def _remove(self, proposal_id: int, *, answered: bool = True) -> _Call | None:
+        call = self._waiting.pop(proposal_id, None)
+        if call is not None:
+            self.pending_bytes -= len(call.proposal.framed)
+            seconds = self._loop.time() - call.deadline + self.timeout_seconds
+            self._timings.requests[call.proposal.operation, answered].observe(seconds)
+        return call
+
+    def report(self, slow: SlowRequestLog, started: float) -> None:
+        """Pass the oldest call answered since the last report to the slow-request log. `started` is when applying began
+        (loop time, seconds)."""
+        call, self._oldest = self._oldest, None
+        if call is not None:
+            added = call.deadline - self.timeout_seconds
+            slow.applied(call.proposal.framed, added=added, handed_over=call.handed_over, started=started)
+
+    def entries_skipped(self, error: Callable[[], StatusError]) -> None:
+        """End all submitted calls, because a snapshot replaces entries that were never seen here.
+
+        Their proposals may be among those entries or lost, and a later entry no longer proves that they were not
+        applied.
+        """
+        for call in list(self._waiting.values()):
+            if call.term:
+                self._fail(call, error())
+
+    def expire(self, now: float, error: Callable[[], StatusError]) -> None:
+        """End every call whose deadline has passed. A proposal that is still queued then is never made."""
+        # A batch that was lost would stay at the front of the cache.
+        self._submitted.clear()
+        while self._waiting:
+            call = next(iter(self._waiting.values()))
+            if call.deadline > now:
+                break
+            self._fail(call, error())
+        # Without a leader nothing is removed from the queue: drop the calls that have ended.
+        if len(self._queued) > 2 * len(self._waiting) + 1000:
+            self._queued = deque(call for call in self._queued if call.proposal.id in self._waiting)
+
+    def fail_all(self, error: Callable[[], StatusError]) -> None:
+        """End every waiting call when the member stops."""
+        for proposal_id in list(self._waiting):
+            self.reject(proposal_id, error())

@@ -1,0 +1,88 @@
+"""The pump: the loop that drives Raft.
+
+Inputs (ticks, messages, proposals, reads) only change memory and wake the pump, which then runs once for all of them.
+It submits the waiting proposals and reads, takes what Raft has ready, sends messages, and passes entries to the log
+writer and to the applier. Everything that arrives during an fsync becomes one append, one fsync and one message per
+follower. Messages that are safe to send go out before the fsync.
+"""
+
+from collections.abc import Callable, Sequence
+
+from raftkv.raft import Message, NodeId, RaftNode, Ready, Role
+from raftkv.replica.driver.applier import Applier
+from raftkv.replica.driver.leadership import Leadership
+from raftkv.replica.driver.log_writer import LogWriter
+from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.driver.reads import LinearizableReads
+from raftkv.replica.state.state_machine import ReplicatedState
+
+BATCH_BYTES = 1 << 20
+"""Maximum size of an entry with several proposals."""
+
+
+class Pump:
+    """Moves requests into the Raft node, and its output to the other parts."""
+
+    def __init__(
+        self,
+        node: RaftNode,
+        state: ReplicatedState,
+        *,
+        proposals: Proposals,
+        reads: LinearizableReads,
+        writer: LogWriter,
+        applier: Applier,
+        leadership: Leadership,
+        send: Callable[[Sequence[Message]], None],
+        is_connected: Callable[[NodeId], bool],
+        on_not_leading: Callable[[], None],
+    ) -> None:
+        """`state` is only read. `on_not_leading` is called when the leader changes to another member or to none."""
+        self._node = node
+        self._state = state
+        self._proposals = proposals
+        self._reads = reads
+        self._writer = writer
+        self._applier = applier
+        self._leadership = leadership
+        self._send = send
+        self._is_connected = is_connected
+        self._on_not_leading = on_not_leading
+
+    def run(self) -> None:
+        """Do everything that is possible without waiting."""
+        if self._proposals.queued and self._may_hand_over():
+            self._proposals.hand_over(self._node.term, BATCH_BYTES, lambda batch: self._node.propose([batch]))
+        self._reads.start_round()
+        messages = self._node.take_messages()
+        if messages:
+            self._send(messages)
+        else:
+            self._handle_readys()
+        while self._writer.sync():
+            self._handle_readys()
+
+    def _may_hand_over(self) -> bool:
+        if self._node.role is Role.LEADER:
+            # Proposals accumulate during an fsync: they become one entry.
+            return not self._writer.writing
+        # A forwarded proposal is sent only once, so it waits for a stream to the leader.
+        return bool(self._node.leader) and self._is_connected(self._node.leader)
+
+    def _handle_readys(self) -> None:
+        while self._node.has_ready():
+            self._handle(self._node.ready())
+
+    def _handle(self, ready: Ready) -> None:
+        if ready.leader is not None:
+            self._leadership.changed(ready.leader)
+            self._reads.leader_changed()
+            if ready.leader != self._node.id:
+                self._on_not_leading()
+        if ready.messages:
+            self._send(ready.messages)
+        self._writer.add(ready)
+        self._applier.add(ready.committed)
+        if ready.read_states:
+            self._reads.confirmed(ready.read_states, self._state.index)
+            self._reads.start_round()

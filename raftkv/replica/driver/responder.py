@@ -1,0 +1,99 @@
+"""Turns the results of applied entries into responses for the calls that wait on this member."""
+
+import time
+from collections.abc import Callable
+from functools import partial
+
+from raftkv import errors
+from raftkv.protocol.chunked import ChunkedMessage
+from raftkv.protocol.status import StatusError
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.replica.runtime.timings import Timings
+from raftkv.replica.state.entries import Proposal, decode_proposals
+from raftkv.replica.state.results import ResultListener
+from raftkv.store.cooperative import BYTES_PER_UNIT, Steps
+from raftkv.store.engine import StoreDamaged
+from raftkv.store.mvcc import Body, StoreReplacedError
+
+
+class Responder(ResultListener):
+    """Responds to waiting calls, and records how long each operation took to apply."""
+
+    def __init__(
+        self,
+        proposals: Proposals,
+        headers: HeaderEncoder,
+        *,
+        scheduler: ReadScheduler | None = None,
+        on_damage: Callable[[StoreDamaged], None] = lambda _: None,
+        timings: Timings | None = None,
+        clock: Callable[[], float] = time.perf_counter,
+    ) -> None:
+        """Create the listener for one `ReplicatedState`.
+
+        Args:
+            proposals: the waiting calls.
+            headers: encodes the header of each response.
+            scheduler: reads the ranges that belong to the response of a transaction.
+            on_damage: called if such a range is damaged. It must stop the member.
+            timings: the histograms to update.
+            clock: returns monotonic time in seconds.
+        """
+        self._proposals = proposals
+        self._headers = headers
+        self._scheduler = scheduler or ReadScheduler()
+        self._on_damage = on_damage
+        self._timings = timings or Timings()
+        self._clock = clock
+        self._started_at = 0.0
+
+    def term_started(self, term: int) -> None:
+        self._proposals.term_applied(term)
+
+    def decode(self, data: bytes) -> list[Proposal]:
+        return self._proposals.take_decoded(data) or decode_proposals(data)
+
+    def started(self) -> None:
+        self._started_at = self._clock()
+
+    def succeeded(self, proposal: Proposal, body: Body, revision: int, term: int) -> None:
+        if self._proposals.awaits(proposal.id):
+            self._respond(proposal.id, self._headers.encode(revision, term), body)
+        self._timings.applied[proposal.operation, True].observe(self._clock() - self._started_at)
+
+    def failed(self, proposal: Proposal, error: StatusError) -> None:
+        self._proposals.reject(proposal.id, error)
+        self._timings.applied[proposal.operation, False].observe(self._clock() - self._started_at)
+
+    def lease_granted(self, ttl: int) -> None:
+        self._timings.lease_ttl.observe(ttl)
+
+    def _respond(self, proposal_id: int, header: bytes, body: Body) -> None:
+        """Answer a call. A body that must be read delays no later entry."""
+        if isinstance(body, bytes):
+            self._proposals.resolve(proposal_id, [header, body])
+        elif (future := self._proposals.take_applied(proposal_id)) is not None:
+            self._scheduler.start(partial(self._read_response, header, body), future)
+
+    def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Steps[None]]) -> Steps[list[bytes]]:
+        """Return the pieces of the response to a write that has been applied."""
+        body = ChunkedMessage()
+        try:
+            yield from read(body)
+        except StoreReplacedError:
+            # Unlike a read, it cannot start again.
+            raise errors.Timeout from None
+        except StoreDamaged as error:
+            # DATA_LOSS would suggest that the write has failed.
+            if error.may_pass:
+                raise errors.Timeout from None
+            self._on_damage(error)
+            raise errors.Stopped from None
+        pieces = [header]
+        for piece in body.pieces():
+            pieces.append(piece)
+            if len(piece) > BYTES_PER_UNIT:
+                yield len(piece) // (BYTES_PER_UNIT // 16)
+        return pieces

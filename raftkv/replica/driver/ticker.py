@@ -1,0 +1,93 @@
+"""The clock of a member: Raft's ticks, and the periodic work of the other parts.
+
+The event loop provides the time, so the same code runs under the virtual time of the simulation.
+"""
+
+import asyncio
+import random
+from collections.abc import Callable, Sequence
+
+from raftkv.protocol.status import StatusError
+from raftkv.raft import RaftNode, Role
+from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.driver.stalled_leader import StallHandover
+from raftkv.replica.runtime.disk_monitor import DiskMonitor
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.protocols import Ticked
+from raftkv.replica.runtime.wakeup import Wakeup
+
+
+class Ticker:
+    """Ticks from `start` until `cancel`, or until the member stops."""
+
+    def __init__(
+        self,
+        node: RaftNode,
+        disk: DiskMonitor,
+        others: Sequence[Ticked],
+        *,
+        stall_handover: StallHandover,
+        tick_seconds: float,
+        rng: random.Random,
+        proposals: Proposals,
+        timeout_error: Callable[[], StatusError],
+        update_addresses: Callable[[], None],
+        lifecycle: Lifecycle,
+        wakeup: Wakeup,
+    ) -> None:
+        """`others` are ticked in order, after `node`. Calls in `proposals` whose time is up get a `timeout_error`."""
+        self._loop = asyncio.get_running_loop()
+        self._node = node
+        self._disk = disk
+        self._others = others
+        self._tick_seconds = tick_seconds
+        self._rng = rng
+        self._proposals = proposals
+        self._timeout_error = timeout_error
+        self._update_addresses = update_addresses
+        self._lifecycle = lifecycle
+        self._wakeup = wakeup
+        self._stall_handover = stall_handover
+        self._timer: asyncio.TimerHandle | None = None
+        self._delay = 0.0
+        """Fraction of a tick by which the scheduled one is late. The next one makes up for it."""
+        self._ticked_at = self._loop.time()
+        self.ticks = 0
+        """Number of ticks so far."""
+        self.late_heartbeats = 0
+        """Ticks of a leader that came more than two ticks late: followers may have missed a heartbeat."""
+
+    def start(self) -> None:
+        """Schedule the first tick."""
+        self._schedule()
+
+    def cancel(self) -> None:
+        """Cancel the next tick."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _schedule(self) -> None:
+        # Raft's election timeouts are whole ticks, so members whose ticks are in phase would often campaign together
+        # and split the vote. Delaying the last tick by a random fraction makes the timeout continuous.
+        delay = self._rng.random() if self._node.times_out_next else 0.0
+        ticks, self._delay = 1 + delay - self._delay, delay
+        self._timer = self._loop.call_later(ticks * self._tick_seconds, self._lifecycle.run, self._tick)
+
+    def _tick(self) -> None:
+        node = self._node
+        node.report_disk(self._disk.tick())
+        node.tick()
+        self.ticks += 1
+        self._schedule()
+        self._stall_handover.tick(self._disk.blocked_ticks)
+        if not node.leader:
+            # An election may need addresses from entries that cannot be applied until there is a leader.
+            self._update_addresses()
+        now = self._loop.time()
+        if now - self._ticked_at > 3 * self._tick_seconds and node.role is Role.LEADER:
+            self.late_heartbeats += 1
+        self._ticked_at = now
+        self._proposals.expire(now, self._timeout_error)
+        for part in self._others:
+            part.tick()
+        self._wakeup.set()

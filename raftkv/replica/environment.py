@@ -1,0 +1,105 @@
+"""What a replica is given: ports to the outside world, and its options.
+
+`raftkv.server.member` fills the ports with sockets, threads and the system's clock; `raftkv.tools.simulation` with
+events of virtual time. The replica cannot tell the difference, so every simulated run tests the production code.
+"""
+
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from raftkv.raft import Message, NodeId
+from raftkv.replica.driver.watches import WATCH_BUDGET
+from raftkv.replica.persistence.snapshot_transfer import SendSnapshot
+from raftkv.replica.runtime.background import Blocking
+from raftkv.replica.runtime.protocols import CallPeer, Volume
+from raftkv.replica.runtime.read_scheduler import READ_BUDGET
+from raftkv.store.auth.passwords import DEFAULT_COST
+from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
+from raftkv.transport.peer.addresses import AddressBook
+
+APPLY_BUDGET = 500
+"""Small operations applied in one event loop iteration: a few milliseconds. A busy follower may find thousands of small
+entries that expire leases with a million keys, and must answer heartbeats in between."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ports:
+    """Everything through which a replica reaches the outside: network, threads, clock and randomness."""
+
+    send: Callable[[Sequence[Message]], None]
+    """Send Raft messages to other members; they may be lost, and are never duplicated."""
+    call_peer: CallPeer
+    """Call a unary method of another member: member ID, path, request, timeout (seconds)."""
+    send_snapshot: SendSnapshot
+    """Send a copy of the store with its message, and return when the follower has installed it. The function reads
+    the next bytes of the copy, which begin at an offset, up to a length.
+
+    Raises:
+        ConnectionError: the transfer fails.
+    """
+    wal_thread: Blocking
+    """Writes the log."""
+    flush_thread: Blocking
+    """Flushes the store."""
+    background_thread: Blocking
+    """Runs long work: backups, hashes, snapshots."""
+    reclaim_thread: Blocking
+    """Rewrites segments of the store."""
+    read_threads: Blocking
+    """Read values that are not cached."""
+    auth_threads: Blocking
+    """Check passwords."""
+    rng: random.Random
+    clock: Callable[[], float]
+    """Seconds, on the event loop's time scale. Unlike `loop.time()`, which uvloop caches, it advances within one
+    iteration of the loop."""
+    volume: Volume | None = None
+    """The file system that holds the data; None: its free space is not watched."""
+    is_connected: Callable[[NodeId], bool] = lambda peer: True
+    """Whether messages reach a member."""
+    set_addresses: Callable[[AddressBook], None] = lambda addresses: None
+    """Called with the addresses for `send`, at the start and whenever they may have changed."""
+    on_snapshot_received: Callable[[], None] = lambda: None
+    """Called when a snapshot is complete on disk and about to be installed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaOptions:
+    """Options of one replica; the defaults are those of `raftkv`."""
+
+    tick_seconds: float
+    election_ticks: int
+    tokens: SimpleTokens | JwtTokens | None = None
+    """Issues and checks tokens; None: simple tokens with their default lifetime."""
+    bcrypt_cost: int = DEFAULT_COST
+    quota_bytes: int = 0
+    """Maximum size of the store; 0: etcd's default, below 0: no limit."""
+    max_pending_bytes: int = 256 << 20
+    """Maximum bytes of proposals that wait to be committed."""
+    watch_fragment_bytes: int = 2 << 20
+    """Size above which a watch response is split, for clients that ask for it."""
+    max_watch_bytes: int = 1 << 62
+    """Maximum bytes buffered for all watchers together."""
+    slow_request_seconds: float = 0.1
+    """Requests that take longer are logged."""
+    snapshot_count: int = 10_000
+    """Entries after which the log is compacted."""
+    catch_up_entries: int = 5_000
+    """Entries that stay in the log for slow followers."""
+    apply_budget: int = APPLY_BUDGET
+    read_budget: int = READ_BUDGET
+    watch_budget: int = WATCH_BUDGET
+    strict_reconfig_check: bool = True
+    """Refuse membership changes that could cost the quorum."""
+    max_learners: int = 1
+
+    @property
+    def election_seconds(self) -> float:
+        """Shortest time without a leader after which a member stands for election."""
+        return self.election_ticks * self.tick_seconds
+
+    @property
+    def request_seconds(self) -> float:
+        """Timeout of a request, as in etcd: 5 s for the disk and the queue, two elections for the leader."""
+        return 5.0 + 2 * self.election_seconds

@@ -1,0 +1,1 @@
+"""Detects damaged or diverged data on a running member, and starts its repair."""

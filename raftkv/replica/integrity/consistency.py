@@ -1,0 +1,179 @@
+"""Comparing members: all replicated state, at one applied index (docs/decisions/0007 and 0026).
+
+Every member puts a check into the log after its start, and the leader does so periodically. Each member that applies
+the check asks the others for their hashes. If a majority of the voters agrees on another one than its own, it stops
+serving, and is repaired. Without a majority nobody can tell who is right, and the member that began the check raises
+CORRUPT for all that answered. It first gives missing voters time to start.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection
+from itertools import count
+from typing import NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from raftkv.pb import peer_pb2
+from raftkv.protocol.status import StatusError
+from raftkv.raft import NodeId, Role
+from raftkv.replica.integrity.state_hashes import StateHashes
+from raftkv.replica.runtime.failures import StateDiffers
+from raftkv.replica.runtime.protocols import CallPeer, Proposer, RaftView
+from raftkv.replica.state.alarms import CORRUPT, Alarms, raise_alarm
+
+logger = logging.getLogger(__name__)
+
+PEER_HASH_STATE = "/raftkvpb.Peer/HashState"
+CALL_SECONDS = 30.0
+PAUSE_SECONDS = (0.25, 30.0)
+"""Shortest and longest pause between attempts to compare."""
+PATIENT_ATTEMPTS = 7
+"""Number of attempts that wait for missing voters when the others disagree. They take about half a minute."""
+
+
+class Comparison(NamedTuple):
+    """The hashes of the members that have answered, at one index."""
+
+    applied_index: int
+    voters: Collection[NodeId]
+    digests: dict[NodeId, bytes]
+    damaged: Collection[NodeId] = ()
+    """The members that know of damage in their files. Their hashes count, because no hash depends on a file."""
+
+    def majority(self, without: Collection[NodeId] = ()) -> bytes | None:
+        """Return the hash of more than half of all voters, or None. The hashes of `without` do not count."""
+        votes = Counter(
+            digest for member, digest in self.digests.items() if member in self.voters and member not in without
+        )
+        return next((digest for digest, number in votes.items() if number * 2 > len(self.voters)), None)
+
+    @property
+    def undecided(self) -> bool:
+        """Whether members differ, and no majority agrees."""
+        return len(set(self.digests.values())) > 1 and self.majority() is None
+
+
+class Comparisons:
+    """Compares the state of this member with that of the others."""
+
+    def __init__(
+        self,
+        node: RaftView,
+        alarms: Alarms,
+        hashes: StateHashes,
+        *,
+        is_damaged: Callable[[], bool],
+        wait_for_leader: Callable[[], Awaitable[None]],
+        call_peer: CallPeer,
+        propose: Proposer,
+        fail: Callable[[StateDiffers], None],
+    ) -> None:
+        """`alarms` is only read. `fail` stops this member."""
+        self._node = node
+        self._alarms = alarms
+        self._hashes = hashes
+        self._is_damaged = is_damaged
+        self._wait_for_leader = wait_for_leader
+        self._call_peer = call_peer
+        self._propose = propose
+        self._fail = fail
+
+    async def answer(self, index: int) -> peer_pb2.StateHash:
+        """Return this member's hash at a check, with the errors of `StateHashes.at`."""
+        found = await self._hashes.at(index)
+        return peer_pb2.StateHash(version=found.version, digest=found.digest, damaged=self._is_damaged())
+
+    async def compare(self, index: int, enough: Callable[[Comparison], object] = Comparison.majority) -> Comparison:
+        """Collect the hashes at a check until they are `enough`, and stop this member if it differs from a majority.
+
+        Raises:
+            StatusError: this member has no hash there.
+        """
+        own_id, conf_state = self._node.id, self._node.conf_state
+        request = peer_pb2.StateHashRequest(index=index).SerializeToString()
+        others = [member for member in conf_state.members() if member != own_id]
+        answers: asyncio.Queue[tuple[NodeId, peer_pb2.StateHash | None]] = asyncio.Queue()
+
+        async def ask(member: NodeId) -> None:
+            answers.put_nowait((member, await self._ask(member, request)))
+
+        asking = [asyncio.ensure_future(ask(member)) for member in others]
+        try:
+            own = await self.answer(index)
+            damaged = [own_id] if own.damaged else []
+            comparison = Comparison(index, conf_state.voters, {own_id: own.digest}, damaged)
+            for _ in others:
+                if enough(comparison):
+                    break
+                member, answer = await answers.get()
+                if answer is not None and answer.version == own.version:
+                    comparison.digests[member] = answer.digest
+                    if answer.damaged:
+                        damaged.append(member)
+        finally:
+            for task in asking:
+                task.cancel()
+        if comparison.majority() not in (None, own.digest):
+            self._fail(StateDiffers(f"its state at index {index} differs from that of a majority"))
+        return comparison
+
+    async def _ask(self, member: NodeId, request: bytes) -> peer_pb2.StateHash | None:
+        try:
+            return peer_pb2.StateHash.FromString(await self._call_peer(member, PEER_HASH_STATE, request, CALL_SECONDS))
+        except (ConnectionError, StatusError, DecodeError) as error:
+            logger.debug("no hash from member %x: %s", member, error)
+            return None
+
+    async def follow(self) -> None:
+        """Compare this member with the others at every check, until cancelled."""
+        while True:
+            index = await self._hashes.next_check()
+            try:
+                await self.compare(index)
+            except StatusError as error:
+                logger.debug("not compared with the others: %s", error)
+
+    async def run(self, *, at_start: bool, interval_seconds: float) -> None:
+        """Begin checks: once after the start, and periodically while this member leads (0: never).
+
+        Runs until cancelled, or until nothing remains to be done.
+        """
+        if at_start:
+            await self._check(logging.INFO)
+        while interval_seconds:
+            await asyncio.sleep(interval_seconds)
+            if self._node.role is Role.LEADER:
+                await self._check(logging.DEBUG)
+
+    async def _check(self, log_level: int) -> None:
+        """Compare until a majority agrees, or CORRUPT has been raised."""
+        first, longest = PAUSE_SECONDS
+        for attempt in count():
+            await self._wait_for_leader()
+            if self._node.conf_state.members() == (self._node.id,):
+                return
+            try:
+                found = await self.compare(await self._hashes.check())
+                heard = len(found.digests.keys() & found.voters)
+                if found.majority() is not None:
+                    text = "compared with %d of %d voters at index %d"
+                    logger.log(log_level, text, heard, len(found.voters), found.applied_index)
+                    return
+                if found.undecided and (heard == len(found.voters) or attempt >= PATIENT_ATTEMPTS):
+                    await self._raise_alarms(found)
+                    return
+            except StatusError as error:
+                logger.debug("not compared with the others yet: %s", error)
+            await asyncio.sleep(min(first * 2.0 ** min(attempt, 20), longest))
+
+    async def _raise_alarms(self, found: Comparison) -> None:
+        for member in sorted(found.digests):
+            if not self._alarms.is_on(CORRUPT, member):
+                logger.error(
+                    "the members differ at index %d, and no majority agrees with member %x. Save a snapshot of each "
+                    "(`raftctl snapshot save`), and restore all from the one that you want to keep",
+                    *(found.applied_index, member),
+                )
+                await raise_alarm(self._propose, CORRUPT, member)

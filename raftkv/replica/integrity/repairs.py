@@ -1,0 +1,227 @@
+"""A running member's part in a repair: it leaves when its own store is damaged, and sends its store to others.
+
+The member that has left fetches a store without a replica (`raftkv.server.recovery.repair`). docs/decisions/0026 has
+the rules.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+
+from raftkv import errors
+from raftkv.pb import peer_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import InstallSnapshot, NodeId, Role, SnapshotMetadata
+from raftkv.replica.integrity.consistency import Comparison, Comparisons
+from raftkv.replica.integrity.state_hashes import StateHashes
+from raftkv.replica.persistence.flush import Flusher
+from raftkv.replica.persistence.room import Room
+from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM, OutgoingSnapshots
+from raftkv.replica.runtime.protocols import RaftView
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.engine import StoreDamaged
+from raftkv.store.engine.files import OVERWRITE_REMEDY, SALVAGE_REMEDY
+from raftkv.transport.peer.authentication import REMOVED
+
+logger = logging.getLogger(__name__)
+
+PEER_SEND_STORE = "/raftkvpb.Peer/SendStore"
+POLL_SECONDS = 0.25
+"""Interval at which a member checks whether a read has found damage."""
+RETRY_SECONDS = (1.0, 30.0)
+"""Shortest and longest pause before a damaged member asks again whether the others can do without it."""
+FLUSH_ATTEMPTS = 3
+
+
+def may_leave(member: NodeId, found: Comparison) -> bool:
+    """Return whether the others can do without a damaged member, and can repair it.
+
+    If several are damaged, the one with the lowest ID goes first, so the others do not count on it.
+    """
+    agreed = found.majority(without={member, *(other for other in found.damaged if other < member)})
+    return any(digest == agreed and other not in found.damaged for other, digest in found.digests.items())
+
+
+class Repairs:
+    """Decides when this member leaves for a repair, and answers members that have left."""
+
+    def __init__(
+        self,
+        node: RaftView,
+        state: ReplicatedState,
+        hashes: StateHashes,
+        comparisons: Comparisons,
+        *,
+        lasting_damage: Callable[[], Awaitable[StoreDamaged | None]],
+        flusher: Flusher,
+        outgoing: OutgoingSnapshots,
+        room: Room,
+        hand_over: Callable[[], Awaitable[None]],
+        stay: Callable[[], None],
+        transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
+        in_thread: Callable[[Callable[[], bytes]], Awaitable[bytes]],
+        fail: Callable[[StoreDamaged], None],
+    ) -> None:
+        """`state` is only read. `lasting_damage` reads damaged files again. `hand_over` also sends clients away, and
+        `stay` accepts them again. `fail` stops this member."""
+        self._node = node
+        self._state = state
+        self._hashes = hashes
+        self._comparisons = comparisons
+        self._lasting_damage = lasting_damage
+        self._flusher = flusher
+        self._outgoing = outgoing
+        self._room = room
+        self._hand_over = hand_over
+        self._stay = stay
+        self._transfer_leadership = transfer_leadership
+        self._in_thread = in_thread
+        self._fail = fail
+        self._preparing = asyncio.Lock()
+        self._leaving = False
+        """Whether this member is about to leave, so that no other may count on it."""
+        self._flushed_at: SnapshotMetadata | None = None
+        state.subscribe_to_checks(self._checked)
+
+    async def leave_when_damaged(self, after_seconds: float = 0.0) -> None:
+        """Stop this member once its store is damaged, as soon as the others can do without it.
+
+        Until then it keeps serving everything else: two flipped bits must not stop a cluster of three. It also
+        stays for `after_seconds` from now. Meanwhile it reads the damaged files again, because the error may pass.
+        """
+        clock = asyncio.get_running_loop().time
+        earliest = clock() + after_seconds
+        pause, longest = RETRY_SECONDS
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            if (damage := await self._lasting_damage()) is None:
+                pause = RETRY_SECONDS[0]
+                continue
+            if clock() < earliest:
+                await asyncio.sleep(min(earliest - clock(), longest))
+                continue
+            voters = self._node.conf_state.voters
+            if await self._may_leave():
+                await self._hand_over()
+                if self._node.conf_state.voters == voters:
+                    self._fail(damage)
+                    return
+                # The voters have changed, so those that agreed may no longer be a majority.
+                self._leaving = False
+                self._stay()
+                continue
+            if any(map(self._outgoing.is_sending, self._node.conf_state.voters)):
+                # The repair may need the voter that waits. An intact member sends its store faster than this one, which
+                # must borrow each damaged value. A damaged one would only hand the leadership back.
+                await self._transfer_leadership(await self._intact_members())
+            if pause == RETRY_SECONDS[0] and not self._room.missing_bytes:
+                logger.warning("this member keeps serving its undamaged data, because %s", self._why_it_stays())
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, longest)
+
+    def _why_it_stays(self) -> str:
+        voters = self._node.conf_state.voters
+        if voters == (self._node.id,):
+            return (
+                "it is the only voter. Do not add a voter, because a damaged store cannot be sent to it. If the error "
+                f"names a key, {OVERWRITE_REMEDY}. Otherwise {SALVAGE_REMEDY}"
+            )
+        if len(voters) == 2 and self._node.id in voters:
+            return (
+                "a repair needs two other voters. Keep the second one running, and add a third (`raftctl member add`). "
+                "If the second one cannot catch up, stop it for good, and restart this one with --force-new-cluster"
+            )
+        return "a repair needs a healthy majority of the other voters. Start those that are down"
+
+    async def _may_leave(self) -> bool:
+        voters = self._node.conf_state
+        if not voters.has_quorum({*voters.voters} - {self._node.id}):
+            return False
+        # The store of another member is about as large as this one.
+        if not await self._room.make(self._state.store.backend.size_bytes):
+            return False
+        try:
+            index, enough = await self._hashes.check(), partial(may_leave, self._node.id)
+            self._leaving = enough(await self._comparisons.compare(index, enough))
+            # Another member may have found damage since it answered, and may have counted on this one. Of two members
+            # that both stop answering and then ask again, at least one misses the other.
+            if self._leaving:
+                self._leaving = enough(await self._comparisons.compare(index, enough))
+        except StatusError as error:
+            logger.debug("not compared with the others: %s", error)
+            self._leaving = False
+        return self._leaving
+
+    async def _intact_members(self) -> list[NodeId]:
+        """Return the members that are up to date, and know of no damage."""
+        try:
+            found = await self._comparisons.compare(await self._hashes.check(), lambda found: False)
+        except StatusError:
+            return []
+        return [member for member in found.digests if member not in found.damaged]
+
+    async def read_value(self, to: NodeId, wanted: peer_pb2.ValueRequest) -> peer_pb2.StoredValue:
+        """Return a value for a member whose own copy is damaged (`raftkv.replica.integrity.borrowing`).
+
+        Raises:
+            StatusError: `to` was removed, or this member has no intact copy.
+        """
+        if self._state.membership.is_removed(to):
+            raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
+        found = self._state.store.backend.history.locate(wanted.revision, wanted.sub_revision)
+        if found is None:
+            raise StatusError(Code.NOT_FOUND, f"raftkv: this member has no such value in revision {wanted.revision}")
+        segment, row = found
+        return peer_pb2.StoredValue(value=await self._in_thread(partial(segment.read, row)))
+
+    async def hash_at(self, index: int) -> peer_pb2.StateHash:
+        """Return this member's hash at a check, with the errors of `StateHashes.at`, unless it is about to leave."""
+        answer = await self._comparisons.answer(index)
+        if self._leaving:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member is leaving for a repair")
+        return answer
+
+    async def send_store(self, to: NodeId, *, only_as_leader: bool) -> peer_pb2.ConfirmedStore:
+        """Begin to send the store as of a new check, and return the hash that a majority without `to` has there.
+
+        The check follows everything that has been committed, so this store is further applied than that of `to`.
+
+        Raises:
+            NotLeader: `only_as_leader` is set, and this member does not lead.
+            StatusError: `to` was removed, this member cannot send a store now, or no majority confirms it.
+        """
+        if self._state.membership.is_removed(to):
+            raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
+        if only_as_leader and self._node.role is not Role.LEADER:
+            raise errors.NotLeader
+        async with self._preparing:
+            if self._state.store.backend.damage is not None or self._outgoing.is_sending(to):
+                raise StatusError(Code.UNAVAILABLE, "raftkv: this member cannot send its store now")
+            with self._flusher.postponed():
+                metadata = await self._flush_at_check()
+                self._outgoing.send(InstallSnapshot(self._node.id, to, REPAIR_TERM, metadata))
+                # The transfer takes the last flush in its first step.
+                await asyncio.sleep(0)
+        found = await self._comparisons.compare(metadata.index, lambda found: found.majority(without={to}))
+        own = await self._comparisons.answer(metadata.index)
+        if found.majority(without={to}) != own.digest:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: no majority of the voters confirms this member's store")
+        return peer_pb2.ConfirmedStore(index=metadata.index, hash=own)
+
+    async def _flush_at_check(self) -> SnapshotMetadata:
+        for _ in range(FLUSH_ATTEMPTS):
+            await self._flusher.ended()
+            index = await self._hashes.check()
+            if (flushed := self._flushed_at) is not None and flushed.index == index:
+                await self._flusher.ended()
+                return flushed
+        raise StatusError(Code.UNAVAILABLE, "raftkv: this member is busy with other flushes")
+
+    def _checked(self) -> None:
+        if self._preparing.locked() and not self._flusher.busy:
+            state = self._state
+            self._flushed_at = SnapshotMetadata(
+                index=state.index, term=state.term, conf_state=state.membership.conf_state
+            )
+            self._flusher.begin()

@@ -1,0 +1,87 @@
+"""Hashes of the replicated state at the entries that ask for one.
+
+Members apply entries at different times, so they can be compared only at an index that all of them know in advance. A
+`state_check` in the log is such an index. Each member copies its tables there, and hashes them when it is asked.
+"""
+
+import asyncio
+from contextlib import closing
+
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.persistence.maintenance import Maintenance
+from raftkv.replica.runtime.protocols import Proposer
+from raftkv.replica.state.changes import StateHash, hash_state
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.auth import MEMBER
+from raftkv.store.engine import Tables
+from raftkv.store.mvcc.records import stored_compaction
+
+KEPT_CHECKS = 8
+BEHIND_SECONDS = 5.0
+"""How long a member waits for an entry that it has not applied yet, when it is asked for its hash."""
+BEHIND_POLL_SECONDS = 0.02
+
+
+class StateHashes:
+    """The last few checks that this member has applied."""
+
+    def __init__(self, state: ReplicatedState, maintenance: Maintenance, propose: Proposer) -> None:
+        """`state` is only read."""
+        self._state = state
+        self._maintenance = maintenance
+        self._propose = propose
+        self._checks: dict[int, Tables | asyncio.Task[StateHash | None]] = {}
+        """By index: the tables until the hash is first needed, and then its computation."""
+        self._applied = asyncio.Event()
+        state.subscribe_to_checks(self._record)
+
+    def _record(self) -> None:
+        self._checks[self._state.index] = self._state.store.tables()
+        if len(self._checks) > KEPT_CHECKS:
+            del self._checks[min(self._checks)]
+        self._applied.set()
+
+    async def check(self) -> int:
+        """Put a check into the log, and return its index once it is applied here. Errors are those of `propose`."""
+        *_, encoded = await self._propose("state_check", b"", MEMBER)
+        index = int.from_bytes(encoded, "big")
+        # The entry may hold further proposals.
+        await self._wait_for(index)
+        return index
+
+    async def next_check(self) -> int:
+        """Return the index of the newest check, once there is one that this method has not returned yet."""
+        await self._applied.wait()
+        self._applied.clear()
+        return max(self._checks)
+
+    async def at(self, index: int) -> StateHash:
+        """Return the hash at a check.
+
+        Raises:
+            StatusError: this member has not applied the check, has forgotten it, has compacted its history since, or
+                has stopped.
+        """
+        await self._wait_for(index)
+        check = self._checks.get(index)
+        if isinstance(check, Tables):
+            check = self._checks[index] = asyncio.get_running_loop().create_task(self._hash(check, index))
+        if check is None or (found := await asyncio.shield(check)) is None:
+            raise StatusError(Code.UNAVAILABLE, f"raftkv: this member has no hash at index {index}")
+        return found
+
+    async def _wait_for(self, index: int) -> None:
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + BEHIND_SECONDS
+        while self._state.index < index and clock() < deadline:
+            await asyncio.sleep(BEHIND_POLL_SECONDS)
+
+    async def _hash(self, tables: Tables, index: int) -> StateHash | None:
+        try:
+            with closing(await self._maintenance.settled_view()) as view:
+                # Later records are left out, but those that a later compaction has removed are gone.
+                if stored_compaction(view) != stored_compaction(tables):
+                    return None
+                return await self._maintenance.in_thread(lambda: hash_state(view, index, tables))
+        except StatusError:
+            return None

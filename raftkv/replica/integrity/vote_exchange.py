@@ -1,0 +1,63 @@
+"""The candidate's side of an election with a member that is repairing its store (docs/decisions/0026).
+
+That member has no streams for Raft messages, so it polls this one. Each call carries its last response, and returns the
+next vote request. `raftkv.server.recovery.log_voter` implements the voter's side.
+"""
+
+import asyncio
+from collections.abc import AsyncIterable
+
+from google.protobuf.message import DecodeError
+
+from raftkv import errors
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import AppendEntries, Message, NodeId, RaftNode, RequestVoteResponse, Role
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.wakeup import Wakeup
+from raftkv.transport.peer import codec
+
+PEER_VOTE = "/raftkvpb.Peer/Vote"
+DURABLE_SECONDS = 5.0
+"""Longest wait for a candidate's own vote to become durable. It may not ask for other votes before."""
+POLL_SECONDS = 0.01
+
+
+class VoteExchange:
+    """Answers the calls of members that vote without a replica."""
+
+    def __init__(self, node: RaftNode, lifecycle: Lifecycle, wakeup: Wakeup) -> None:
+        self._node = node
+        self._lifecycle = lifecycle
+        self._wakeup = wakeup
+
+    async def exchange(self, voter: NodeId, batches: AsyncIterable[bytes]) -> bytes:
+        """Process the messages of a voter, and return the `MessageBatch` with the request that it should answer next.
+
+        The batch is empty unless this member campaigns. The voter must have been recorded as heard.
+
+        Raises:
+            StatusError: a batch is malformed, or this member has stopped.
+        """
+        async for batch in batches:
+            try:
+                messages = codec.decode_batch(batch)
+            except DecodeError as error:
+                raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: malformed messages: {error}") from error
+            for message in messages:
+                if (message.sender, message.to) == (voter, self._node.id):
+                    self._lifecycle.run(self._step, message)
+        node, clock = self._node, asyncio.get_running_loop().time
+        deadline = clock() + DURABLE_SECONDS
+        while node.role is Role.CANDIDATE and not node.vote_is_durable and clock() < deadline:
+            await asyncio.sleep(POLL_SECONDS)
+        if self._lifecycle.stopped:
+            raise errors.Stopped
+        request = node.vote_request(voter)
+        return b"" if request is None else codec.encode_framed(request)
+
+    def _step(self, message: Message) -> None:
+        if isinstance(message, RequestVoteResponse):
+            self._node.step(message)
+        elif isinstance(message, AppendEntries):
+            self._node.extend_log(message)
+        self._wakeup.set()

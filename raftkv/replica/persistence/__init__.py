@@ -1,0 +1,1 @@
+"""Keeps the replicated state on disk: flushes, compaction, snapshots and the space quota."""

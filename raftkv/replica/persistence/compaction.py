@@ -1,0 +1,161 @@
+"""Compaction: removing compacted history, and the schedules of automatic compaction.
+
+History is removed in small steps, which grow with the writes, and with pauses for other work. Automatic compaction
+follows etcd's schedules: every member samples revisions, so that a new leader knows the past ones, but only the leader
+compacts.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.duration import parse_duration
+from raftkv.protocol.status import StatusError
+from raftkv.raft import Role
+from raftkv.replica.runtime.protocols import Proposer, RaftView
+from raftkv.replica.runtime.timings import Timings
+from raftkv.store.auth import MEMBER
+from raftkv.store.mvcc import Store
+
+logger = logging.getLogger(__name__)
+
+PAUSE = 3
+"""Ratio of a pause to the step before it. Several members may share the processors of a machine, and all compact at the
+same time."""
+PAUSE_SECONDS_MAX = 0.02
+"""Longest pause, so that a compaction also finishes on a slow machine. Also the pause while a read blocks it."""
+STEP_RECORDS = 500
+"""Changes visited per step on a member without writes: about a millisecond."""
+RECORDS_PER_PUT = 3
+"""Additional changes in a step for each put since the previous one, so that a compaction ends before the next."""
+
+
+class CompactionTask:
+    """Removes compacted history. At most one task runs, until nothing is left to remove."""
+
+    def __init__(
+        self, store: Store, timings: Timings, *, clock: Callable[[], float], fail: Callable[[BaseException], None]
+    ) -> None:
+        """`fail` gets the error of a step, and stops the member."""
+        self._store = store
+        self._timings = timings
+        self._clock = clock
+        self._fail = fail
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Start if there is something to remove, unless a task is running."""
+        if self._store.compacting and (self._task is None or self._task.done()):
+            self._task = asyncio.get_running_loop().create_task(self._remove())
+            self._task.add_done_callback(self._finished)
+
+    async def wait(self) -> None:
+        """Wait until the current compaction has removed everything."""
+        if self._task is not None:
+            await asyncio.shield(self._task)
+
+    def cancel(self) -> None:
+        """Stop; the next start of the member continues."""
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _remove(self) -> None:
+        store, times, clock = self._store, self._timings, self._clock
+        started, puts = clock(), store.counts.puts
+        # Another compaction may start during a pause, and belongs to this task as well.
+        while store.compacting:
+            began = clock()
+            store.compaction_step(STEP_RECORDS + RECORDS_PER_PUT * (store.counts.puts - puts))
+            puts = store.counts.puts
+            took = clock() - began
+            times.compaction_pause_ms.observe(took * 1000)
+            # On a busy machine steps take longer, and so do the pauses.
+            blocked = store.compacting and store.compaction_blocked
+            await asyncio.sleep(PAUSE_SECONDS_MAX if blocked else min(took * PAUSE, PAUSE_SECONDS_MAX))
+        times.compacted(started, clock())
+
+    def _finished(self, task: "asyncio.Future[None]") -> None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
+            self._fail(error)
+
+
+HOUR_SECONDS = 3600.0
+SAMPLES_PER_INTERVAL = 10
+REVISION_INTERVAL_SECONDS = 300.0
+
+
+class AutoCompactor:
+    """Compacts the keyspace periodically while this member leads."""
+
+    def __init__(self, node: RaftView, store: Store, propose: Proposer) -> None:
+        """`store` is only read."""
+        self._node = node
+        self._store = store
+        self._propose = propose
+
+    async def run(self, mode: str, retention: str) -> None:
+        """Compact as `--auto-compaction-mode` and `--auto-compaction-retention` say.
+
+        Runs until cancelled. Returns immediately if automatic compaction is disabled.
+        """
+        if mode == "revision":
+            if int(retention):
+                await self._keep_revisions(int(retention))
+            return
+        in_hours = retention.isascii() and retention.isdigit()
+        period_seconds = int(retention) * HOUR_SECONDS if in_hours else parse_duration(retention)
+        if period_seconds:
+            await self._keep_period(period_seconds)
+
+    async def _keep_revisions(self, count: int) -> None:
+        """Keep the newest `count` revisions, and compact every five minutes."""
+        compacted = 0
+        while True:
+            await asyncio.sleep(REVISION_INTERVAL_SECONDS)
+            revision = self._store.revision - count
+            if revision > compacted and await self._compact("revision", revision):
+                compacted = revision
+
+    async def _keep_period(self, period_seconds: float) -> None:
+        """Keep the history of the last `period_seconds`.
+
+        Samples are a tenth of the period apart, or a tenth of an hour for longer periods. The first compaction comes
+        after a whole period and later ones after every period (at most an hour), each to the revision of one period
+        before the last sample.
+        """
+        now = asyncio.get_running_loop().time
+        interval = min(period_seconds, HOUR_SECONDS)
+        pause = interval / SAMPLES_PER_INTERVAL
+        samples: deque[int] = deque(maxlen=int(period_seconds / pause + 1e-9) + 1)
+        due = now() + period_seconds
+        compacted = 0
+        while True:
+            samples.append(self._store.revision)
+            await asyncio.sleep(pause)
+            # Timers may fire slightly early.
+            if now() >= due - pause / 10 and samples[0] > compacted and await self._compact("periodic", samples[0]):
+                compacted = samples[0]
+                due = now() + interval
+
+    async def _compact(self, mode: str, revision: int) -> bool:
+        """Compact to a revision if this member leads. Return whether that was successful."""
+        if self._node.role is not Role.LEADER:
+            return False
+        started = asyncio.get_running_loop().time()
+        logger.info("starting auto %s compaction at revision %d", mode, revision)
+        request = rpc_pb2.CompactionRequest(revision=revision)
+        try:
+            await self._propose("compaction", request.SerializeToString(), MEMBER)
+        except errors.Compacted:
+            # Another client has compacted further.
+            logger.debug("revision %d is already compacted", revision)
+        except StatusError as error:
+            logger.warning("failed auto %s compaction at revision %d: %s", mode, revision, error)
+            return False
+        seconds = asyncio.get_running_loop().time() - started
+        logger.info("completed auto %s compaction at revision %d in %.3f s", mode, revision, seconds)
+        return True

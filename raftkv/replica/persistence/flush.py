@@ -1,0 +1,171 @@
+"""Flushing the store to disk, one flush at a time.
+
+The disk may be full. A failed flush is then repeated: the log still has the entries, and keeps them until the store has
+them durably.
+"""
+
+import asyncio
+import contextlib
+import errno
+import logging
+from collections.abc import Callable, Iterator
+
+from raftkv import errors
+from raftkv.replica.runtime.background import BackgroundJobs, Blocking
+from raftkv.replica.runtime.disk_monitor import DiskMonitor
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.engine import Backend, Flush
+
+logger = logging.getLogger(__name__)
+
+FLUSH_BYTES = 8 << 20
+FLUSH_SECONDS = 2.0
+FULL_SECONDS = 0.5
+"""Pause before a flush is repeated on a full disk."""
+MAX_PENDING_BYTES = 64 << 20
+"""Size of unflushed records above which later entries wait for the flush in progress."""
+
+
+class Flusher:
+    """Writes snapshots of the replicated state to the store's files.
+
+    Invariants:
+    1. At most one flush is in progress.
+    2. A flush belongs to the store that was current when its state was frozen.
+    """
+
+    def __init__(
+        self,
+        state: ReplicatedState,
+        *,
+        on_flushed: Callable[[int], None],
+        jobs: BackgroundJobs,
+        thread: Blocking,
+        lifecycle: Lifecycle,
+        disk: DiskMonitor,
+    ) -> None:
+        """`on_flushed` gets the index up to which the store is durable."""
+        self._state = state
+        self._on_flushed = on_flushed
+        self._jobs = jobs
+        self._flush_thread = thread
+        self._lifecycle = lifecycle
+        self._disk = disk
+        self._loop = asyncio.get_running_loop()
+        self.busy = False
+        """Whether a flush is in progress, or waits for the end of an entry."""
+        self.completed = 0
+        """Number of flushes that have ended."""
+        self._writing = False
+        """Whether it is in its thread, and has not found the disk full."""
+        self._postponed = False
+        self._waiters: list[asyncio.Future[None]] = []
+        self._began_at = self._loop.time()
+
+    def tick(self) -> None:
+        """Start the next flush when it is due."""
+        pending = self._state.store.backend.pending_bytes
+        if not self._postponed and (pending > FLUSH_BYTES or self._loop.time() - self._began_at > FLUSH_SECONDS):
+            self.begin()
+
+    @contextlib.contextmanager
+    def postponed(self) -> Iterator[None]:
+        """Start no flush merely because it is due, so that the caller can begin one after a particular entry."""
+        self._postponed = True
+        try:
+            yield
+        finally:
+            self._postponed = False
+
+    def falls_behind(self) -> bool:
+        """Return whether entries must wait, because memory would grow without a limit.
+
+        They never wait for a full disk. The NOSPACE alarm, which stops the growth then, is an entry itself.
+        """
+        return self._writing and self._state.store.backend.pending_bytes > MAX_PENDING_BYTES
+
+    def begin(self) -> None:
+        """Start a flush after the entry that is being applied, unless one is in progress."""
+        if not self.busy:
+            self.busy = True
+            self._state.between_entries(self._write)
+
+    def _write(self) -> None:
+        self._began_at = self._loop.time()
+        self._writing = True
+        self._attempt(*self._state.snapshot())
+
+    def _attempt(self, applied: int, backend: Backend, flush: Flush) -> None:
+        # These functions must not form a reference cycle, which would keep the flush's values and files.
+        full: list[str] = []
+
+        def write() -> None:
+            try:
+                flush.write()
+            except OSError as error:
+                if error.errno != errno.ENOSPC:
+                    raise
+                full.append(str(error))
+
+        def written() -> None:
+            self._disk.store.end()
+            self._writing = False
+            current = backend is self._state.store.backend
+            if full and current:
+                logger.error("cannot write the store, retrying in %g s: %s", FULL_SECONDS, full.pop())
+                self._wake(errors.NoSpace)
+                self._loop.call_later(FULL_SECONDS, self._retry, applied, backend, flush)
+                return
+            self.busy = False
+            self.completed += 1
+            self._wake()
+            if current:
+                backend.end_flush(flush)
+                self._on_flushed(applied)
+
+        self._disk.flush_began(flush.size_bytes)
+        self._jobs.run(self._flush_thread, write, written)
+
+    def _retry(self, applied: int, backend: Backend, flush: Flush) -> None:
+        if backend is not self._state.store.backend:
+            self.busy = False
+            self._wake()
+        elif not self._lifecycle.stopped:
+            self._attempt(applied, backend, flush)
+
+    def _wake(self, error: type[errors.EtcdError] | None = None) -> None:
+        """End every wait for a flush."""
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            if not waiter.done():
+                if error is None:
+                    waiter.set_result(None)
+                else:
+                    waiter.set_exception(error())
+
+    def stop(self) -> None:
+        """End every wait for a flush with `Stopped`: the member has failed or is closed."""
+        self._wake(errors.Stopped)
+
+    async def flushed(self) -> None:
+        """Wait until the store holds durably everything that has been applied so far.
+
+        Raises:
+            Stopped: this member has failed or is closed.
+            NoSpace: the disk is full.
+        """
+        # A flush in progress started before the latest changes, so wait for the next one as well.
+        for _ in range(2 if self.busy else 1):
+            if not self._lifecycle.stopped:
+                self.begin()
+            await self.ended()
+
+    async def ended(self) -> None:
+        """Wait for the end of the flush in progress, if there is one, with the errors of `flushed`."""
+        if self._lifecycle.stopped:
+            raise errors.Stopped
+        if self.busy:
+            ended: asyncio.Future[None] = self._loop.create_future()
+            self._waiters.append(ended)
+            await ended

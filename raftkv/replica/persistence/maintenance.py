@@ -1,0 +1,126 @@
+"""Long work on the store for operators and for other members: hashes, backups and defragmentation."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from functools import partial
+from typing import TypeVar
+
+from raftkv import errors
+from raftkv.replica.persistence.reclaimer import Reclaimer
+from raftkv.replica.runtime.background import BackgroundJobs, Blocking
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.timings import Timings
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.engine import View
+from raftkv.store.mvcc import EtcdHash, HistoryHash, hash_as_etcd, hash_history
+
+T = TypeVar("T")
+
+STOPPED_POLL_SECONDS = 5.0
+"""Interval at which a wait for the end of an entry looks whether the member has stopped."""
+
+
+class Maintenance:
+    """Reads the whole store in the background thread, at moments when it is consistent."""
+
+    def __init__(
+        self,
+        state: ReplicatedState,
+        reclaimer: Reclaimer,
+        *,
+        wait_for_compaction: Callable[[], Awaitable[None]],
+        jobs: BackgroundJobs,
+        thread: Blocking,
+        lifecycle: Lifecycle,
+        timings: Timings,
+        clock: Callable[[], float],
+    ) -> None:
+        """`state` is only read."""
+        self._state = state
+        self._store = state.store
+        self._reclaimer = reclaimer
+        self._lifecycle = lifecycle
+        self._wait_for_compaction = wait_for_compaction
+        self._jobs = jobs
+        self._thread = thread
+        self._timings = timings
+        self._clock = clock
+
+    def in_thread(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        """Run blocking work in the background thread, as `BackgroundJobs.in_thread` does."""
+        return self._jobs.in_thread(self._thread, work)
+
+    async def wait_for_compaction(self) -> None:
+        """Wait until the current compaction has removed everything."""
+        await self._wait_for_compaction()
+
+    async def defragment(self) -> tuple[int, int]:
+        """Defragment the store, as `Reclaimer.defragment` does."""
+        await self._wait_for_compaction()
+        return await self._reclaimer.defragment()
+
+    async def settled_view(self) -> View:
+        """Return a view of the store between two entries, at a moment when no compaction is in progress.
+
+        The caller closes it.
+
+        Raises:
+            Stopped: this member has failed or is closed.
+        """
+        store = self._store
+
+        def take(taken: asyncio.Future[View | None]) -> None:
+            if not taken.done():
+                taken.set_result(None if store.compacting else store.view())
+
+        while True:
+            await self._wait_for_compaction()
+            taken: asyncio.Future[View | None] = asyncio.get_running_loop().create_future()
+            self._state.between_entries(partial(take, taken))
+            while not taken.done() and not self._lifecycle.stopped:
+                await asyncio.wait([taken], timeout=STOPPED_POLL_SECONDS)
+            if self._lifecycle.stopped:
+                raise errors.Stopped
+            if (view := taken.result()) is not None:
+                return view
+            await asyncio.sleep(0)
+
+    async def _read_view(self, read: Callable[[View], T]) -> T:
+        view = await self.settled_view()
+
+        def work() -> T:
+            with closing(view):
+                return read(view)
+
+        return await self.in_thread(work)
+
+    def backed_up(self, seconds: float) -> None:
+        """Record how long a complete backup took."""
+        self._timings.backup.observe(seconds)
+
+    async def hash(self, revision: int) -> HistoryHash:
+        """Hash the history up to a revision (0: the newest), after any compaction in progress.
+
+        Raises:
+            Compacted: the revision is compacted.
+            FutureRev: the revision has not been applied here.
+            Stopped: this member has failed or is closed.
+        """
+        self._store.check_revision(revision)
+        started = self._clock()
+        found = await self._read_view(lambda view: hash_history(view, revision))
+        (self._timings.hash_kv if revision else self._timings.hash).observe(self._clock() - started)
+        return found
+
+    async def etcd_hash(self, revision: int) -> EtcdHash:
+        """Hash the history up to a revision as etcd does, with the errors of `hash`.
+
+        Raises:
+            StoreDamaged: a value cannot be read, or fails its checksum.
+        """
+        self._store.check_revision(revision)
+        started = self._clock()
+        found = await self._read_view(lambda view: hash_as_etcd(view, revision))
+        self._timings.hash_kv.observe(self._clock() - started)
+        return found

@@ -1,0 +1,168 @@
+"""Reclaiming the space of compacted history: by itself in the background, or completely for a defragmentation.
+
+`raftkv.store.engine.reclaim` chooses the segments. They are rewritten one at a time, in a thread of their own, so that
+neither flushes nor backups wait for them.
+"""
+
+import asyncio
+import errno
+import logging
+from collections.abc import Callable
+
+from raftkv import errors
+from raftkv.replica.persistence.flush import Flusher
+from raftkv.replica.runtime.background import BackgroundJobs, Blocking
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.timings import Timings
+from raftkv.store.engine import Backend, Rewrite, StoreDamaged
+from raftkv.store.mvcc import Store
+
+logger = logging.getLogger(__name__)
+
+CHECK_SECONDS = 0.5
+"""Interval at which the segments are examined."""
+PATIENCE_SECONDS = 10.0
+"""Longest wait for the end of a compaction, which may remove the records that a rewrite would copy. Also the pause
+after a rewrite has found the disk full."""
+_FREEING_FLUSHES = 2
+"""Flushes after a rewrite until its old files take no space: the first removes them, and the second closes them."""
+
+
+class Reclaimer:
+    """Rewrites segments, and removes stores that a snapshot has replaced.
+
+    Invariants:
+    1. At most one rewrite is in progress.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        flusher: Flusher,
+        *,
+        fits: Callable[[int], bool],
+        jobs: BackgroundJobs,
+        thread: Blocking,
+        flush_thread: Blocking,
+        lifecycle: Lifecycle,
+        timings: Timings,
+    ) -> None:
+        """`flusher` commits the rewrites, in `flush_thread`. `fits` returns whether the disk can spare some bytes."""
+        self._loop = asyncio.get_running_loop()
+        self._store = store
+        self._flusher = flusher
+        self._fits = fits
+        self._copies: list[tuple[int, int]] = []
+        """For each recent rewrite: the number of the flush that frees its old files, and the bytes that it wrote."""
+        self._jobs = jobs
+        self._thread = thread
+        self._flush_thread = flush_thread
+        self._lifecycle = lifecycle
+        self._timings = timings
+        self._checked_at = self._loop.time()
+        self._task: asyncio.Task[None] | None = None
+        self._defragmentation: asyncio.Task[tuple[int, int]] | None = None
+
+    def tick(self) -> None:
+        """Start to rewrite segments, if there is something to gain."""
+        pause = PATIENCE_SECONDS if self._store.compacting else CHECK_SECONDS
+        if self._task is None and self._defragmentation is None and self._loop.time() - self._checked_at >= pause:
+            self._checked_at = self._loop.time()
+            if (rewrite := self._store.backend.begin_rewrite()) is not None:
+                self._task = self._loop.create_task(self._reclaim(self._store.backend, rewrite))
+
+    async def _reclaim(self, backend: Backend, rewrite: Rewrite | None) -> None:
+        try:
+            while rewrite is not None:
+                await self._rewrite(backend, rewrite)
+                rewrite = backend.begin_rewrite() if self._defragmentation is None else None
+        except (StoreDamaged, errors.Stopped, errors.NoSpace):
+            # Each has been logged. A damaged segment is not chosen again.
+            pass
+        except Exception as error:
+            if isinstance(error, OSError) and error.errno == errno.ENOSPC:
+                logger.warning("cannot reclaim the space of compacted history: %s", error)
+                self._checked_at = self._loop.time() + PATIENCE_SECONDS
+            else:
+                self._lifecycle.fail(error)
+        finally:
+            self._task = None
+
+    async def _rewrite(self, backend: Backend, rewrite: Rewrite) -> None:
+        """Carry out a rewrite.
+
+        Raises:
+            Stopped: this member has stopped, or a snapshot has replaced the store.
+            NoSpace, OSError, StoreDamaged: the disk is full, fails or is damaged.
+        """
+        try:
+            if backend is self._store.backend:
+                await self._jobs.in_thread(self._thread, rewrite.write)
+        finally:
+            if backend is self._store.backend:
+                backend.end_rewrite(rewrite)
+        # Many rewrites fit between two measurements, and the flush that removes their old files needs space itself.
+        flusher = self._flusher
+        self._copies = [(flush, size) for flush, size in self._copies if flush > flusher.completed]
+        if rewrite.written is not None:
+            # A flush in progress may have begun before this rewrite ended.
+            freed_by = flusher.completed + int(flusher.busy) + _FREEING_FLUSHES
+            self._copies.append((freed_by, rewrite.written.stored_bytes))
+        if not self._fits(sum(size for _, size in self._copies)):
+            await self._free_space()
+        if backend is not self._store.backend:
+            raise errors.Stopped
+
+    async def _free_space(self) -> None:
+        for _ in range(_FREEING_FLUSHES):
+            await self._flusher.flushed()
+
+    def remove(self, backend: Backend) -> None:
+        """Remove a store that a snapshot has replaced, after its last flush and its last rewrite."""
+
+        def flushed() -> None:
+            self._jobs.run(self._thread, backend.remove, lambda: None)
+
+        self._jobs.run(self._flush_thread, lambda: None, flushed)
+
+    @property
+    def defragmenting(self) -> bool:
+        """Whether a defragmentation is in progress."""
+        return self._defragmentation is not None
+
+    async def defragment(self) -> tuple[int, int]:
+        """Rewrite every segment that holds a dead record, while this member keeps serving. Return the size of the store
+        before and after (bytes).
+
+        Raises:
+            Stopped: this member has failed or is closed, or a snapshot has replaced the store.
+            NoSpace: the disk is full.
+            OSError: a segment cannot be written, for example for lack of space. Nothing is lost.
+            StoreDamaged: a value cannot be read, or fails its checksum.
+        """
+        if self._defragmentation is None:
+            self._defragmentation = self._loop.create_task(self._defragment())
+            self._defragmentation.add_done_callback(self._defragmented)
+        # The caller may be cancelled, but a rewrite must be completed.
+        return await asyncio.shield(self._defragmentation)
+
+    def _defragmented(self, task: asyncio.Task[tuple[int, int]]) -> None:
+        self._defragmentation = None
+        if not task.cancelled() and (error := task.exception()) is not None:
+            logger.warning("could not defragment the store: %s", error)
+
+    async def _defragment(self) -> tuple[int, int]:
+        before, started = self._store.backend.size_bytes, self._loop.time()
+        if self._task is not None:
+            await self._task
+        await self._flusher.flushed()
+        backend = self._store.backend
+        first, end = 0, backend.history.end
+        while first < end and (rewrite := backend.begin_defragment(first)) is not None:
+            first = rewrite.end
+            await self._rewrite(backend, rewrite)
+        await self._free_space()
+        self._timings.defragment.observe(self._loop.time() - started)
+        after = self._store.backend.size_bytes
+        logger.info("defragmented the store: %d bytes before, %d now", before, after)
+        return before, after

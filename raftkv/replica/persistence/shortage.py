@@ -1,0 +1,98 @@
+"""What a running member does about a lack of disk space, other than raising NOSPACE (docs/decisions/0033).
+
+It deletes kept files before the disk is full, tells the leader when it is, and reports the space that it lacks.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from raftkv.raft import RaftNode
+from raftkv.replica.persistence.quota import CLEAR_MARGIN, Quota
+from raftkv.replica.persistence.room import HEADROOM, Room, shortage_text
+from raftkv.replica.runtime.background import Blocking
+from raftkv.replica.runtime.disk_monitor import DiskMonitor
+from raftkv.replica.runtime.protocols import Volume
+from raftkv.store.mvcc import Store
+
+logger = logging.getLogger(__name__)
+
+LEAVING_HEADROOM = HEADROOM + CLEAR_MARGIN
+"""`HEADROOM` before a member leaves for a repair. The store must still fit if the log takes another segment first."""
+RELIEF_SECONDS = 1.0
+"""Interval at which a member that is low on space looks for kept files."""
+
+
+class Shortage:
+    """The space that this member lacks for a snapshot, for a repair, or for the entries of a learner."""
+
+    def __init__(
+        self,
+        node: RaftNode,
+        store: Store,
+        quota: Quota,
+        disk: DiskMonitor,
+        *,
+        volume: Volume | None,
+        confirm: Callable[[], Awaitable[bool]],
+        thread: Blocking,
+    ) -> None:
+        """`node`, `store` and `quota` are only read, and `disk` passes the state of the disk on to the leader. The
+        others are those of `Room`."""
+        self._node = node
+        self._store = store
+        self._quota = quota
+        self._disk = disk
+        self._reserve_bytes = 0 if volume is None else volume.reserve_bytes
+        self._loop = asyncio.get_running_loop()
+        self.for_snapshot = Room("a snapshot", volume, confirm=confirm, thread=thread)
+        self.for_repair = Room("a repair", volume, confirm=confirm, thread=thread, headroom=LEAVING_HEADROOM)
+        self._last_index = node.log.last_index
+        self._full_bytes = 0
+        """Space that must be freed before the disk no longer counts as full."""
+        self._relief: asyncio.Task[None] | None = None
+        self._relieved_at = float("-inf")
+
+    def missing_bytes(self) -> dict[str, int]:
+        """Return the space that is lacking, by purpose. A voter that lacks room for entries raises NOSPACE instead."""
+        return {
+            "snapshot": self.for_snapshot.missing_bytes,
+            "repair": self.for_repair.missing_bytes,
+            "entries": 0 if self._node.id in self._node.conf_state.voters else self._full_bytes,
+        }
+
+    @property
+    def problem(self) -> str:
+        """Why this member cannot catch up with the leader, and the remedy; empty if space is not the reason."""
+        missing = self.missing_bytes()["entries"]
+        return self.for_snapshot.problem or (shortage_text("more entries", missing) if missing else "")
+
+    def tick(self) -> None:
+        """Act on the last measurement of the disk."""
+        quota, damaged = self._quota, self._store.backend.damage is not None
+        if self._last_index != self._node.log.last_index:
+            self._last_index = self._node.log.last_index
+            self.for_snapshot.forget()
+        if not damaged:
+            self.for_repair.forget()
+        was_full = self._full_bytes > 0
+        if was_full or quota.disk_full:
+            self._full_bytes = quota.missing_bytes(int(HEADROOM * self._reserve_bytes))
+        if not was_full and self.missing_bytes()["entries"]:
+            logger.error("%s. Until then, this learner receives no data, and is not promoted", self.problem)
+        self._disk.report(full=self._full_bytes > 0, damaged=damaged, shortage=self.problem)
+        self._relieve()
+
+    def _relieve(self) -> None:
+        """Delete kept files as soon as an alarm could not be cleared, so that they never cause one."""
+        margin, now = int(CLEAR_MARGIN * self._reserve_bytes), self._loop.time()
+        idle = self._relief is None or self._relief.done()
+        if idle and not self._quota.fits(margin) and now - self._relieved_at >= RELIEF_SECONDS:
+            self._relieved_at = now
+            wanted = self._reserve_bytes + margin + self._store.backend.pending_bytes + 1
+            self._relief = self._loop.create_task(self.for_snapshot.relieve(wanted))
+
+    def close(self) -> None:
+        """Begin no further deletion."""
+        if self._relief is not None:
+            self._relief.cancel()

@@ -1,0 +1,330 @@
+"""Snapshot transfers: sending the store to followers that need entries the log no longer has, and receiving it.
+
+Raft asks for a snapshot with InstallSnapshot. The leader sends the last flush of its store, with the exact position in
+the log that it corresponds to. At most one transfer to each peer is in progress, and at most one
+snapshot is received at a time. The log is not compacted during a transfer, nor until the follower has fetched the
+entries after it. A receiver refuses a store that does not fit (`room`), and the sender tries again later.
+"""
+
+import asyncio
+import errno
+import logging
+import math
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import TypeVar
+
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import InstallSnapshot, NodeId
+from raftkv.replica.persistence.room import Room
+from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
+from raftkv.replica.runtime.background import Blocking, in_thread
+from raftkv.replica.runtime.timings import TransferTimings
+from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat
+from raftkv.store.mvcc import Store
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+RETRY_SECONDS = (1.0, 30.0)
+HOLD_SECONDS = 30.0
+"""Time after which the log is no longer kept for a follower that has its snapshot, but does not get any closer."""
+REPAIR_TERM = 0
+"""Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
+
+SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaitable[bytes]]], Awaitable[None]]
+"""The type of `Ports.send_snapshot`."""
+Install = Callable[[InstallSnapshot, LoadedStore], Awaitable[bool]]
+"""The type of `SnapshotInstaller.install`."""
+Fail = Callable[[UnsupportedFormat], None]
+"""Stops a member that is too old for a snapshot. It could never catch up."""
+
+
+class OutgoingSnapshots:
+    """The snapshots that one member sends. Files are accessed by one thread, in order."""
+
+    def __init__(
+        self,
+        store: Store,
+        *,
+        match_indexes: Callable[[], Mapping[NodeId, int]],
+        send: SendSnapshot,
+        report: Callable[[NodeId, bool], None],
+        borrow: Callable[[DamagedValue], Awaitable[bytes]],
+        thread: Blocking,
+    ) -> None:
+        """`store` is only read. `match_indexes` is that of the Raft node, and `report` tells it whether a peer has
+        installed its snapshot. `borrow` is `Borrower.borrow`."""
+        self._borrow = borrow
+        self._store = store
+        self._match_indexes = match_indexes
+        self._send = send
+        self._report = report
+        self._thread = thread
+        self._loop = asyncio.get_running_loop()
+        self._sending: dict[NodeId, asyncio.Task[None]] = {}
+        self._pausing: set[NodeId] = set()
+        """The peers in `_sending` whose transfer has failed."""
+        self._failures: Counter[NodeId] = Counter()
+        self._sent: dict[NodeId, tuple[float, float]] = {}
+        """For a peer that has installed its snapshot: the fewest entries that it has lacked since, and the time until
+        which the log is kept for it."""
+        self.sent: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
+
+    def holding(self, durable_index: int) -> bool:
+        """Return whether the log up to an index must be kept for followers that need it after their snapshot.
+
+        The entries of a long transfer take many appends. Without them, the follower would need another snapshot.
+        """
+        now, matched = self._loop.time(), self._match_indexes()
+        for peer, (fewest, until) in list(self._sent.items()):
+            lacking = durable_index - matched.get(peer, durable_index)
+            if lacking <= 0 or now > until:
+                del self._sent[peer]
+            elif lacking < fewest:
+                self._sent[peer] = lacking, now + HOLD_SECONDS
+        # A follower that keeps refusing its snapshot must not make the log grow here.
+        return bool(self._sending.keys() - self._pausing or self._sent)
+
+    async def close(self) -> None:
+        """Cancel all transfers and wait for the thread."""
+        tasks = list(self._sending.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._in_thread(lambda: None)
+
+    def _in_thread(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+        return in_thread(self._thread, work)
+
+    def send(self, message: InstallSnapshot) -> None:
+        """Send the store to a peer, unless a transfer is in progress. The outcome is reported to Raft."""
+        if message.to not in self._sending:
+            self._sending[message.to] = self._loop.create_task(self._transfer(message))
+
+    def is_sending(self, peer: NodeId) -> bool:
+        """Return whether a transfer to a peer is in progress, or pauses after a failure."""
+        return peer in self._sending
+
+    def stop(self) -> None:
+        """Cancel all transfers to peers, because this member no longer leads.
+
+        A peer receives one snapshot at a time. Ours would be refused in the end, and until then it keeps out that of
+        the new leader: for as long as our disk is stalled, if that is why we handed over.
+        """
+        for task in self._sending.values():
+            # A task that is cancelled before its first step would not clean up.
+            self._loop.call_soon(task.cancel)
+
+    async def _transfer(self, message: InstallSnapshot) -> None:
+        peer, started, ok = message.to, self._loop.time(), False
+        pause = min(RETRY_SECONDS[0] * 2.0 ** min(self._failures[peer], 10), RETRY_SECONDS[1])
+        self.sent[peer].began()
+        try:
+            try:
+                await self._send_store(message)
+                ok = True
+            except (OSError, StoreDamaged) as error:
+                logger.warning("could not send a snapshot to member %x, retrying in %g s: %s", peer, pause, error)
+            finally:
+                self.sent[peer].ended(self._loop.time() - started, ok=ok)
+            if ok:
+                del self._failures[peer]
+                self._sent[peer] = math.inf, self._loop.time() + HOLD_SECONDS
+            else:
+                self._failures[peer] += 1
+                self._pausing.add(peer)
+                await asyncio.sleep(pause)
+        finally:
+            self._pausing.discard(peer)
+            del self._sending[peer]
+        self._report(peer, ok)
+
+    async def _send_store(self, message: InstallSnapshot) -> None:
+        peer = message.to
+        copy = StoreCopy(self._store.backend)
+        try:
+            metadata = await self._in_thread(copy.metadata)
+            if metadata.index < message.metadata.index:
+                raise OSError(f"the store holds {metadata.index}, less than {message.metadata.index}")
+            message = InstallSnapshot(message.sender, peer, message.term, metadata)
+            logger.info("sending member %x a snapshot of %d bytes: %s", peer, copy.size_bytes, metadata)
+            await self._send(message, copy, partial(self._read, copy))
+        finally:
+            # In the same thread as the reads, because one may be in progress.
+            self._thread(copy.close, lambda error: None)
+
+    async def _read(self, copy: StoreCopy, offset: int, length: int) -> bytes:
+        while True:
+            try:
+                return await self._in_thread(partial(copy.read, offset, length))
+            except StoreDamaged:
+                if copy.missing is None:
+                    raise
+            # Send it at once. The receiver would give up on a sender that is silent while it borrows many values.
+            length = min(length, copy.supply(await self._borrow(copy.missing)))
+
+
+def receiver_beside(store: Store, message: InstallSnapshot) -> SnapshotReceiver:
+    """Return the receiver for a snapshot that is to replace an open store: the `accept` of a running member.
+
+    Raises:
+        StatusError: the snapshot is for a repair that has ended.
+    """
+    if message.term == REPAIR_TERM:
+        raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member is no longer repairing its store")
+    files = store.backend.files
+    return SnapshotReceiver(files.disk, files.directory, files.generation + 1, message)
+
+
+class IncomingSnapshots:
+    """The stores that one member receives, one at a time: to catch up, after a rejoin, or for a repair."""
+
+    def __init__(
+        self,
+        *,
+        accept: Callable[[InstallSnapshot], SnapshotReceiver],
+        install: Install,
+        room: Room,
+        thread: Blocking,
+        fail: Fail,
+    ) -> None:
+        """`accept` says where a store is written, or raises StatusError if it is not wanted."""
+        self._accept = accept
+        self._install = install
+        self._room = room
+        self._thread = thread
+        self._fail = fail
+        self._idle = asyncio.Event()
+        """Set unless a snapshot is being received or installed."""
+        self._idle.set()
+        self.received: defaultdict[NodeId, TransferTimings] = defaultdict(TransferTimings)
+
+    def begin(self, message: InstallSnapshot) -> "IncomingSnapshot":
+        """Prepare to receive a snapshot.
+
+        Raises:
+            StatusError: another one is being received, or this one is not wanted.
+        """
+        if not self._idle.is_set():
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member is already receiving a snapshot")
+        receiver = self._accept(message)
+        logger.info("receiving a snapshot from member %x: %s", message.sender, message.metadata)
+        self._idle.clear()
+        times = self.received[message.sender]
+        return IncomingSnapshot(
+            receiver,
+            times,
+            install=self._install,
+            room=self._room,
+            thread=self._thread,
+            fail=self._fail,
+            on_end=self._idle.set,
+        )
+
+    async def close(self) -> None:
+        """Wait until no transfer changes the store's directory any more. Unless the peer port has been stopped, another
+        one may begin afterwards."""
+        await self._idle.wait()
+
+
+class IncomingSnapshot:
+    """A snapshot that is being received."""
+
+    def __init__(
+        self,
+        receiver: SnapshotReceiver,
+        times: TransferTimings,
+        *,
+        install: Install,
+        room: Room,
+        thread: Blocking,
+        fail: Fail,
+        on_end: Callable[[], None],
+    ) -> None:
+        """`on_end` is called once the snapshot has been installed or discarded."""
+        self._receiver = receiver
+        self._times = times
+        self._room = room
+        self._size_bytes = 0
+        self._filled_disk = False
+        self._install = install
+        self._thread = thread
+        self._fail = fail
+        self._on_end = on_end
+        self._loop = asyncio.get_running_loop()
+        self._started = self._loop.time()
+        times.began()
+        self._ending: asyncio.Task[None] | None = None
+
+    async def reserve(self, size_bytes: int) -> None:
+        """Make room for a store of this size.
+
+        Raises:
+            StatusError: it does not fit.
+        """
+        self._size_bytes = size_bytes
+        if not await self._room.make(size_bytes):
+            raise StatusError(Code.RESOURCE_EXHAUSTED, f"raftkv: on the receiver, {self._room.problem}")
+
+    async def write(self, data: bytes) -> None:
+        """Write the next bytes.
+
+        Raises:
+            StatusError: the disk fails, or has become nearly full.
+        """
+        await self._in_thread(partial(self._write, data))
+
+    def _write(self, data: bytes) -> None:
+        self._receiver.write(data)
+        self._room.check_reserve()
+
+    async def finish(self) -> None:
+        """Complete and install the snapshot. This continues even if the call that brought it is cancelled.
+
+        Raises:
+            StatusError: the snapshot cannot be used.
+        """
+        self._ending = self._loop.create_task(self._complete())
+        # It has been logged, and the caller may be gone.
+        self._ending.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
+        await asyncio.shield(self._ending)
+
+    async def _complete(self) -> None:
+        ok = False
+        try:
+            loaded = await self._in_thread(self._receiver.keep)
+            # If this raises, the log may have recorded the snapshot already. The next start will complete or undo the
+            # installation.
+            if not await self._install(self._receiver.message, loaded):
+                await in_thread(self._thread, loaded.store.backend.remove)
+                raise StatusError(Code.FAILED_PRECONDITION, "raftkv: this member does not need the snapshot")
+            ok = True
+        finally:
+            await self._end(ok=ok)
+
+    def abandon(self) -> None:
+        """Discard the received data, unless the snapshot is complete. Safe to call in any state."""
+        if self._ending is None:
+            self._ending = self._loop.create_task(self._end(ok=False))
+
+    async def _end(self, *, ok: bool) -> None:
+        self._times.ended(self._loop.time() - self._started, ok=ok)
+        try:
+            await in_thread(self._thread, self._receiver.discard)
+            if self._filled_disk:
+                await self._room.make(self._size_bytes)
+        finally:
+            self._on_end()
+
+    async def _in_thread(self, work: Callable[[], T]) -> T:
+        try:
+            return await in_thread(self._thread, work)
+        except (OSError, ValueError, StoreDamaged, UnsupportedFormat) as error:
+            logger.error("cannot install a snapshot: %s", error)
+            self._filled_disk = isinstance(error, OSError) and error.errno == errno.ENOSPC
+            if isinstance(error, UnsupportedFormat):
+                self._fail(error)
+            raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot install the snapshot: {error}") from error

@@ -1,0 +1,118 @@
+"""Whether this member has been unable to serve for so long that its clients should go to the others.
+
+Time is counted in ticks, so a member that was suspended does not conclude that it was cut off. docs/decisions/0030 has
+the reasons for each rule.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sized
+from enum import Enum
+
+from raftkv.raft import RaftNode
+from raftkv.replica.runtime.disk_monitor import DiskMonitor
+
+OUTAGE_ELECTIONS = 3
+"""Election timeouts after which being cut off, or left behind by a stalled disk, is an outage."""
+LEAVE_SECONDS, POLL_SECONDS = 1.0, 0.01
+"""Longest wait for the writes in progress before a repair, and the interval at which they are counted."""
+
+
+class Outage(Enum):
+    """Why a member cannot serve calls that need a quorum."""
+
+    CUT_OFF = "this member is cut off from the leader"
+    STALLED = "this member's disk is stalled"
+    NO_ROOM = "this member's disk has no room to catch up"
+    DAMAGED = "this member needs a repair"
+
+
+class Availability:
+    """Detects the beginning and the end of an outage of this member."""
+
+    def __init__(self, node: RaftNode, disk: DiskMonitor, applied: Callable[[], int]) -> None:
+        """`applied` returns the index of the last applied entry."""
+        self._node = node
+        self._disk = disk
+        self._applied = applied
+        self._limit = OUTAGE_ELECTIONS * node.config.election_ticks
+        self._listeners: list[Callable[[Outage | None], None]] = []
+        self.outage: Outage | None = None
+        self._failed = False
+        self._term = node.term
+        """The term at the previous tick."""
+        self._term_before_write = node.term
+        """The term before the current write of the log began."""
+        self._silent_ticks = 0
+        """Ticks since the last sign of a quorum."""
+        self._awaited_index = self._awaited_ticks = 0
+        """A committed entry, and the ticks for which it has not been applied."""
+
+    def subscribe(self, listener: Callable[[Outage | None], None]) -> None:
+        """Call `listener` whenever `outage` changes."""
+        self._listeners.append(listener)
+
+    async def leave(self, hand_over: Callable[[], Awaitable[None]], proposals: Sized) -> None:
+        """Prepare for a repair: send clients away, transfer leadership, and wait briefly for the `proposals`."""
+        self._set(Outage.DAMAGED)
+        await hand_over()
+        for _ in range(round(LEAVE_SECONDS / POLL_SECONDS)):
+            await asyncio.sleep(POLL_SECONDS)
+            if not len(proposals):
+                return
+
+    def stay(self) -> None:
+        """End the outage that `leave` has begun."""
+        if not self._failed:
+            self._set(None)
+
+    def damaged(self) -> None:
+        """Begin an outage that lasts as long as this replica."""
+        self._failed = True
+        self._set(Outage.DAMAGED)
+
+    def tick(self) -> None:
+        """Advance time by one tick."""
+        if self.outage is Outage.DAMAGED:
+            return
+        node = self._node
+        cut_off, left_behind = self._is_cut_off(), self._is_left_behind()
+        self._term = node.term
+        outage = Outage.CUT_OFF if cut_off else Outage.STALLED if left_behind else None
+        # This needs no delay: the member applies nothing until somebody frees space.
+        if outage is None and self._disk.shortage:
+            outage = Outage.NO_ROOM
+        # If the others cannot form a quorum, they are no better off.
+        if outage is not None and not node.conf_state.has_quorum({*node.conf_state.voters} - {node.id}):
+            outage = None
+        self._set(outage)
+
+    def _set(self, outage: Outage | None) -> None:
+        if outage is not self.outage:
+            self.outage = outage
+            for listener in self._listeners:
+                listener(outage)
+
+    def _is_cut_off(self) -> bool:
+        node = self._node
+        if node.leader:
+            self._silent_ticks = node.ticks_since_quorum()
+            return False
+        # With PreVote, the term advances only if a quorum is in contact, so a series of split votes is no outage.
+        self._silent_ticks = self._silent_ticks + 1 if node.term == self._term else 0
+        return self._silent_ticks >= self._limit
+
+    def _is_left_behind(self) -> bool:
+        """Whether the disk is stalled and the others make progress without it."""
+        node, applied, write_ticks = self._node, self._applied(), self._disk.log.current_ticks
+        if applied >= self._awaited_index:
+            self._awaited_index, self._awaited_ticks = node.log.commit, 0
+        else:
+            self._awaited_ticks += 1
+        if write_ticks <= 1:
+            self._term_before_write = self._term
+        if not self._disk.problem:
+            return False
+        # A new leader sends its commit index only after our first acknowledgement, which waits for the disk.
+        elected_without_us = bool(node.leader) and node.term > self._term_before_write and write_ticks >= self._limit
+        still_behind = self.outage is Outage.STALLED and applied < node.log.commit
+        return self._awaited_ticks >= self._limit or elected_without_us or still_behind

@@ -1,0 +1,142 @@
+"""Reads of keys for clients: wait until the state is recent enough, authorize, read, and record the time.
+
+Permissions are checked when the read takes place, against the same state that it reads.
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.chunked import ChunkedMessage
+from raftkv.protocol.status import StatusError
+from raftkv.replica.driver.consensus import Consensus
+from raftkv.replica.requests.status import MemberStatus
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.replica.runtime.timings import SlowRequestLog, Timings
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.auth import Caller
+from raftkv.store.auth.permissions import NOBODY
+from raftkv.store.cooperative import Steps
+from raftkv.store.mvcc import Txn
+from raftkv.store.mvcc.validate import is_plain_get
+from raftkv.transport.grpc import Deferred, Response
+
+Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
+"""A range, or a transaction without writes."""
+
+
+class KeyReader:
+    """Serves ranges and read-only transactions."""
+
+    def __init__(
+        self,
+        state: ReplicatedState,
+        consensus: Consensus,
+        status: MemberStatus,
+        scheduler: ReadScheduler,
+        *,
+        timings: Timings,
+        slow_requests: SlowRequestLog,
+        clock: Callable[[], float],
+    ) -> None:
+        """`state` is only read. `consensus` makes reads linearizable; nothing is proposed."""
+        self._store = state.store
+        self._auth = state.auth
+        self._authorizer = state.authorizer
+        self._consensus = consensus
+        self._status = status
+        self._scheduler = scheduler
+        self._timings = timings
+        self._slow_requests = slow_requests
+        self._clock = clock
+
+    def read(self, request: Read, caller: Caller | None, serializable: bool) -> Deferred | asyncio.Future[Response]:
+        """Start a valid range or read-only transaction, and return its encoded response as an awaitable.
+
+        The awaitable raises `Timeout` if the read cannot be made linearizable, and the errors of `Authorizer` and of
+        the store.
+
+        Raises:
+            Stopped: the read is not `serializable`, and this member has failed or is closed.
+        """
+        requested = self._clock()
+        ready = self._consensus.current if serializable else self._consensus.linearizable()
+        if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
+            # The newest version of one key is usually cached, so the scheduler would only add overhead.
+            return Deferred(ready, partial(self._at_once, request, caller, requested))
+        return self._scheduler.run(partial(self._in_steps, request, caller, requested), after=ready)
+
+    def _at_once(
+        self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
+    ) -> Response | asyncio.Future[Response]:
+        response = self._cached(request, caller, requested)
+        if response is not None:
+            return response
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[Response] = loop.create_future()
+        loop.call_soon(self._after_miss, future, request, caller, requested)
+        return future
+
+    def _after_miss(
+        self, future: asyncio.Future[Response], request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
+    ) -> None:
+        """Try once more before using a thread. The miss has started a read, and a fast disk has completed it by now."""
+        if future.done():
+            return
+        try:
+            response = self._cached(request, caller, requested)
+        except Exception as error:
+            future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
+            return
+        if response is None:
+            self._scheduler.start(partial(self._in_steps, request, caller, requested), future)
+        else:
+            future.set_result(response)
+
+    def _cached(self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float) -> list[bytes] | None:
+        """Return the response to a plain get; None if that needs the disk."""
+        started = self._clock()
+        try:
+            if self._auth.enabled:
+                self._authorizer.check_range(caller or NOBODY, request)
+            body = self._store.cached_get(request.key)
+        except Exception:
+            self._record(request, requested, started, None)
+            raise
+        if body is None:
+            return None
+        response = [self._status.header(), *body]
+        self._record(request, requested, started, response)
+        return response
+
+    def _in_steps(self, request: Read, caller: Caller | None, requested: float) -> Steps[Response]:
+        response = ChunkedMessage(self._status.header())
+        started, ok = self._clock(), False
+        user = (caller or NOBODY) if self._auth.enabled else None
+        try:
+            if isinstance(request, rpc_pb2.RangeRequest):
+                if user is not None:
+                    self._authorizer.check_range(user, request)
+                yield from self._store.read_range(request, response)
+            else:
+                permitted = None if user is None else self._authorizer.check_txn(user, request)
+                yield from Txn(self._store).read(request, response, permitted)
+            ok = True
+        finally:
+            self._record(request, requested, started, response if ok else None)
+        return response
+
+    def _record(
+        self, request: Read, requested: float, started: float, response: list[bytes] | ChunkedMessage | None
+    ) -> None:
+        """Record the time of a read. `response` is None if it has failed."""
+        ended, ok = self._clock(), response is not None
+        took = ended - started
+        if isinstance(request, rpc_pb2.RangeRequest):
+            self._timings.ranges[ok].observe(took)
+            self._timings.requests["range", ok].observe(ended - requested)
+            if response is not None and took > self._slow_requests.threshold_seconds:
+                self._slow_requests.ranged(request, took, response)
+        else:
+            self._timings.requests["readonly_txn", ok].observe(took)

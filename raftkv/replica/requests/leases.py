@@ -1,0 +1,373 @@
+"""Leases on a member: renewals are routed to the leader, and the leader lets leases expire.
+
+The leader renews a lease in two steps. It records the renewal immediately, but confirms it only after a later ReadIndex
+round and if the lease still exists then. A leader that was paused, or has been replaced without noticing, thus cannot
+confirm a lease that its successor has already expired.
+
+Renewals that arrive together share one round, and one message if the leader is another member. Leases expire through
+the log in batches, one at a time, so a hundred thousand that expire together do not block other requests.
+"""
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from raftkv import errors
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.protocol.status import StatusError
+from raftkv.protocol.wire import bytes_field, field_tag
+from raftkv.raft import NodeId, Role
+from raftkv.replica.runtime.protocols import CallPeer, Linearizable, Proposer, RaftView
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.store.cooperative import SLICE_ITEMS, Ranking, Steps, in_order
+from raftkv.store.lease import LeaseStore, Lessor
+from raftkv.store.mvcc.keyspace import StoreCounters
+
+_TIME_TO_LIVE_KEYS: Final = field_tag(rpc_pb2.LeaseTimeToLiveResponse, "keys")
+
+logger = logging.getLogger(__name__)
+
+PEER_RENEW = "/raftkvpb.Peer/LeaseRenew"
+PEER_TIME_TO_LIVE = "/raftkvpb.Peer/LeaseTimeToLive"
+
+SLICE_KEYS = 500
+"""Number of keys and leases that one entry may expire on a member without writes: a few milliseconds to apply."""
+MAX_SLICE_KEYS = 10_000
+"""The same while clients write. Each put or grant since the previous entry adds two, so that leases expire faster than
+clients create them."""
+SLICE_PAUSE_SECONDS = 0.005
+LEASES_TAKEN_UP = 500
+"""Number of leases that a new leader schedules at a time, also a few milliseconds."""
+RENEWALS_PER_BATCH = 1000
+MAX_BATCHES = 8
+RETRY_SECONDS = 0.05
+
+
+class LeaseManager:
+    """The lease requests of one member, and the expiry of leases if it leads.
+
+    Invariants:
+    1. Whenever a decision is made here, the lessor is either primary in the node's current term or not primary at all.
+    2. At most one batch of expired leases and one entry of checkpoints are in progress.
+    """
+
+    def __init__(
+        self,
+        node: RaftView,
+        store: LeaseStore,
+        lessor: Lessor,
+        *,
+        propose: Proposer,
+        linearizable: Linearizable,
+        call_peer: CallPeer,
+        scheduler: ReadScheduler,
+        between_entries: Callable[[Callable[[], None]], None],
+        counts: StoreCounters,
+        rng: random.Random,
+        election_seconds: float,
+        timeout_seconds: float,
+    ) -> None:
+        """`lessor` observes `store`, which is only read here. `counts` shows how fast clients write."""
+        self._node = node
+        self._store = store
+        self._lessor = lessor
+        self._propose = propose
+        self._linearizable = linearizable
+        self._call_peer = call_peer
+        self._scheduler = scheduler
+        self._between_entries = between_entries
+        self._counts = counts
+        self._rng = rng
+        self._election_seconds = election_seconds
+        self._timeout_seconds = timeout_seconds
+        self._loop = asyncio.get_running_loop()
+        # etcd's minimum: one and a half election timeouts, rounded up to whole seconds.
+        self.min_ttl_seconds = -int(-1.5 * self._election_seconds // 1)
+        self._waiting: list[tuple[int, asyncio.Future[int]]] = []
+        self.renewed = 0
+        """Number of renewals granted as the leader."""
+        self._batches: set[asyncio.Task[None]] = set()
+        self._batch_due = False
+        self._settled: asyncio.Future[None] = self._loop.create_future()
+        """Completes when the outcome of the current expiry is known."""
+        self._expiry: asyncio.Task[None] | None = None
+        self._attempts: dict[asyncio.Timeout, NodeId] = {}
+        """Calls in progress, each as the timeout that ends it, and the leader that was called."""
+
+    # Called by the applier, the ticker and the replica
+
+    def observe(self, applied_term: int) -> None:
+        """Become primary once an entry of our own term is applied while we lead; stop being primary otherwise. Redirect
+        calls that wait for a previous leader."""
+        node = self._node
+        if self._attempts and node.leader:
+            self._redirect()
+        leading = node.role is Role.LEADER and applied_term == node.term
+        if leading and self._lessor.term != node.term:
+            self._lessor.promote(node.term, self._store.leases)
+            self._take_up()
+        elif not leading and self._lessor.term:
+            self._lessor.demote()
+            self._settle()
+
+    def _take_up(self) -> None:
+        if self._lessor.start_timers(LEASES_TAKEN_UP):
+            self._loop.call_later(SLICE_PAUSE_SECONDS, self._take_up)
+
+    def tick(self) -> None:
+        """Expire leases that are due, and checkpoint those not renewed for a while."""
+        if (self._expiry is None or self._expiry.done()) and self._lessor.has_due():
+            self._expiry = self._loop.create_task(self._process_due())
+
+    def close(self) -> None:
+        """End every waiting renewal with `Stopped`."""
+        self._lessor.demote()
+        for task in self._batches:
+            task.cancel()
+        waiting, self._waiting = self._waiting, []
+        for _, future in waiting:
+            if not future.done():
+                future.set_exception(errors.Stopped())
+
+    # Requests of clients
+
+    def unused_id(self) -> int:
+        """Return a random ID that no lease has."""
+        while True:
+            lease_id = self._rng.getrandbits(63)
+            if lease_id and not self._store.exists(lease_id):
+                return lease_id
+
+    def soonest_first(self) -> Steps[Ranking[tuple[float, int]]]:
+        """Sort all leases, as `Lessor.soonest_first` does."""
+        return self._lessor.soonest_first(self._store.leases)
+
+    def renew(self, lease_id: int) -> "asyncio.Future[int]":
+        """Renew a lease at the leader, whichever member that is. The future returns its TTL (seconds), 0 if it does not
+        exist.
+
+        The future raises `NoLeader`, `Timeout` or `Stopped` if the renewal cannot be confirmed.
+        """
+        future: asyncio.Future[int] = self._loop.create_future()
+        self._waiting.append((lease_id, future))
+        if not self._batch_due:
+            self._batch_due = True
+            self._loop.call_soon(self._start_batches)
+        return future
+
+    async def time_to_live(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> bytes:
+        """Ask the leader for the remaining time of a lease. Return a LeaseTimeToLiveResponse without its header."""
+        return await self._at_leader(
+            lambda: self.time_to_live_here(request), PEER_TIME_TO_LIVE, request.SerializeToString()
+        )
+
+    # Requests of other members
+
+    async def renew_here(self, lease_ids: Sequence[int]) -> list[int]:
+        """Renew leases as the leader. Return the TTL of each (seconds), 0 if it does not exist.
+
+        Raises:
+            NotLeader: this member does not lead, or lost leadership before the renewal was confirmed.
+        """
+        term = await self._primary_term()
+        # According to the log, these leases have less time left.
+        checkpointed = [(lease_id, 0) for lease_id in lease_ids if self._lessor.renew(lease_id)]
+        resets = [self._propose_checkpoints(checkpointed)] if checkpointed else []
+        await asyncio.gather(self._linearizable(), *resets)
+        while self._lessor.term == term and any(map(self._lessor.is_expiring, lease_ids)):
+            await asyncio.shield(self._settled)
+        self._check_still_primary(term)
+        leases = [self._store.get(lease_id) for lease_id in lease_ids]
+        self.renewed += sum(lease is not None for lease in leases)
+        return [0 if lease is None else lease.ttl for lease in leases]
+
+    async def time_to_live_here(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> bytes:
+        """Return the remaining time of a lease as the leader, -1 if it does not exist; encoded, without header.
+
+        Raises:
+            NotLeader: this member does not lead.
+        """
+        term = await self._primary_term()
+        await self._linearizable()
+        self._check_still_primary(term)
+        response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
+        lease = self._store.get(request.ID)
+        if lease is not None:
+            response.TTL = int(self._lessor.remaining(lease))
+            response.grantedTTL = lease.ttl
+        if lease is None or not request.keys:
+            return response.SerializeToString()
+        return await self._add_keys(response)
+
+    def _add_keys(self, response: rpc_pb2.LeaseTimeToLiveResponse) -> "asyncio.Future[bytes]":
+        """Encode a response with the keys of its lease, as they are after the entry in progress."""
+        future: asyncio.Future[bytes] = self._loop.create_future()
+
+        def start() -> None:
+            if not future.done():
+                self._scheduler.start(partial(_with_keys, response, self._store), future)
+
+        self._between_entries(start)
+        return future
+
+    async def _primary_term(self) -> int:
+        if not self._lessor.term and self._node.role is Role.LEADER:
+            # A new leader becomes primary with its first entry, which this read waits for.
+            await self._linearizable()
+        if not self._is_primary():
+            raise errors.NotLeader
+        return self._lessor.term
+
+    def _is_primary(self) -> bool:
+        return self._node.role is Role.LEADER and self._node.term == self._lessor.term
+
+    def _check_still_primary(self, term: int) -> None:
+        if not self._is_primary() or self._lessor.term != term:
+            raise errors.NotLeader
+
+    # Routing to the leader
+
+    def _start_batches(self) -> None:
+        self._batch_due = False
+        while self._waiting and len(self._batches) < MAX_BATCHES:
+            batch, self._waiting = self._waiting[:RENEWALS_PER_BATCH], self._waiting[RENEWALS_PER_BATCH:]
+            task = self._loop.create_task(self._renew_batch(batch))
+            self._batches.add(task)
+            task.add_done_callback(self._batch_done)
+
+    def _batch_done(self, task: asyncio.Task[None]) -> None:
+        self._batches.discard(task)
+        self._start_batches()
+
+    async def _renew_batch(self, batch: list[tuple[int, asyncio.Future[int]]]) -> None:
+        lease_ids = [lease_id for lease_id, _ in batch]
+        request = peer_pb2.LeaseRenewRequest(ids=lease_ids).SerializeToString()
+        try:
+            encoded = await self._at_leader(lambda: self._renew_encoded(lease_ids), PEER_RENEW, request)
+            ttls = peer_pb2.LeaseRenewResponse.FromString(encoded).ttls
+            if len(ttls) != len(batch):
+                raise ValueError(f"{len(ttls)} answers to {len(batch)} renewals")
+        except (Exception, asyncio.CancelledError) as error:
+            # Any error must reach the waiting calls.
+            for _, future in batch:
+                if not future.done():
+                    future.set_exception(errors.Stopped() if isinstance(error, asyncio.CancelledError) else error)
+        else:
+            for (_, future), ttl in zip(batch, ttls, strict=True):
+                if not future.done():
+                    future.set_result(ttl)
+
+    async def _renew_encoded(self, lease_ids: Sequence[int]) -> bytes:
+        return peer_pb2.LeaseRenewResponse(ttls=await self.renew_here(lease_ids)).SerializeToString()
+
+    async def _at_leader(self, here: Callable[[], Awaitable[bytes]], path: str, request: bytes) -> bytes:
+        """Call the current leader, and follow leadership from member to member. Only for requests that may be repeated.
+
+        Raises:
+            NoLeader, Timeout: no leader has answered in time.
+        """
+        try:
+            async with asyncio.timeout(self._timeout_seconds):
+                while True:
+                    if self._node.leader:
+                        with suppress(errors.NotLeader, errors.Timeout, ConnectionError, TimeoutError):
+                            return await self._attempt(self._node.leader, here, path, request)
+                    await asyncio.sleep(RETRY_SECONDS)
+        except TimeoutError as error:
+            raise (errors.Timeout if self._node.leader else errors.NoLeader) from error
+
+    async def _attempt(self, leader: NodeId, here: Callable[[], Awaitable[bytes]], path: str, request: bytes) -> bytes:
+        """Call one leader.
+
+        Raises:
+            TimeoutError: another member leads. This ends the call at once.
+        """
+        async with asyncio.timeout(None) as attempt:
+            self._attempts[attempt] = leader
+            try:
+                if leader == self._node.id:
+                    return await here()
+                return await self._call_peer(leader, path, request, 2 * self._election_seconds)
+            finally:
+                self._attempts.pop(attempt, None)
+
+    def _redirect(self) -> None:
+        """End the calls to previous leaders. One that is stalled or dead does not respond, while the lease runs out."""
+        for attempt in [attempt for attempt, leader in self._attempts.items() if leader != self._node.leader]:
+            del self._attempts[attempt]
+            attempt.reschedule(self._loop.time())
+
+    # Expiry and checkpoints
+
+    async def _process_due(self) -> None:
+        """Propose expiries and checkpoints, one entry at a time, until nothing is due."""
+        created = self._created()
+        while self._is_primary() and self._lessor.has_due():
+            before, created = created, self._created()
+            size = min(SLICE_KEYS + 2 * (created - before), MAX_SLICE_KEYS)
+            lease_ids = self._lessor.take_expired(size, looks=size)
+            if lease_ids and not await self._expire(lease_ids):
+                return
+            marks = self._lessor.take_checkpoints(size, looks=size)
+            if marks and not await self._checkpoint(marks):
+                return
+            await asyncio.sleep(SLICE_PAUSE_SECONDS)
+
+    def _created(self) -> int:
+        """Return the number of puts and grants that were applied here."""
+        return self._counts.puts + self._store.granted_here
+
+    async def _expire(self, lease_ids: list[int]) -> bool:
+        """Expire leases, and return whether that succeeded."""
+        expiry = log_pb2.LeaseExpiry(term=self._lessor.term, grants=self._store.grants, ids=lease_ids)
+        try:
+            await self._propose("lease_expiry", expiry.SerializeToString())
+        except StatusError as error:
+            logger.warning("could not expire %d leases, will retry: %s", len(lease_ids), error)
+            self._lessor.revocations_failed(lease_ids)
+            return False
+        finally:
+            self._settle()
+        return True
+
+    def _settle(self) -> None:
+        """Wake renewals that wait for the outcome of an expiry."""
+        settled, self._settled = self._settled, self._loop.create_future()
+        settled.set_result(None)
+
+    async def _checkpoint(self, marks: list[tuple[int, int]]) -> bool:
+        """Log the remaining time of leases (seconds), and return whether that succeeded."""
+        lease_ids = [lease_id for lease_id, _ in marks]
+        try:
+            proposed = self._propose_checkpoints(marks)
+        except StatusError:
+            self._lessor.checkpoints_refused(lease_ids)
+            return False
+        try:
+            await proposed
+        except StatusError as error:
+            logger.warning("could not checkpoint %d leases, will retry: %s", len(marks), error)
+            self._lessor.checkpoints_failed(lease_ids)
+            return False
+        return True
+
+    def _propose_checkpoints(self, marks: Iterable[tuple[int, int]]) -> "asyncio.Future[list[bytes]]":
+        """Log the remaining seconds of leases; 0: their full TTL."""
+        checkpoints = [rpc_pb2.LeaseCheckpoint(ID=lease_id, remaining_TTL=left) for lease_id, left in marks]
+        message = log_pb2.LeaseCheckpoints(term=self._lessor.term, grants=self._store.grants, checkpoints=checkpoints)
+        return self._propose("lease_checkpoints", message.SerializeToString())
+
+
+def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> Steps[bytes]:
+    """Encode a response with the keys of its lease, in key order. The first step copies them."""
+    if not store.exists(response.ID):
+        return rpc_pb2.LeaseTimeToLiveResponse(ID=response.ID, TTL=-1).SerializeToString()
+    pieces = [response.SerializeToString()]
+    for some, cost in in_order(list(store.keys_of(response.ID)), SLICE_ITEMS):
+        pieces.append(b"".join([bytes_field(_TIME_TO_LIVE_KEYS, key) for key in some]))
+        yield cost + len(some)
+    return b"".join(pieces)

@@ -1,0 +1,376 @@
+"""Membership changes: the leader checks each change and takes it through the log, one at a time (dissertation section
+4.1).
+
+Other members forward changes to the leader, because only the leader knows which members are reachable and how far
+learners have caught up. The checks ensure that a majority of working members remains; the errors are etcd's.
+`membership` applies the entry of a change, and may still refuse it then.
+
+A leader that is being removed or moved first transfers leadership, and its successor makes the change.
+"""
+
+import asyncio
+import logging
+import random
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+
+from google.protobuf.message import DecodeError
+
+from raftkv import errors
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import NOBODY, NodeId, ProposalDropped, RaftNode, Role
+from raftkv.replica.driver.conf_changes import ConfChanges
+from raftkv.replica.requests import replacement
+from raftkv.replica.runtime.protocols import CallPeer, Linearizable
+from raftkv.replica.state.membership import Membership
+from raftkv.system.failpoints import failpoint
+from raftkv.transport.peer.addresses import url_problem
+
+logger = logging.getLogger(__name__)
+
+PEER_CHANGE = "/raftkvpb.Peer/ChangeMembers"
+PEER_MEMBERS = "/raftkvpb.Peer/Members"
+
+RETRY_SECONDS = 0.05
+POLL_SECONDS = 0.01
+READY_SHARE = 0.9
+"""A learner may be promoted once its log is at least this fraction of the leader's, as in etcd."""
+PROMOTE_SECONDS = 1.0
+"""Interval at which learners are considered for automatic promotion."""
+PROMOTE_LAG = 100
+"""Maximum number of entries such a learner may lack."""
+_CANNOT_GROW = (
+    "raftkv: the only voter cannot send its damaged store to a second one, so the cluster would lose its quorum. First "
+    "remove the damage, as the member's log describes"
+)
+_STILL_SCANNING = "raftkv: the only voter is still verifying the store that it must send to a second one: try again"
+SCAN_WAIT_SECONDS = 3.0
+"""Longest wait for the scan before a second voter is added. It is shorter than the default timeout of etcdctl."""
+
+
+class MemberChanges:
+    """The membership changes that go through one member.
+
+    Invariants:
+    1. At most one change proposed by this leader has not been applied yet.
+    """
+
+    def __init__(
+        self,
+        node: RaftNode,
+        membership: Membership,
+        conf_changes: ConfChanges,
+        *,
+        linearizable: Linearizable,
+        hand_over: Callable[[], Awaitable[None]],
+        wake: Callable[[], None],
+        call_peer: CallPeer,
+        is_connected: Callable[[NodeId], bool],
+        is_damaged: Callable[[], bool],
+        scan: Callable[[float], Awaitable[bool]],
+        rng: random.Random,
+        timeout_seconds: float,
+        strict: bool,
+        max_learners: int,
+    ) -> None:
+        """`membership` is only read. `hand_over` transfers leadership, and `wake` schedules the pump. `is_damaged`
+        returns whether this member's store is, and `scan` is `Scanner.scan_now`. With `strict`, changes that could cost
+        the quorum are refused."""
+        self._node = node
+        self._membership = membership
+        self._conf_changes = conf_changes
+        self._linearizable = linearizable
+        self._hand_over = hand_over
+        self._wake = wake
+        self._call_peer = call_peer
+        self._is_connected = is_connected
+        self._is_damaged = is_damaged
+        self._scan = scan
+        self._rng = rng
+        self._timeout_seconds = timeout_seconds
+        self._strict = strict
+        self._max_learners = max_learners
+        self._lock = asyncio.Lock()
+        self.promoted = 0
+        """Number of learners promoted while this member led."""
+        self.not_promoted: Counter[str] = Counter()
+        """Number of promotions that failed while this member led, by reason."""
+
+    # Requests
+
+    async def change(self, wanted: peer_pb2.MemberChange) -> peer_pb2.MemberChanged:
+        """Change the members through the leader. The change has been applied here when this returns, unless it cuts
+        this member off.
+
+        Raises:
+            EtcdError: the change is refused.
+            Timeout, TimeoutDueToConnectionLost: the outcome is unknown, or there was no leader.
+        """
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._timeout_seconds
+        while (left := deadline - loop.time()) > 0:
+            leader = self._node.leader
+            try:
+                if leader == self._node.id:
+                    return await self.change_here(wanted)
+                if leader:
+                    return await self._ask(leader, wanted, left)
+            except errors.NotLeader:
+                pass
+            await asyncio.sleep(RETRY_SECONDS)
+        raise errors.Timeout
+
+    async def _ask(self, leader: NodeId, wanted: peer_pb2.MemberChange, timeout: float) -> peer_pb2.MemberChanged:
+        cut_off = self._cuts_off(wanted)
+        try:
+            answer = await self._call_peer(leader, PEER_CHANGE, wanted.SerializeToString(), timeout)
+        except ConnectionError as error:
+            raise errors.TimeoutDueToConnectionLost from error
+        changed = peer_pb2.MemberChanged.FromString(answer)
+        if changed.code:
+            raise StatusError(Code(changed.code), changed.error)
+        if not cut_off:
+            await self._linearizable()
+        return changed
+
+    def _cuts_off(self, wanted: peer_pb2.MemberChange) -> bool:
+        """Whether this member receives no messages after a change: it is removed, or keeps none of its URLs."""
+        own = self._node.id
+        if own == wanted.update.ID:
+            return {*wanted.update.peerURLs}.isdisjoint(self._membership.peers.get(own, ()))
+        return own == wanted.remove.ID
+
+    async def answer(self, wanted: peer_pb2.MemberChange) -> peer_pb2.MemberChanged:
+        """Change the members on behalf of another member. The response contains the error of a refused change.
+
+        Raises:
+            NotLeader: this member does not lead.
+        """
+        try:
+            return await self.change_here(wanted)
+        except errors.NotLeader:
+            raise
+        except StatusError as error:
+            return peer_pb2.MemberChanged(code=error.code, error=error.message)
+
+    async def change_here(self, wanted: peer_pb2.MemberChange) -> peer_pb2.MemberChanged:
+        """Change the members as the leader.
+
+        Raises:
+            NotLeader: this member does not lead, lost leadership before it proposed anything, or must first transfer
+                it.
+            EtcdError: the change is refused.
+            Timeout: the change was proposed, but its outcome is unknown.
+        """
+        promotes = wanted.HasField("promote")
+        try:
+            async with self._lock:
+                change = await self._decided(wanted)
+                if self._cuts_off(wanted):
+                    await self._hand_over()
+                    change = await self._decided(wanted)
+                    if wanted.HasField("remove"):
+                        # The transfer failed, so the caller tries again. If this member committed its own removal and
+                        # stopped, the others might never learn of the commit, and wait for its vote for ever.
+                        raise errors.NotLeader
+                await self._through_the_log(change)
+                members = self._membership.members
+        except StatusError as error:
+            if promotes and not isinstance(error, errors.NotLeader):
+                self.not_promoted[error.message] += 1
+            raise
+        self.promoted += promotes
+        logger.info("the members have changed (%s): %s", change.WhichOneof("change"), self._membership.conf_state)
+        return peer_pb2.MemberChanged(member=change.add if change.HasField("add") else None, members=members)
+
+    async def replace(self, request: peer_pb2.RejoinRequest) -> NodeId:
+        """As the leader, replace a member that has lost its data by a learner, and return the learner's ID.
+
+        --max-learners does not apply: the learner takes a place that exists.
+
+        Raises:
+            Refused: a rule in `replacement` forbids it.
+            NotLeader: this member does not lead.
+            Timeout: the outcome is unknown.
+        """
+        async with self._lock:
+            await self._wait_for_earlier_changes()
+            old = replacement.choose(self._node, self._membership, request)
+            change = log_pb2.Replacement(old=old, new=self._unused_id(), name=request.name)
+            await self._through_the_log(log_pb2.ConfChange(replace=change))
+        failpoint("rejoin-applied")
+        logger.warning("member %s (%x) has lost its data, and was replaced by learner %x", change.name, old, change.new)
+        return change.new
+
+    async def confirm_majority(self) -> bool:
+        """Return whether the leader confirms that a healthy majority of the voters holds every committed entry."""
+        if self._node.leader in (NOBODY, self._node.id):
+            return replacement.has_healthy_majority(self._node)
+        try:
+            answer = await self._call_peer(self._node.leader, PEER_MEMBERS, b"", self._timeout_seconds)
+            return peer_pb2.KnownMembers.FromString(answer).healthy_majority
+        except (ConnectionError, StatusError, DecodeError):
+            return False
+
+    # Through the log
+
+    async def _decided(self, wanted: peer_pb2.MemberChange) -> log_pb2.ConfChange:
+        """Check a change and return what to propose. It must be proposed in the same event loop iteration, while the
+        members are still those that it was checked against."""
+        await self._wait_for_earlier_changes()
+        adds_voter = wanted.HasField("add") and not wanted.add.isLearner
+        if self._strict and adds_voter and len(self._node.conf_state.voters) == 1:
+            # Damage that only the snapshot for the second voter finds would end the quorum.
+            if not await self._scan(SCAN_WAIT_SECONDS):
+                raise StatusError(Code.UNAVAILABLE, _STILL_SCANNING)
+            await self._wait_for_earlier_changes()
+        return self._decide(wanted)
+
+    async def _wait_for_earlier_changes(self) -> None:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._timeout_seconds
+        while self._node.role is Role.LEADER and not self._node.may_change_conf and loop.time() < deadline:
+            await asyncio.sleep(POLL_SECONDS)
+        if self._node.role is not Role.LEADER:
+            raise errors.NotLeader
+        if not self._node.may_change_conf:
+            raise errors.Timeout
+
+    async def _through_the_log(self, change: log_pb2.ConfChange) -> None:
+        self._membership.versions.require(change.WhichOneof("change") or "")
+        change.id = self._rng.getrandbits(63) | 1
+        applied = self._conf_changes.expect(change.id)
+        try:
+            self._node.propose_conf_change(change.SerializeToString())
+            self._wake()
+            async with asyncio.timeout(self._timeout_seconds):
+                await applied
+        except ProposalDropped as error:
+            raise errors.NotLeader from error
+        except TimeoutError as error:
+            raise errors.Timeout from error
+        finally:
+            self._conf_changes.forget(change.id)
+
+    # Checks
+
+    def _decide(self, wanted: peer_pb2.MemberChange) -> log_pb2.ConfChange:
+        kind = wanted.WhichOneof("change")
+        if kind == "add":
+            return self._decide_add(wanted.add)
+        if kind == "remove":
+            return self._decide_remove(wanted.remove.ID)
+        if kind == "promote":
+            return self._decide_promote(wanted.promote.ID)
+        if kind == "update":
+            return self._decide_update(wanted.update)
+        raise StatusError(Code.UNIMPLEMENTED, "raftkv: this member does not know this kind of membership change")
+
+    def _decide_add(self, request: rpc_pb2.MemberAddRequest) -> log_pb2.ConfChange:
+        urls = _checked(request.peerURLs)
+        conf_state = self._node.conf_state
+        if self._strict:
+            voters = conf_state.voters
+            after = len(voters) + (0 if request.isLearner else 1)
+            if not request.isLearner and after == 2 and self._is_damaged():
+                raise StatusError(Code.FAILED_PRECONDITION, _CANNOT_GROW)
+            # No majority can be demanded for a second member, because otherwise no cluster could grow.
+            if not request.isLearner and after > 2:
+                self._check_started(voters, after)
+            if after != 2:
+                self._check_reached(voters, after)
+        self._membership.check_urls(urls)
+        if request.isLearner and len(conf_state.learners) >= self._max_learners:
+            raise errors.TooManyLearners
+        return log_pb2.ConfChange(add=rpc_pb2.Member(ID=self._unused_id(), peerURLs=urls, isLearner=request.isLearner))
+
+    def _unused_id(self) -> NodeId:
+        used = {0, *self._node.conf_state.members(), *self._membership.removed}
+        while (chosen := self._rng.getrandbits(64)) in used:
+            pass
+        return chosen
+
+    def _decide_remove(self, member: NodeId) -> log_pb2.ConfChange:
+        self._membership.get(member)
+        voters = self._node.conf_state.voters
+        others = [voter for voter in voters if voter != member]
+        if not others:
+            raise errors.MemberNotEnoughStarted
+        if self._strict and member in voters:
+            self._check_started(others, len(others))
+            # An unreachable voter does not contribute to the quorum, so removing it is safe.
+            if self._reached(member):
+                self._check_reached(others, len(others))
+        return log_pb2.ConfChange(remove=member)
+
+    def _decide_promote(self, member: NodeId) -> log_pb2.ConfChange:
+        found = self._membership.get(member)
+        if not found.isLearner:
+            raise errors.MemberNotLearner
+        if not found.name or self._matched(member) < READY_SHARE * self._node.log.last_index:
+            raise errors.LearnerNotReady
+        # A voter without space would not help a quorum, or would stop all puts with its alarm.
+        progress = self._node.followers()[member]
+        if progress.disk_full or progress.needs_snapshot(self._node.log.snapshot_index):
+            raise errors.LearnerNotReady
+        if self._strict:
+            # An unreachable learner would count towards the quorum from now on, however complete its log is.
+            if not self._reached(member):
+                raise errors.LearnerNotReady
+            voters = [*self._node.conf_state.voters, member]
+            self._check_started(voters, len(voters))
+            self._check_reached(voters, len(voters))
+        return log_pb2.ConfChange(promote=member)
+
+    def _decide_update(self, request: rpc_pb2.MemberUpdateRequest) -> log_pb2.ConfChange:
+        urls = _checked(request.peerURLs)
+        self._membership.get(request.ID)
+        self._membership.check_urls(urls, request.ID)
+        return log_pb2.ConfChange(update=rpc_pb2.Member(ID=request.ID, peerURLs=urls))
+
+    def _check_started(self, voters: Sequence[NodeId], count: int) -> None:
+        """Check that a majority of `count` voters has started."""
+        if sum(bool(self._membership.get(voter).name) for voter in voters) * 2 <= count:
+            raise errors.MemberNotEnoughStarted
+
+    def _check_reached(self, voters: Sequence[NodeId], count: int) -> None:
+        """Check that a majority of `count` voters is reachable."""
+        if sum(map(self._reached, voters)) * 2 <= count:
+            raise errors.Unhealthy
+
+    def _reached(self, member: NodeId) -> bool:
+        return member == self._node.id or self._is_connected(member)
+
+    def _matched(self, member: NodeId) -> int:
+        return self._node.match_indexes().get(member, 0)
+
+    # Automatic promotion
+
+    async def promote_learners(self, *, every: bool) -> None:
+        """Promote learners that have caught up, whenever this member leads: `every` one, or only those that have
+        replaced a voter. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(PROMOTE_SECONDS)
+            if self._node.role is not Role.LEADER:
+                continue
+            for learner in self._node.conf_state.learners:
+                if not every and not self._membership.lineage(learner).promote:
+                    continue
+                if self._reached(learner) and self._matched(learner) + PROMOTE_LAG >= self._node.log.last_index:
+                    wanted = peer_pb2.MemberChange(promote=rpc_pb2.MemberPromoteRequest(ID=learner))
+                    try:
+                        await self.change_here(wanted)
+                    except StatusError as error:
+                        logger.info("could not promote learner %x, will retry: %s", learner, error.message)
+
+
+def _checked(urls: Sequence[str]) -> list[str]:
+    """Return peer URLs in etcd's order.
+
+    Raises:
+        MemberBadURLs: the list is empty or contains an invalid URL.
+    """
+    if not urls or any(url_problem(url, listen=False) for url in urls):
+        raise errors.MemberBadURLs
+    return sorted(urls)

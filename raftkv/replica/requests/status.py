@@ -1,0 +1,77 @@
+"""A read-only view of a member, for the services and for health checks."""
+
+from raftkv.raft import NodeId, RaftNode, Role
+from raftkv.replica.driver.conf_changes import ConfChanges
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.runtime.disk_monitor import DiskMonitor
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.store.mvcc import Store
+
+
+class MemberStatus:
+    """The current state of this member. It changes none of the parts that it reads."""
+
+    def __init__(
+        self,
+        node: RaftNode,
+        store: Store,
+        headers: HeaderEncoder,
+        conf_changes: ConfChanges,
+        disk: DiskMonitor,
+        lifecycle: Lifecycle,
+    ) -> None:
+        self._node = node
+        self._store = store
+        self._headers = headers
+        self._conf_changes = conf_changes
+        self._disk = disk
+        self._lifecycle = lifecycle
+
+    def header(self, revision: int | None = None) -> bytes:
+        """Encode a response header with the current term, and the given or the current revision."""
+        return self._headers.encode(self._store.revision if revision is None else revision, self._node.term)
+
+    @property
+    def id(self) -> NodeId:
+        """ID of this member."""
+        return self._node.id
+
+    @property
+    def term(self) -> int:
+        """The current term."""
+        return self._node.term
+
+    @property
+    def role(self) -> Role:
+        """This member's role in that term."""
+        return self._node.role
+
+    @property
+    def voted_for(self) -> NodeId:
+        """ID of the member that got this member's vote in that term; 0: none."""
+        return self._node.voted_for
+
+    @property
+    def leader(self) -> NodeId:
+        """ID of the leader; 0: none is known."""
+        return self._node.leader
+
+    @property
+    def commit_index(self) -> int:
+        """Index of the last entry that is known to be committed."""
+        return self._node.log.commit
+
+    @property
+    def learner(self) -> bool:
+        """Whether this member is a learner."""
+        return self._conf_changes.learner
+
+    @property
+    def disk_problem(self) -> str:
+        """Why the disk keeps this member from applying entries: it is stalled, or has no room. Otherwise empty."""
+        return self._disk.problem or self._disk.shortage
+
+    @property
+    def failed(self) -> bool:
+        """Whether an error has stopped this member."""
+        return self._lifecycle.failed.done()

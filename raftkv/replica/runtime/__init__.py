@@ -1,0 +1,1 @@
+"""What all components of a replica share: threads, scheduling, timing and fail-stop."""

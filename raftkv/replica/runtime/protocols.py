@@ -1,0 +1,71 @@
+"""The narrow types through which a part uses another one, when it needs only a little of it."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+
+from raftkv.raft import ConfState, NodeId, Role
+from raftkv.store.auth import Caller
+from raftkv.store.cooperative import Job
+
+RunJob = Callable[[Job, Callable[[], None]], None]
+"""Runs the job of a step in a thread, and then the second function in the event loop."""
+Linearizable = Callable[[], asyncio.Future[None]]
+"""`Consensus.linearizable`: the future completes when a read of the local state is linearizable."""
+CallPeer = Callable[[NodeId, str, bytes, float], Awaitable[bytes]]
+"""Calls a unary method of another member: member ID, path, request, timeout (seconds)."""
+
+
+class Proposer(Protocol):
+    """`Consensus.propose`."""
+
+    def __call__(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
+        """Replicate an operation. The future returns the pieces of its response once it is applied here."""
+
+
+class RaftView(Protocol):
+    """A `RaftNode` for parts that only look at it."""
+
+    @property
+    def id(self) -> NodeId:
+        """ID of this member."""
+
+    @property
+    def term(self) -> int:
+        """The current term."""
+
+    @property
+    def role(self) -> Role:
+        """This member's role in that term."""
+
+    @property
+    def leader(self) -> NodeId:
+        """ID of the leader; 0: none is known."""
+
+    @property
+    def conf_state(self) -> ConfState:
+        """The current voters and learners."""
+
+
+class Volume(Protocol):
+    """The file system that holds a member's data. Its methods block, and raise OSError."""
+
+    @property
+    def reserve_bytes(self) -> int:
+        """Free space that neither writes nor snapshots may use."""
+
+    def free_bytes(self) -> int:
+        """Return the free space."""
+
+    def kept_bytes(self) -> int:
+        """Return the size of the kept files that `delete_kept` may delete."""
+
+    def delete_kept(self, wanted_bytes: int) -> None:
+        """Delete kept files until this much space is free. A healthy majority must hold every committed entry."""
+
+
+class Ticked(Protocol):
+    """A part with periodic work."""
+
+    def tick(self) -> None:
+        """Do what has become due since the last tick."""

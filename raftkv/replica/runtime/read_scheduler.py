@@ -1,0 +1,198 @@
+"""Runs reads, and other work in steps (`raftkv.store.cooperative`), within a budget for each event loop iteration.
+
+Heartbeats, lease renewals and writes are served between two iterations, however large and however many the reads are.
+"""
+
+import asyncio
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from raftkv.protocol.status import StatusError
+from raftkv.replica.runtime.protocols import RunJob
+from raftkv.store.cooperative import LARGE, Job, Steps
+from raftkv.store.mvcc import StoreReplacedError
+
+T = TypeVar("T")
+
+READ_BUDGET = 2_000
+"""Cost of the steps in one event loop iteration, once for new reads and once for continued ones: one or two
+milliseconds each."""
+PUTS_PER_BUDGET = 32
+"""Number of puts that give continued reads one more budget. They take at least as long as it does."""
+MAX_EXTRA_BUDGETS = 4
+MAX_LARGE_READS = 2
+"""Maximum number of large responses assembled concurrently. They do not count as in flight until they are complete."""
+MAX_JOBS = 64
+"""Maximum number of jobs that are passed to the threads. Entries and watchers need the same threads, and must not wait
+for a backlog of reads."""
+
+
+def _at_once(job: Job, then: Callable[[], None]) -> None:
+    job()
+    then()
+
+
+class _Read:
+    __slots__ = ("begin", "future", "steps")
+
+    def __init__(self, begin: Callable[[], Steps[Any]], future: "asyncio.Future[Any]") -> None:
+        self.begin = begin
+        self.future = future
+        self.steps = begin()
+
+
+class ReadScheduler:
+    """Starts each read at once, and continues the unfinished ones round-robin.
+
+    New reads have a budget of their own, so a small read does not wait for large ones.
+
+    Invariants:
+    1. An unfinished read is in `_running`, in `_waiting`, in `_reading` or in `_queued`.
+    2. `_large` holds the other reads that have yielded `LARGE`. `_waiting` is empty unless there are
+       `MAX_LARGE_READS` of them.
+    3. `_queued` is empty unless `_reading` holds `MAX_JOBS` reads.
+    """
+
+    def __init__(self, budget: int = READ_BUDGET, run_job: RunJob = _at_once) -> None:
+        """By default, jobs block the event loop."""
+        self._run_job = run_job
+        self._reading: dict[_Read, None] = {}
+        """The reads whose jobs the threads have."""
+        self._queued: OrderedDict[_Read, Job] = OrderedDict()
+        """The other reads that need the disk. They are dropped as soon as they are cancelled."""
+        self._budget = budget
+        self._left_for_new = budget
+        self._puts = 0
+        self._running: deque[_Read] = deque()
+        self._large: set[_Read] = set()
+        self._waiting: deque[_Read] = deque()
+        self._scheduled = False
+
+    def run(self, begin: Callable[[], Steps[T]], *, after: "asyncio.Future[None] | None" = None) -> "asyncio.Future[T]":
+        """Run the steps that `begin` returns, as soon as `after` is done. Return a future for their result or error.
+
+        The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
+        snapshot replaces the store during the read.
+        """
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        if after is None:
+            self.start(begin, future)
+        elif after.done():
+            self._start_after(begin, future, after)
+        else:
+            after.add_done_callback(partial(self._start_after, begin, future))
+        return future
+
+    def _start_after(
+        self, begin: Callable[[], Steps[Any]], future: "asyncio.Future[Any]", after: "asyncio.Future[None]"
+    ) -> None:
+        error = after.exception()
+        if future.done():
+            return
+        if error is None:
+            self.start(begin, future)
+        else:
+            future.set_exception(error)
+
+    def start(self, begin: Callable[[], Steps[Any]], future: "asyncio.Future[Any]") -> None:
+        """Like `run`, for an existing future. The first step always runs now, so it should be a cheap one."""
+        self._left_for_new = self._advance(_Read(begin, future), self._left_for_new)
+        self._schedule()
+
+    def wrote(self, puts: int) -> None:
+        """Give unfinished reads a larger share of the next iteration, because writes have made this one longer."""
+        if self._running:
+            self._puts = min(self._puts + puts, MAX_EXTRA_BUDGETS * PUTS_PER_BUDGET)
+
+    def fail_all(self, error: Callable[[], Exception]) -> None:
+        """End every unfinished read when the member stops."""
+        for read in (*self._running, *self._waiting, *self._reading, *self._queued):
+            read.steps.close()
+            if not read.future.done():
+                read.future.set_exception(error())
+        self._running.clear()
+        self._waiting.clear()
+        self._reading.clear()
+        self._queued.clear()
+        self._large.clear()
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            asyncio.get_running_loop().call_soon(self._continue)
+
+    def _continue(self) -> None:
+        self._scheduled = False
+        self._left_for_new = self._budget
+        left, self._puts = self._budget * (1 + self._puts // PUTS_PER_BUDGET), 0
+        while self._running and left > 0:
+            read = self._running.popleft()
+            if read.future.done():
+                read.steps.close()
+                self._ended(read)
+            else:
+                left = self._advance(read, left)
+        if self._running:
+            self._schedule()
+
+    def _advance(self, read: _Read, left: int) -> int:
+        """Run at least one step, and more until the budget is spent. Return what is left of it."""
+        try:
+            while True:
+                cost = next(read.steps)
+                if not isinstance(cost, int):
+                    self._submit(read, cost)
+                    return left
+                if cost != LARGE:
+                    left -= cost
+                elif read in self._large or len(self._large) < MAX_LARGE_READS:
+                    self._large.add(read)
+                else:
+                    self._waiting.append(read)
+                    return left
+                if left <= 0:
+                    self._running.append(read)
+                    return left
+        except StopIteration as end:
+            read.future.set_result(end.value)
+        except StoreReplacedError:
+            read.steps = read.begin()
+            self._running.append(read)
+            return left
+        except Exception as error:
+            # The traceback refers to the future, so keeping it would create a reference cycle.
+            read.future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
+        self._ended(read)
+        return left
+
+    def _submit(self, read: _Read, job: Job) -> None:
+        if len(self._reading) < MAX_JOBS:
+            self._reading[read] = None
+            self._run_job(job, partial(self._resume, read))
+        else:
+            self._queued[read] = job
+            read.future.add_done_callback(partial(self._drop, read))
+
+    def _drop(self, read: _Read, _: object) -> None:
+        if self._queued.pop(read, None) is not None:
+            self._running.append(read)
+            self._schedule()
+
+    def _resume(self, read: _Read) -> None:
+        if read in self._reading:
+            del self._reading[read]
+            self._running.append(read)
+            self._schedule()
+            if self._queued:
+                following, job = self._queued.popitem(last=False)
+                self._submit(following, job)
+
+    def _ended(self, read: _Read) -> None:
+        if read in self._large:
+            self._large.remove(read)
+            if self._waiting:
+                following = self._waiting.popleft()
+                self._large.add(following)
+                self._running.append(following)

@@ -1,0 +1,330 @@
+"""The replicated state, and the one place where it changes.
+
+Everything here is a function of the log alone, so all members agree. An operation that fails does so on every member
+and changes nothing. The applied index is stored in the same flush as the effects of the entry, so a crash can neither
+skip an entry nor apply it twice.
+
+An entry may delete a million keys, or compare values on a cold disk, so it is applied in steps
+(`raftkv.store.cooperative`). Reads see only whole revisions, and flushes and hashes only whole entries.
+"""
+
+import struct
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from raftkv import errors
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.protocol.status import StatusError
+from raftkv.protocol.wire import field_tag, varint
+from raftkv.raft import Entry, EntryKind
+from raftkv.replica.state.alarms import Alarms
+from raftkv.replica.state.changes import EntryChanges
+from raftkv.replica.state.entries import Proposal
+from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.results import ResultListener
+from raftkv.store.auth import AuthStore
+from raftkv.store.auth.authorizer import Authorizer
+from raftkv.store.auth.passwords import decode_hash
+from raftkv.store.auth.tokens import SimpleTokens
+from raftkv.store.cooperative import OPERATION_COST, Steps
+from raftkv.store.engine import META, Backend, Flush, StoreDamaged, Tables
+from raftkv.store.lease.store import LeaseObserver, LeaseStore
+from raftkv.store.mvcc import Body, Store
+
+_GRANT_ID: Final = field_tag(rpc_pb2.LeaseGrantResponse, "ID")
+_GRANT_TTL: Final = field_tag(rpc_pb2.LeaseGrantResponse, "TTL")
+
+ARCHIVE_MARK: Final = b"archive_mark"
+"""Name of the newest `raftkvpb.ArchiveMark` in the metadata."""
+_APPLIED = b"applied"
+_APPLIED_FORMAT = struct.Struct(">QQ")
+
+
+def applied_position(tables: Tables) -> tuple[int, int]:
+    """Return index and term of the last entry whose effects the store holds."""
+    encoded = tables.get(META, _APPLIED)
+    if encoded is None:
+        return 0, 0
+    index, term = _APPLIED_FORMAT.unpack(encoded)
+    return index, term
+
+
+def set_applied_position(store: Store, index: int, term: int) -> None:
+    """Store, with the next flush, the index and term up to which entries have been applied."""
+    store.set_meta(_APPLIED, _APPLIED_FORMAT.pack(index, term))
+
+
+def end_timeline(store: Store) -> None:
+    """Let the archive treat what follows as another history, because the original cluster may have gone further."""
+    store.backend.delete(META, ARCHIVE_MARK)
+
+
+def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.LogIn, index: int) -> str:
+    """Create the token of the login in the entry at `index`, and add it to `tokens` if this member uses simple ones.
+
+    Raises:
+        AuthNotEnabled: authentication is disabled.
+        AuthOldRevision: users have changed since the password was checked.
+    """
+    if not store.enabled:
+        raise errors.AuthNotEnabled
+    if request.revision != store.revision:
+        raise errors.AuthOldRevision
+    token = SimpleTokens.token(request.token_prefix, index)
+    if tokens is not None:
+        tokens.assign(token, request.name)
+    return token
+
+
+class Snapshot(NamedTuple):
+    """The state as of one applied entry, frozen so that a thread can write it while later entries are applied."""
+
+    applied_index: int
+    backend: Backend
+    """The backend that holds the previous snapshot."""
+    changes: Flush
+    """The changes since that snapshot. After `changes.write()`, pass them to `backend.end_flush`."""
+
+
+class ReplicatedState:
+    """Everything that follows from the log: keys, leases, users, members and alarms.
+
+    It changes only in `apply` and `restore`. `snapshot` freezes it for the disk.
+
+    Invariants:
+    1. `index` and `term` are those of the last entry that is completely applied, in memory and in the store.
+    2. Entries are applied in index order without gaps.
+    3. `_applying` is set from the first step of an entry to its last, and for good if one of them fails.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        membership: Membership,
+        results: ResultListener | None = None,
+        *,
+        tokens: SimpleTokens | None = None,
+        lease_observer: LeaseObserver | None = None,
+        on_conf_change: Callable[[log_pb2.ConfChange, int, StatusError | None], None] = lambda *_: None,
+    ) -> None:
+        """Load the state that a store holds.
+
+        Args:
+            store: the keys, and the tables of all other state.
+            membership: the members, loaded from the same store.
+            results: receives the result of each operation.
+            tokens: follows logins and changes of users. None if tokens are signed, and so need no state.
+            lease_observer: follows grants and revocations.
+            on_conf_change: gets each membership change with its index, and with its error if it was refused.
+        """
+        self.store = store
+        """The keys and their history."""
+        self.leases = leases = LeaseStore(store, lease_observer)
+        self.auth = auth = AuthStore(store) if tokens is None else AuthStore(store, tokens.revoke)
+        """Users and roles."""
+        self.membership = membership
+        self.alarms = Alarms(store)
+        self.authorizer = Authorizer(auth, leases.keys_of, leases.span_of)
+        """Checks requests against `auth`."""
+        self._results = results or ResultListener()
+        self._on_conf_change = on_conf_change
+        self._applying: Entry | None = None
+        self._after_entry: list[Callable[[], None]] = []
+        self._listeners: list[Callable[[EntryChanges], None]] = []
+        self._check_listeners: list[Callable[[], None]] = []
+        self._load()
+        self._writes: dict[str, Callable[[Any], Steps[Any]]] = {
+            "put": store.write_put,
+            "delete_range": store.write_delete_range,
+            "txn": store.write_txn,
+            "lease_revoke": lambda request: leases.revoke(request.ID),
+            "lease_expiry": self._expire_leases,
+        }
+        """Applies each operation that may take steps. The result is a `Body` or None."""
+        self._operations: dict[str, Callable[[Any], bytes | None]] = {
+            "compaction": lambda request: store.compact(request.revision),
+            "lease_grant": self._grant_lease,
+            "lease_checkpoints": self._checkpoint_leases,
+            "member_attributes": membership.publish,
+            "level_confirmation": self._confirm_level,
+            "state_check": self._check_state,
+            "archive_mark": self._mark_archive,
+            "log_in": lambda request: apply_login(auth, tokens, request, self.index + 1).encode(),
+            "auth_enable": lambda _: auth.enable(),
+            "auth_disable": lambda _: auth.disable(),
+            "user_add": lambda request: auth.user_add(request, decode_hash(request.hashedPassword)),
+            "user_delete": lambda request: auth.user_delete(request.name),
+            "user_change_password": lambda request: auth.user_change_password(
+                request.name, decode_hash(request.hashedPassword)
+            ),
+            "user_grant_role": lambda request: auth.user_grant_role(request.user, request.role),
+            "user_revoke_role": lambda request: auth.user_revoke_role(request.name, request.role),
+            "role_add": lambda request: auth.role_add(request.name),
+            "role_delete": lambda request: auth.role_delete(request.role),
+            "role_grant_permission": auth.role_grant_permission,
+            "role_revoke_permission": lambda request: auth.role_revoke_permission(
+                request.role, request.key, request.range_end
+            ),
+        }
+        """Applies each of the others, except `alarm`, which also needs its caller. The functions return the encoded
+        response without its header."""
+
+    def _load(self) -> None:
+        self.index, self.term = applied_position(self.store.backend)
+        self.alarms.load()
+        self.auth.load()
+
+    def subscribe(self, listener: Callable[[EntryChanges], None]) -> None:
+        """Call `listener` with the changes of each entry that begins from now on, in log order.
+
+        `restore` skips entries, which shows as a gap in their indexes.
+        """
+        self.between_entries(partial(self._listeners.append, listener))
+
+    def subscribe_to_checks(self, listener: Callable[[], None]) -> None:
+        """Call `listener` after each entry with a `state_check`, before the next one begins."""
+        self._check_listeners.append(listener)
+
+    @property
+    def applying(self) -> bool:
+        """Whether an entry is applied only in part."""
+        return self._applying is not None
+
+    def between_entries(self, then: Callable[[], None]) -> None:
+        """Call `then` now, or as soon as the entry in progress has been applied."""
+        if self._applying is None:
+            then()
+        else:
+            self._after_entry.append(then)
+
+    def snapshot(self) -> Snapshot:
+        """Freeze the state. This is only possible `between_entries`, and only one snapshot may be in progress.
+
+        Once it is written, the log is no longer needed up to its index, and the backend can be sent to another member.
+        """
+        assert self._applying is None, "an entry is incomplete"
+        return Snapshot(self.index, self.store.backend, self.store.begin_flush())
+
+    def restore(self, store: Store, leases: LeaseStore) -> None:
+        """Take over a newer state, loaded from another member's snapshot.
+
+        The caller closes the steps of an entry in progress, and removes the previous backend.
+
+        Raises:
+            RevisionRegression: the two members did not start from the same data.
+        """
+        self.store.replace(store)
+        self.leases.replace(leases)
+        self.membership.load()
+        self._load()
+        # A check in the abandoned entry is not at this index.
+        self._after_entry = [then for then in self._after_entry if then not in self._check_listeners]
+        self._end_entry()
+
+    def apply(self, entry: Entry) -> Steps[None]:
+        """Apply the next committed entry. After any error, the member must stop.
+
+        Raises:
+            RuntimeError, UnknownEntry: the entry is out of order, or holds an unknown operation or level.
+            StoreDamaged: a value that the entry needs cannot be read. Other members may be able to apply it.
+        """
+        if entry.index != self.index + 1 or self._applying is not None:
+            raise RuntimeError(f"entry {entry.index} to apply after {self.index}")
+        store, self._applying = self.store, entry
+        if self._listeners:
+            store.backend.begin_journal()
+        if entry.term > self.term:
+            self._results.term_started(entry.term)
+        if entry.kind is EntryKind.CONF_CHANGE:
+            self._change_members(entry)
+        else:
+            yield from self._apply_batch(self._results.decode(entry.data), entry.term)
+        self.index, self.term = entry.index, entry.term
+        journal = store.backend.end_journal() if self._listeners else None
+        set_applied_position(store, entry.index, entry.term)
+        if journal is not None:
+            changes = EntryChanges(entry.index, entry.term, store.revision, journal)
+            for listener in self._listeners:
+                listener(changes)
+        self._end_entry()
+
+    def _end_entry(self) -> None:
+        self._applying = None
+        while self._after_entry:
+            self._after_entry.pop(0)()
+
+    def _apply_batch(self, proposals: Sequence[Proposal], term: int) -> Steps[None]:
+        store, results = self.store, self._results
+        cost = 0
+        for proposal in proposals:
+            if cost:
+                yield cost
+            results.started()
+            name, simple = proposal.operation, proposal.compare_and_put
+            body: Body | None = None
+            try:
+                if self.auth.enabled:
+                    yield from self.authorizer.check_proposal(name, proposal.message)
+                if name == "txn" and simple is None:
+                    yield from self.alarms.check_in_steps(name, proposal.message)
+                else:
+                    self.alarms.check(name, proposal.message)
+                if simple is not None:
+                    body = store.compare_and_put(simple)
+                if name == "alarm":
+                    body = self.alarms.apply_proposal(proposal.message, self.membership.removed)
+                elif body is None and name in self._writes:
+                    body = yield from self._writes[name](proposal.request)
+                elif body is None:
+                    body = self._operations[name](proposal.request)
+            except StoreDamaged:
+                # The other members succeed, so this must not become the result.
+                raise
+            except StatusError as error:
+                results.failed(proposal, error.with_traceback(None))
+            else:
+                results.succeeded(proposal, body or b"", store.revision, term)
+            cost = OPERATION_COST
+
+    def _change_members(self, entry: Entry) -> None:
+        change = log_pb2.ConfChange.FromString(entry.data)
+        error: StatusError | None = None
+        try:
+            self.membership.apply(change, entry.index)
+            self.alarms.drop_removed(self.membership.removed)
+            if change.HasField("sole"):
+                end_timeline(self.store)
+        except StatusError as refused:
+            error = refused
+        self._on_conf_change(change, entry.index, error)
+
+    def _confirm_level(self, confirmation: log_pb2.LevelConfirmation) -> None:
+        assert self._applying is not None, "no entry is in progress"
+        self.membership.versions.confirm(confirmation, self._applying.term)
+
+    def _check_state(self, request: log_pb2.StateCheck) -> bytes:
+        """Return the index of the entry in progress."""
+        self._after_entry += self._check_listeners
+        return (self.index + 1).to_bytes(8, "big")
+
+    def _mark_archive(self, mark: log_pb2.ArchiveMark) -> None:
+        if self._is_current(mark.term):
+            self.store.set_meta(ARCHIVE_MARK, mark.SerializeToString())
+
+    def _grant_lease(self, request: rpc_pb2.LeaseGrantRequest) -> bytes:
+        lease = self.leases.grant(request.ID, request.TTL)
+        self._results.lease_granted(lease.ttl)
+        return _GRANT_ID + varint(lease.id) + _GRANT_TTL + varint(lease.ttl)
+
+    def _expire_leases(self, request: log_pb2.LeaseExpiry) -> Steps[None]:
+        if self._is_current(request.term):
+            yield from self.leases.expire(request.ids, request.grants)
+
+    def _checkpoint_leases(self, request: log_pb2.LeaseCheckpoints) -> None:
+        if self._is_current(request.term):
+            self.leases.checkpoint(request.checkpoints, request.grants)
+
+    def _is_current(self, term: int) -> bool:
+        """Return whether the leader of a term has appended the entry in progress."""
+        return self._applying is not None and self._applying.term == term

@@ -1,0 +1,125 @@
+"""The versions that the members have published, and the protocol level in force (docs/decisions/0032).
+
+The level rises in two rounds. First every member publishes a higher level. Then every member confirms it, because one
+that has published it may have been rolled back since. Everything here is a function of the log.
+"""
+
+import logging
+from collections.abc import Collection, Mapping
+
+from raftkv.pb import log_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import NodeId
+from raftkv.replica.runtime.failures import UnknownEntry
+from raftkv.store import cluster_version
+from raftkv.store.mvcc import Store
+
+logger = logging.getLogger(__name__)
+
+_VERSIONS = b"versions"
+
+
+class Versions:
+    """What each member supports, and what the cluster uses.
+
+    Invariants:
+    1. `level` never falls, and is at most `cluster_version.SUPPORTED_LEVEL`.
+    2. The confirmations are from one term, and newer than the last publication and the last membership change.
+    """
+
+    def __init__(self, store: Store) -> None:
+        """`load` reads the metadata of the store, and changes are saved there."""
+        self._store = store
+        self._members: frozenset[NodeId] = frozenset()
+        self._published: dict[NodeId, log_pb2.MemberVersion] = {}
+        self._confirmed: set[NodeId] = set()
+        self._term = 0
+        self.level = cluster_version.BASE_LEVEL
+        """The protocol level in force."""
+
+    def load(self, members: Collection[NodeId]) -> None:
+        """Load what the store holds now, given its members."""
+        stored = log_pb2.Versions.FromString(self._store.get_meta(_VERSIONS) or b"")
+        self._members = frozenset(members)
+        self._published = {one.member: one for one in stored.members}
+        self._confirmed, self._term = set(stored.confirmed), stored.term
+        self.level = cluster_version.decode_level(self._store.get_meta(cluster_version.LEVEL_KEY))
+
+    @property
+    def published(self) -> Mapping[NodeId, tuple[str, int]]:
+        """Version and supported level of each member. Before its first start, they are "" and the base level."""
+        found = {member: self._published.get(member) or log_pb2.MemberVersion() for member in sorted(self._members)}
+        return {member: (one.version, one.level or cluster_version.BASE_LEVEL) for member, one in found.items()}
+
+    @property
+    def offered(self) -> int:
+        """The highest level that all members, including learners, have published."""
+        return min((level for _, level in self.published.values()), default=cluster_version.BASE_LEVEL)
+
+    def awaits(self, member: NodeId, term: int) -> bool:
+        """Return whether `offered` is above the level in force, and lacks a member's confirmation in this term."""
+        return self.offered > self.level and not (term == self._term and member in self._confirmed)
+
+    def require(self, operation: str) -> None:
+        """Check that an operation or a membership change may be proposed.
+
+        Raises:
+            StatusError: FAILED_PRECONDITION if it needs a higher level.
+        """
+        needed = cluster_version.OPERATION_LEVELS[operation]
+        if needed > self.level:
+            raise StatusError(
+                Code.FAILED_PRECONDITION,
+                f"raftkv: {operation} needs protocol level {needed}, but the cluster is at level {self.level}: "
+                "upgrade all members",
+            )
+
+    # Changes
+
+    def set_members(self, members: Collection[NodeId], *, anew: bool = False) -> None:
+        """Follow a membership change. With `anew`, they found another cluster with the same data, and so its level."""
+        self._members = frozenset(members)
+        self._published = {member: one for member, one in self._published.items() if member in members and not anew}
+        self._start_again()
+
+    def publish(self, attributes: log_pb2.MemberAttributes) -> None:
+        """Apply what a current member has published at its start."""
+        member, version, level = attributes.member_id, attributes.version, attributes.level
+        self._published.pop(member, None)
+        if version or level:
+            # A new message, so that fields of later versions never become part of the state.
+            self._published[member] = log_pb2.MemberVersion(member=member, version=version, level=level)
+        self._start_again()
+
+    def confirm(self, confirmation: log_pb2.LevelConfirmation, term: int) -> None:
+        """Apply a confirmation in an entry of this term. The last one puts the level into force.
+
+        Raises:
+            UnknownEntry: this member was rolled back too late, and does not support that level.
+        """
+        member, level = confirmation.member_id, confirmation.level
+        if member not in self._members or level != self.offered or level <= self.level:
+            return
+        # A majority may have been rolled back since an earlier term.
+        confirmed = {member, *(self._confirmed if term == self._term else ())}
+        if confirmed != self._members:
+            self._confirmed, self._term = confirmed, term
+            self._save()
+            return
+        if level > cluster_version.SUPPORTED_LEVEL:
+            raise UnknownEntry(f"a protocol level ({level})")
+        self.level = level
+        self._store.set_meta(cluster_version.LEVEL_KEY, cluster_version.encode_level(level))
+        self._start_again()
+        logger.info("protocol level %d is in force: versions that do not support it can no longer be used", level)
+
+    def _start_again(self) -> None:
+        self._confirmed, self._term = set(), 0
+        self._save()
+
+    def _save(self) -> None:
+        members = [self._published[member] for member in sorted(self._published)]
+        stored = log_pb2.Versions(members=members, confirmed=sorted(self._confirmed), term=self._term)
+        encoded = stored.SerializeToString()
+        if encoded != (self._store.get_meta(_VERSIONS) or b""):
+            self._store.set_meta(_VERSIONS, encoded)

@@ -1,0 +1,160 @@
+"""Access rules: what each RPC requires of its caller once authentication is enabled.
+
+A member does not start if an RPC has no rule. Permissions on keys may change while a call is under way, so they are
+checked when the request takes effect: by the handler that reads, or when the log entry is applied (see
+`raftkv.store.auth.authorizer`).
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+from enum import Enum
+
+from raftkv import errors
+from raftkv.replica.api import ReplicaApi
+from raftkv.store.auth import Caller
+from raftkv.store.auth.permissions import NOBODY
+from raftkv.transport.grpc import Context, Response
+
+
+class Rule(Enum):
+    """What an RPC requires of its caller while authentication is enabled."""
+
+    ANYONE = "nothing"
+    USER = "an existing user"
+    KEYS = "permission for all keys in the request, when it takes effect"
+    EACH_REQUEST = "the same as KEYS, for each request of a stream"
+    ROOT = "the role root"
+    ROOT_APPLIED = "the role root, when the log entry is applied"
+    ROOT_TO_CHANGE = "the same as ROOT_APPLIED for changes, an existing user otherwise"
+    ROOT_OR_SELF = "the role root, unless the request is about the caller itself"
+
+
+# Clients ask AuthStatus to find out whether they have to log in.
+_TABLE = """
+    ANYONE          etcdserverpb.Auth                        Authenticate AuthStatus
+    ANYONE          grpc.health.v1.Health                    Check Watch List
+    ANYONE          grpc.reflection.v1.ServerReflection      ServerReflectionInfo
+    ANYONE          grpc.reflection.v1alpha.ServerReflection ServerReflectionInfo
+    USER            etcdserverpb.Cluster                     MemberList
+    USER            etcdserverpb.Lease                       LeaseGrant
+    USER            etcdserverpb.Maintenance                 Status
+    KEYS            etcdserverpb.KV                          Range RangeStream Put DeleteRange Txn
+    KEYS            etcdserverpb.Lease                       LeaseRevoke LeaseTimeToLive LeaseLeases
+    KEYS            v3lockpb.Lock                            Lock Unlock
+    KEYS            v3electionpb.Election                    Campaign Proclaim Leader Observe Resign
+    EACH_REQUEST    etcdserverpb.Watch                       Watch
+    EACH_REQUEST    etcdserverpb.Lease                       LeaseKeepAlive
+    ROOT            etcdserverpb.Auth                        UserList RoleList
+    ROOT            etcdserverpb.Cluster                     MemberAdd MemberRemove MemberUpdate MemberPromote
+    ROOT            etcdserverpb.Maintenance                 Defragment Downgrade Hash HashKV Snapshot MoveLeader
+    ROOT_APPLIED    etcdserverpb.KV                          Compact
+    ROOT_APPLIED    etcdserverpb.Auth                        AuthEnable AuthDisable UserAdd UserDelete
+    ROOT_APPLIED    etcdserverpb.Auth                        UserChangePassword UserGrantRole UserRevokeRole
+    ROOT_APPLIED    etcdserverpb.Auth                        RoleAdd RoleDelete RoleGrantPermission RoleRevokePermission
+    ROOT_TO_CHANGE  etcdserverpb.Maintenance                 Alarm
+    ROOT_OR_SELF    etcdserverpb.Auth                        UserGet RoleGet
+"""
+RULES = {
+    f"/{service}/{method}": Rule[rule]
+    for rule, service, *methods in map(str.split, _TABLE.strip().splitlines())
+    for method in methods
+}
+"""The rule of each RPC, by its path."""
+
+
+def check_access_rules(paths: Iterable[str]) -> None:
+    """Raise RuntimeError, which prevents the start of the member, if an RPC has no rule."""
+    missing = sorted(set(paths) - RULES.keys())
+    if missing:
+        raise RuntimeError(f"raftkv.server.api.access has no rule for {', '.join(missing)}")
+
+
+def caller(context: Context) -> Caller:
+    """Return the authenticated caller, or `NOBODY`."""
+    found: Caller | None = context.caller
+    return NOBODY if found is None else found
+
+
+async def authenticate(replica: ReplicaApi, context: Context) -> Caller:
+    """Identify the caller by its token or client certificate, and record it in the context.
+
+    Raises:
+        InvalidAuthToken: the token is invalid or has expired.
+    """
+    context.caller = await replica.authenticator.identify(context.metadata, context.certificate_user)
+    return caller(context)
+
+
+async def call_authorized(
+    replica: ReplicaApi,
+    rule: Rule,
+    handler: Callable[[bytes, Context], Awaitable[Response]],
+    request: bytes,
+    context: Context,
+) -> Response:
+    """Authorize the caller, then run a unary handler.
+
+    If users or roles change in the meantime, the request fails without an effect and is retried.
+    """
+    await authorize(replica, rule, context)
+    while True:
+        try:
+            return await handler(request, context)
+        except errors.AuthOldRevision:
+            await reauthenticate(replica, context)
+
+
+async def authorize(replica: ReplicaApi, rule: Rule, context: Context) -> None:
+    """Authenticate the caller, and check what can be checked before the request takes effect.
+
+    Raises:
+        InvalidAuthToken: the token is invalid or has expired.
+        UserEmpty: the caller has not authenticated.
+        AuthOldRevision: the user has changed since it authenticated.
+        PermissionDenied: the user does not exist, or lacks the root role that the rule requires.
+    """
+    user = await authenticate(replica, context)
+    if not replica.state.auth.enabled:
+        return
+    if rule is Rule.ROOT:
+        replica.state.auth.check_root(user)
+    elif not user.user:
+        raise errors.UserEmpty
+    elif rule is Rule.USER:
+        await check_user(replica, user)
+
+
+async def check_user(replica: ReplicaApi, user: Caller) -> None:
+    """Check that the user still exists: signed tokens and certificates remain valid after it is deleted.
+
+    Raises:
+        UserEmpty: the caller has not authenticated.
+        AuthOldRevision: the user has changed since it authenticated.
+        PermissionDenied: the user does not exist.
+    """
+    try:
+        replica.state.auth.check_user(user)
+    except errors.PermissionDenied:
+        # This member may not have applied the creation of the user yet.
+        await replica.consensus.linearizable()
+        replica.state.auth.check_user(user)
+
+
+async def reauthenticate(replica: ReplicaApi, context: Context) -> None:
+    """Authenticate the caller again, after users or roles have changed.
+
+    Raises:
+        InvalidAuthToken: the token is invalid or has expired.
+        AuthOldRevision: the token was issued for an older auth revision.
+    """
+    before = caller(context)
+    if (await authenticate(replica, context)).revision <= before.revision:
+        raise errors.AuthOldRevision
+
+
+async def propose_as_caller(replica: ReplicaApi, operation: str, request: bytes, context: Context) -> list[bytes]:
+    """Propose an operation for the caller. If users or roles have changed, authenticate again and retry."""
+    while True:
+        try:
+            return await replica.consensus.propose(operation, request, context.caller)
+        except errors.AuthOldRevision:
+            await reauthenticate(replica, context)

@@ -1,0 +1,137 @@
+"""The interceptor that writes API calls to the audit log, with the caller and the outcome.
+
+A unary call gets one line when it ends. A stream gets one when it begins, one for each watcher it creates or cancels,
+one for the first renewal of each lease, and one when it ends.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from itertools import islice
+from typing import Any
+
+from google.protobuf.message import Message
+
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import GO_NAMES, Code, StatusError
+from raftkv.server.api.access import caller
+from raftkv.server.api.audit_fields import Fields, message_fields, request_fields, request_type
+from raftkv.server.api.audit_log import AuditLog
+from raftkv.store.mvcc.encoding import RESPONSE_HEADER
+from raftkv.store.mvcc.txn import SUCCEEDED
+from raftkv.transport.grpc import Context, FramedMessages, Incoming, Method, Response, close_stream
+
+AUDITED = ("/etcdserverpb.", "/v3lockpb.", "/v3electionpb.")
+"""Path prefixes of the audited methods. Health checks and reflection do not access user data."""
+_MAX_REMEMBERED_LEASES = 4096
+_MAX_HEADER_BYTES = 64
+"""Upper bound on the size of an encoded response header."""
+
+AUDIT_LOG_FAILING = StatusError(Code.UNAVAILABLE, "raftkv: the audit log cannot be written, so the call was refused")
+
+
+def with_audit(path: str, method: Method, log: AuditLog, revision: Callable[[], int]) -> Method:
+    """Return the method with an interceptor that writes its calls to the audit log, if the method is audited.
+
+    `revision` returns the current revision of the store, which is recorded for streams. Calls raise AUDIT_LOG_FAILING
+    while the log accepts no lines.
+    """
+    if not path.startswith(AUDITED):
+        return method
+    kind = request_type(path)
+    handler = method.handler
+
+    def check_log() -> None:
+        if not log.admits():
+            raise AUDIT_LOG_FAILING
+
+    def write(context: Context, request: Fields, **more: object) -> None:
+        record: Fields = {"method": path, "remote": context.peer}
+        if user := caller(context).user:
+            record["user"] = user
+        if context.certificate_user:
+            record["certificate"] = context.certificate_user
+        if request:
+            record["request"] = request
+        log.add({**record, **more})
+
+    async def unary(request: bytes, context: Context) -> Response:
+        check_log()
+        code, more = Code.INTERNAL, Fields()
+        try:
+            response: Response = await handler(request, context)
+            code, more = Code.OK, response_fields(path, response)
+            return response
+        except BaseException as error:
+            code = _status_code(error, context)
+            raise
+        finally:
+            write(context, request_fields(kind, request), code=GO_NAMES[code], **more)
+
+    async def stream(request: Any, context: Context, fields: Fields) -> AsyncIterator[Any]:
+        check_log()
+        write(context, fields, stage="begin", revision=revision())
+        code = Code.INTERNAL
+        try:
+            responses = handler(request, context)
+            try:
+                async for response in responses:
+                    yield response
+            finally:
+                await close_stream(responses)
+            code = Code.OK
+        except BaseException as error:
+            code = _status_code(error, context)
+            raise
+        finally:
+            write(context, fields, stage="end", code=GO_NAMES[code])
+
+    def server_stream(request: bytes, context: Context) -> AsyncIterator[bytes]:
+        return stream(request, context, request_fields(kind, request))
+
+    def bidi(requests: Incoming, context: Context) -> AsyncIterator[bytes | FramedMessages]:
+        renewed: set[int] = set()
+
+        def on_request(request: Message, code: Code) -> None:
+            """Record a request, but not the successful renewals of a lease after the first."""
+            lease = request.ID if isinstance(request, rpc_pb2.LeaseKeepAliveRequest) and code is Code.OK else None
+            if lease in renewed:
+                return
+            if code is Code.OK:
+                check_log()
+            if lease is not None and len(renewed) < _MAX_REMEMBERED_LEASES:
+                renewed.add(lease)
+            write(context, message_fields(request), stage="message", revision=revision(), code=GO_NAMES[code])
+
+        context.observe_requests(on_request)
+        return stream(requests, context, {})
+
+    return method.intercept(unary=unary, server_stream=server_stream, bidi=bidi)
+
+
+def _status_code(error: BaseException, context: Context) -> Code:
+    """Return the status with which a call ended that raised this error."""
+    if isinstance(error, StatusError):
+        return error.code
+    if not isinstance(error, (asyncio.CancelledError, GeneratorExit)):
+        return Code.INTERNAL
+    late = context.deadline is not None and asyncio.get_running_loop().time() >= context.deadline
+    return Code.DEADLINE_EXCEEDED if late else Code.CANCELED
+
+
+def response_fields(path: str, response: Response) -> Fields:
+    """Return the revision of a response; also `succeeded` of a transaction, and the ID of a granted lease."""
+    pieces = (response,) if isinstance(response, bytes) else islice(response, 2)
+    head = b"".join(piece[:_MAX_HEADER_BYTES] for piece in pieces)
+    if head[:1] != RESPONSE_HEADER:
+        return {}
+    end = 2 + head[1]
+    fields: Fields = {}
+    revision = rpc_pb2.ResponseHeader.FromString(head[2:end]).revision
+    if revision:
+        fields["revision"] = revision
+    # Both messages have it in their second field: a bool in Txn, an integer in LeaseGrant.
+    if path == "/etcdserverpb.KV/Txn":
+        fields["succeeded"] = head.startswith(SUCCEEDED, end)
+    elif path == "/etcdserverpb.Lease/LeaseGrant":
+        fields["ID"] = rpc_pb2.LeaseGrantResponse.FromString(head).ID
+    return fields

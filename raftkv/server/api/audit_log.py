@@ -1,0 +1,173 @@
+"""The audit log: a file of JSON lines, written by a thread and rotated by size, which never loses a line silently.
+
+Lines are buffered until they have been written. While the file cannot be written (for example because the disk is full)
+or the buffer is full, `admits` returns False and new audited calls are refused. Lines about calls that have already
+begun are kept, and written later. A line with the number of refused calls marks the gap.
+"""
+
+import asyncio
+import contextlib
+import json
+import logging
+import os
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from raftkv.system.logs import timestamp
+
+logger = logging.getLogger(__name__)
+
+MAX_WAITING_BYTES = 16 << 20
+"""Maximum size of the buffer. It only fills up when the disk hangs."""
+RETRY_SECONDS = 1.0
+_CLOSE_SECONDS = 5.0
+_MODE = 0o600
+
+Run = Callable[[Callable[[], None], Callable[[BaseException | None], None]], None]
+"""Runs a blocking function in a thread, then calls the second function in the event loop with its exception or None."""
+
+
+class RotatingFile:
+    """An append-only file. When it would exceed its maximum size, FILE is renamed to FILE.1, FILE.1 to FILE.2, and so
+    on.
+
+    A failed write is undone. If another program has moved the file away, a new one is created.
+    """
+
+    def __init__(self, path: str, *, max_bytes: int, backups: int) -> None:
+        """Open or create the file, readable only by its owner.
+
+        Raises:
+            OSError: the file cannot be opened or created.
+        """
+        self._path = path
+        self._max_bytes = max_bytes
+        self._backups = backups
+        self._file = -1
+        self._size = 0
+        self._open()
+
+    def append(self, data: bytes) -> None:
+        """Append all of the data.
+
+        Raises:
+            OSError: the write fails. Nothing is appended.
+        """
+        if self._moved():
+            self._open()
+        if self._size and self._size + len(data) > self._max_bytes:
+            self._rotate()
+        written = 0
+        try:
+            while written < len(data):
+                written += os.write(self._file, memoryview(data)[written:])
+        except OSError:
+            with contextlib.suppress(OSError):
+                os.ftruncate(self._file, self._size)
+            raise
+        self._size += len(data)
+
+    def close(self) -> None:
+        os.close(self._file)
+
+    def _moved(self) -> bool:
+        try:
+            return not os.path.samestat(os.stat(self._path), os.fstat(self._file))
+        except FileNotFoundError:
+            return True
+
+    def _open(self) -> None:
+        opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, _MODE)
+        if self._file >= 0:
+            os.close(self._file)
+        self._file = opened
+        self._size = os.fstat(opened).st_size
+
+    def _rotate(self) -> None:
+        for number in range(self._backups - 1, 0, -1):
+            with contextlib.suppress(FileNotFoundError):
+                os.replace(f"{self._path}.{number}", f"{self._path}.{number + 1}")
+        if self._backups:
+            os.replace(self._path, f"{self._path}.1")
+        else:
+            os.unlink(self._path)
+        self._open()
+
+
+class AuditLog:
+    """Buffers lines for the file, and decides whether new calls may begin."""
+
+    def __init__(
+        self, file: RotatingFile, run: Run, *, max_waiting_bytes: int = MAX_WAITING_BYTES, clock: Callable[[], float]
+    ) -> None:
+        """`run` runs functions in one thread; `clock` returns the Unix time in seconds."""
+        self._file = file
+        self._run = run
+        self._clock = clock
+        self._max_waiting_bytes = max_waiting_bytes
+        self._waiting: list[bytes] = []
+        self._waiting_bytes = 0
+        self._writing = False
+        self._failing = False
+        self._refused = 0
+        self._retry: asyncio.TimerHandle | None = None
+        self._idle = asyncio.Event()
+        self._idle.set()
+
+    def admits(self) -> bool:
+        """Return whether a call that must be recorded may begin. If not, it is counted as refused."""
+        if self._failing or self._waiting_bytes > self._max_waiting_bytes:
+            self._refused += 1
+            return False
+        return True
+
+    def add(self, record: Mapping[str, object]) -> None:
+        """Add a line. Never blocks or fails."""
+        if self._refused and not self._failing:
+            refused, self._refused = self._refused, 0
+            self._append({"event": "gap", "refused": refused})
+        self._append(record)
+        if not self._writing and self._retry is None:
+            self._write()
+
+    def _append(self, record: Mapping[str, object]) -> None:
+        line = json.dumps({"ts": timestamp(self._clock()), **record}, ensure_ascii=False, separators=(",", ":"))
+        data = line.encode("utf-8", "backslashreplace") + b"\n"
+        self._waiting.append(data)
+        self._waiting_bytes += len(data)
+
+    def _write(self) -> None:
+        self._retry = None
+        self._writing = True
+        self._idle.clear()
+        lines, self._waiting = self._waiting, []
+        self._run(partial(self._file.append, b"".join(lines)), partial(self._written, lines))
+
+    def _written(self, lines: list[bytes], error: BaseException | None) -> None:
+        self._writing = False
+        if error is not None:
+            self._waiting = lines + self._waiting
+            if not self._failing:
+                self._failing = True
+                logger.error("cannot write the audit log, refusing calls until it works again: %s", error)
+            self._retry = asyncio.get_running_loop().call_later(RETRY_SECONDS, self._write)
+            return
+        self._waiting_bytes -= sum(map(len, lines))
+        if self._failing:
+            self._failing = False
+            logger.warning("the audit log works again; %d calls were refused in the meantime", self._refused)
+        if self._waiting:
+            self._write()
+        else:
+            self._idle.set()
+
+    async def close(self) -> None:
+        """Write the remaining lines. Lines that cannot be written go to the member's own log instead."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_CLOSE_SECONDS):
+                await self._idle.wait()
+        if self._retry is not None:
+            self._retry.cancel()
+        for line in self._waiting:
+            logger.error("missing from the audit log: %s", line.decode().rstrip())
+        self._waiting = []

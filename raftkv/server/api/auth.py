@@ -1,0 +1,112 @@
+"""etcdserverpb.Auth: users, roles, permissions and logins. Passwords are hashed before anything is proposed."""
+
+from collections.abc import Awaitable, Callable
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.replica.api import ReplicaApi
+from raftkv.server.api.access import authenticate, caller
+from raftkv.server.api.messages import RequestLimits, decode, encode
+from raftkv.transport.grpc import Context
+
+
+def _change(operation: str) -> Callable[["AuthService", bytes, Context], Awaitable[list[bytes]]]:
+    """Return the handler of an RPC whose requests are proposed unchanged."""
+
+    def change(service: "AuthService", request: bytes, context: Context) -> Awaitable[list[bytes]]:
+        return service.propose(operation, request, context)
+
+    return change
+
+
+class AuthService:
+    """All methods of the service."""
+
+    def __init__(self, replica: ReplicaApi, limits: RequestLimits) -> None:
+        self._replica = replica
+        self._auth = replica.state.auth
+        self._max_request_bytes = limits.max_request_bytes
+
+    def propose(self, operation: str, request: bytes, context: Context) -> Awaitable[list[bytes]]:
+        if len(request) > self._max_request_bytes:
+            raise errors.RequestTooLarge
+        return self._replica.consensus.propose(operation, request, context.caller)
+
+    auth_enable = _change("auth_enable")
+    auth_disable = _change("auth_disable")
+    user_delete = _change("user_delete")
+    user_grant_role = _change("user_grant_role")
+    user_revoke_role = _change("user_revoke_role")
+    role_add = _change("role_add")
+    role_delete = _change("role_delete")
+    role_grant_permission = _change("role_grant_permission")
+    role_revoke_permission = _change("role_revoke_permission")
+
+    async def authenticate(self, request: bytes, context: Context) -> list[bytes]:
+        """Log in: return a token for a user name and password."""
+        wanted = decode(rpc_pb2.AuthenticateRequest, request)
+        token = await self._replica.authenticator.log_in(wanted.name, wanted.password)
+        return encode(self._replica, rpc_pb2.AuthenticateResponse(token=token))
+
+    async def user_add(self, request: bytes, context: Context) -> list[bytes]:
+        """Add a user. The log contains the hash of the password, never the password."""
+        wanted = decode(rpc_pb2.AuthUserAddRequest, request)
+        await self._check_root_early(context)
+        wanted.hashedPassword = ""
+        if not wanted.options.no_password:
+            wanted.hashedPassword = await self._replica.authenticator.hash_password(wanted.password)
+        wanted.password = ""
+        return await self.propose("user_add", wanted.SerializeToString(), context)
+
+    async def user_change_password(self, request: bytes, context: Context) -> list[bytes]:
+        """Change a user's password."""
+        wanted = decode(rpc_pb2.AuthUserChangePasswordRequest, request)
+        await self._check_root_early(context)
+        wanted.hashedPassword = await self._replica.authenticator.hash_password(wanted.password)
+        wanted.password = ""
+        return await self.propose("user_change_password", wanted.SerializeToString(), context)
+
+    async def _check_root_early(self, context: Context) -> None:
+        """Refuse other users before hashing a password, which takes much CPU time."""
+        if self._auth.enabled:
+            await self._replica.consensus.linearizable()
+            self._auth.check_root(caller(context))
+
+    async def auth_status(self, request: bytes, context: Context) -> list[bytes]:
+        """Return whether authentication is enabled, and the auth revision. Any caller may ask."""
+        await self._replica.consensus.linearizable()
+        if self._auth.enabled:
+            await authenticate(self._replica, context)
+        response = rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
+        return encode(self._replica, response)
+
+    async def user_list(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the names of all users."""
+        await self._prepare_read(context)
+        return encode(self._replica, rpc_pb2.AuthUserListResponse(users=self._auth.users))
+
+    async def role_list(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the names of all roles."""
+        await self._prepare_read(context)
+        return encode(self._replica, rpc_pb2.AuthRoleListResponse(roles=self._auth.roles))
+
+    async def user_get(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the roles of a user, to root or to that user."""
+        wanted = decode(rpc_pb2.AuthUserGetRequest, request)
+        await self._prepare_read(context, is_own=lambda user: user == wanted.name)
+        return encode(self._replica, rpc_pb2.AuthUserGetResponse(roles=self._auth.user_roles(wanted.name)))
+
+    async def role_get(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the permissions of a role, to root or to users who have it."""
+        wanted = decode(rpc_pb2.AuthRoleGetRequest, request)
+        await self._prepare_read(context, is_own=lambda user: self._auth.has_role(user, wanted.role))
+        return encode(self._replica, rpc_pb2.AuthRoleGetResponse(perm=self._auth.role_permissions(wanted.role)))
+
+    async def _prepare_read(self, context: Context, is_own: Callable[[str], bool] = lambda user: False) -> None:
+        """Wait until a read is linearizable, then check that the caller is root, or asks about itself."""
+        await self._replica.consensus.linearizable()
+        if self._auth.enabled:
+            user = caller(context)
+            self._auth.check_user(user)
+            if not is_own(user.user):
+                self._auth.check_root(user)

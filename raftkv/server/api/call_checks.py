@@ -1,0 +1,95 @@
+"""The interceptor that checks every call before its handler runs: whether the member has its data, access rules,
+limitations of learners, and whether there is a leader for callers that require one."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from google.protobuf.message import DecodeError
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.api import ReplicaApi
+from raftkv.server.api.access import RULES, Rule, authorize, call_authorized
+from raftkv.server.api.drain import STATUS
+from raftkv.transport.grpc import Context, FramedMessages, Kind, Method, Response, respond_after
+
+
+def unavailable(absence: str) -> StatusError:
+    """Return the error of a member that serves no data. etcd's clients try another member after UNAVAILABLE."""
+    return StatusError(Code.UNAVAILABLE, f"raftkv: {absence}")
+
+
+def requires_leader(context: Context) -> bool:
+    """Return whether the caller prefers an error over a member without a leader (`hasleader: true`)."""
+    return context.metadata.get("hasleader") == "true"
+
+
+def end_without_leader(replica: ReplicaApi, context: Context) -> None:
+    """End this streaming call after three election timeouts without a leader, if the caller requires one."""
+    if context.cancel_scope is not None and requires_leader(context):
+        context.cancel_scope.join(replica.leadership.calls)
+
+
+_LEARNER_METHODS = ("/etcdserverpb.Maintenance/Status", "/etcdserverpb.Maintenance/Snapshot")
+
+
+def check_learner_support(path: str, request: bytes = b"") -> None:
+    """Raise NotSupportedForLearner for all methods except Status, Snapshot and serializable Range requests."""
+    if path in _LEARNER_METHODS:
+        return
+    try:
+        served = path == "/etcdserverpb.KV/Range" and rpc_pb2.RangeRequest.FromString(request).serializable
+    except DecodeError:
+        served = False
+    if not served:
+        raise errors.NotSupportedForLearner
+
+
+def with_call_checks(replica: ReplicaApi, path: str, method: Method, absence: Callable[[], str] = str) -> Method:
+    """Return the method with an interceptor that runs the checks common to all calls.
+
+    `absence` returns why the member serves no data, or an empty string. Without its data, it answers only Status.
+
+    Raises:
+        RuntimeError: the access rule cannot be enforced for this kind of method.
+    """
+    handler = method.handler
+    status, auth = replica.status, replica.state.auth
+    rule, needs_data = RULES[path], path != STATUS
+    # The handlers of methods with the rule EACH_REQUEST check every request themselves.
+    restricted = rule not in (Rule.ANYONE, Rule.EACH_REQUEST)
+
+    def unary(request: bytes, context: Context) -> Awaitable[Response]:
+        # Not a coroutine, because that would add a frame to every call.
+        if needs_data and (reason := absence()):
+            raise unavailable(reason)
+        if status.learner:
+            check_learner_support(path, request)
+        if not status.leader and requires_leader(context):
+            raise errors.NoLeader
+        if auth.enabled and restricted:
+            return call_authorized(replica, rule, handler, request, context)
+        response: Awaitable[Response] = handler(request, context)
+        return response
+
+    def stream(request: Any, context: Context) -> AsyncIterator[bytes | FramedMessages]:
+        if reason := absence():
+            raise unavailable(reason)
+        if status.learner:
+            check_learner_support(path)
+        if method.kind is Kind.BIDI:
+            end_without_leader(replica, context)
+        if not status.leader and requires_leader(context):
+            # Clients resume their watches after losing a member, that is, during an election. etcd's client would give
+            # up a watch that ended with `NoLeader`, so this error is only sent after three election timeouts.
+            return respond_after(partial(replica.leadership.wait, patient=False), partial(stream, request, context))
+        if auth.enabled and restricted:
+            return respond_after(partial(authorize, replica, rule, context), partial(handler, request, context))
+        responses: AsyncIterator[bytes | FramedMessages] = handler(request, context)
+        return responses
+
+    if restricted if method.kind is Kind.BIDI else rule is Rule.EACH_REQUEST:
+        raise RuntimeError(f"cannot enforce the rule {rule.name} for {path}, a {method.kind.value} method")
+    return method.intercept(unary=unary, server_stream=stream, bidi=stream)

@@ -1,0 +1,114 @@
+"""v3electionpb.Election: leader election for applications. The candidates lead one at a time, in the order of their
+campaigns."""
+
+from collections.abc import AsyncIterator
+
+from raftkv import errors
+from raftkv.pb import kv_pb2
+from raftkv.pb import v3election_pb2 as pb
+from raftkv.protocol.prefix import prefix_end
+from raftkv.replica.api import ReplicaApi
+from raftkv.server.api import lock_queue
+from raftkv.server.api.call_checks import end_without_leader
+from raftkv.server.api.messages import RequestLimits, decode
+from raftkv.transport.grpc import Context
+
+NO_LEADER = "election: no leader"
+NOT_LEADER = "election: not leader"
+NO_KEY = '"leader" field must be provided'
+
+
+class ElectionService:
+    """Campaign, Proclaim, Leader, Observe and Resign."""
+
+    def __init__(self, replica: ReplicaApi, limits: RequestLimits) -> None:
+        self._replica = replica
+        self._limits = limits
+
+    async def campaign(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
+        """Wait until the caller is elected. The call fails if its lease ends before that."""
+        wanted = lock_queue.decode_bounded(pb.CampaignRequest, request, self._limits)
+        place = lock_queue.QueuePlace(self._replica, wanted.name, wanted.lease, context)
+        entered = await place.enter(wanted.value)
+        key = pb.LeaderKey(name=wanted.name, key=place.key, rev=place.create_revision, lease=place.lease_id)
+        if not place.created and entered.responses[0].response_range.kvs[0].value != wanted.value:
+            await self._proclaim(key, wanted.value, context)
+        if not await place.wait():
+            raise lock_queue.error_without_code(NOT_LEADER)
+        yield lock_queue.encode_response(self._replica, pb.CampaignResponse(leader=key), entered.header.revision)
+
+    async def proclaim(self, request: bytes, context: Context) -> list[bytes]:
+        """Change the value of the election's leader, if the caller still leads."""
+        wanted = lock_queue.decode_bounded(pb.ProclaimRequest, request, self._limits)
+        return [await self._proclaim(_leader_key(wanted), wanted.value, context)]
+
+    async def _proclaim(self, key: pb.LeaderKey, value: bytes, context: Context) -> bytes:
+        txn = lock_queue.owner_txn(key.key, key.rev)
+        put = txn.success.add().request_put
+        put.key, put.value, put.lease = key.key, value, key.lease
+        # Without a lease in the request, the key stays attached to its lease.
+        put.ignore_lease = not key.lease
+        response = await lock_queue.run_txn(self._replica, txn, context)
+        if not response.succeeded:
+            raise lock_queue.error_without_code(NOT_LEADER)
+        return lock_queue.encode_response(self._replica, pb.ProclaimResponse(), response.header.revision)
+
+    async def resign(self, request: bytes, context: Context) -> list[bytes]:
+        """Give up leadership. It is not an error if the caller does not lead any more."""
+        key = _leader_key(lock_queue.decode_bounded(pb.ResignRequest, request, self._limits))
+        txn = lock_queue.owner_txn(key.key, key.rev)
+        txn.success.add().request_delete_range.key = key.key
+        response = await lock_queue.run_txn(self._replica, txn, context)
+        return [lock_queue.encode_response(self._replica, pb.ResignResponse(), response.header.revision)]
+
+    async def leader(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the current leader."""
+        prefix = decode(pb.LeaderRequest, request).name + b"/"
+        replica = self._replica
+        await replica.consensus.linearizable()
+        with lock_queue.without_codes():
+            await lock_queue.check_read(replica, prefix, context)
+        kv, revision = await lock_queue.oldest_key(replica, prefix)
+        if kv is None:
+            raise lock_queue.error_without_code(NO_LEADER)
+        return [lock_queue.encode_response(replica, pb.LeaderResponse(kv=kv), revision)]
+
+    async def observe(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
+        """Return the current leader, every change of its value, and every new leader.
+
+        If several leaders follow each other quickly, some may be left out, but never the last one.
+        """
+        prefix = decode(pb.LeaderRequest, request).name + b"/"
+        replica = self._replica
+        end_without_leader(replica, context)
+        await replica.consensus.linearizable()
+        with lock_queue.without_codes():
+            await lock_queue.check_read(replica, prefix, context)
+        sent = (b"", 0)
+        while True:
+            leader, revision = await lock_queue.oldest_key(replica, prefix)
+            if leader is None:
+                with lock_queue.KeyEvents(replica, prefix, prefix_end(prefix), after=revision) as events:
+                    await events.next()
+                continue
+            if (leader.key, leader.mod_revision) != sent:
+                lock_queue.recheck_read(replica, prefix, context)
+                yield lock_queue.encode_response(replica, pb.LeaderResponse(kv=leader), revision)
+            # It leads until its key is deleted, because all other keys have higher create revisions.
+            sent = leader.key, leader.mod_revision
+            with lock_queue.KeyEvents(replica, leader.key, after=revision) as events:
+                while (event := await events.next()) is not None and event.type != kv_pb2.Event.DELETE:
+                    sent = event.kv.key, event.kv.mod_revision
+                    lock_queue.recheck_read(replica, prefix, context)
+                    yield lock_queue.encode_response(
+                        replica, pb.LeaderResponse(kv=event.kv), replica.state.store.revision
+                    )
+
+
+def _leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
+    if not request.HasField("leader"):
+        raise lock_queue.error_without_code(NO_KEY)
+    if not request.leader.key:
+        # The transactions made with this key are proposed without further validation.
+        raise lock_queue.error_without_code(errors.EmptyKey.TEXT)
+    return request.leader

@@ -1,0 +1,106 @@
+"""etcdserverpb.KV: the keyspace.
+
+Writes are checked here, then proposed as the client encoded them. The encoded response comes back when the log entry is
+applied. Reads are linearizable unless the client asks for a serializable one. Their responses consist of stored bytes,
+which are not decoded. Reads of several keys, and the checks of large transactions, run in steps on the replica's
+scheduler.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable
+from functools import partial
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.replica.api import ReplicaApi
+from raftkv.replica.state.entries import Proposal
+from raftkv.server.api.messages import RequestLimits, decode
+from raftkv.server.api.range_stream import range_stream
+from raftkv.store.cooperative import finish
+from raftkv.store.mvcc import validate
+from raftkv.transport.grpc import Context, Deferred, Response
+
+SMALL_TXN_BYTES = 512
+"""Size up to which a transaction is checked without the scheduler."""
+
+
+class KVService:
+    """Range, RangeStream, Put, DeleteRange, Txn and Compact."""
+
+    def __init__(self, replica: ReplicaApi, limits: RequestLimits) -> None:
+        self._replica = replica
+        self._consensus = replica.consensus
+        self._reader = replica.reader
+        self._quota = replica.quota
+        self._max_request_bytes = limits.max_request_bytes
+        self._max_txn_ops = limits.max_txn_ops
+        self._scheduler = replica.scheduler
+
+    def range(self, request: bytes, context: Context) -> Deferred | Awaitable[Response]:
+        """Return the keys in a range."""
+        wanted = decode(rpc_pb2.RangeRequest, request)
+        validate.check_range(wanted)
+        return self._reader.read(wanted, context.caller, wanted.serializable)
+
+    def range_stream(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
+        """Return the keys in a range in several responses, all at the same revision."""
+        wanted = decode(rpc_pb2.RangeRequest, request)
+        validate.check_range_stream(wanted)
+        return range_stream(self._replica, wanted, context, max_bytes=self._max_request_bytes)
+
+    def put(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
+        """Write a key."""
+        proposal = self._consensus.prepare("put", request, context.caller)
+        validate.check_put(proposal.request)
+        return self._submit(proposal, len(request), validate.PUT_OVERHEAD_BYTES + len(request))
+
+    def delete_range(self, request: bytes, context: Context) -> Awaitable[list[bytes]]:
+        """Delete the keys in a range."""
+        proposal = self._consensus.prepare("delete_range", request, context.caller)
+        validate.check_delete_range(proposal.request)
+        return self._submit(proposal, len(request))
+
+    def txn(self, request: bytes, context: Context) -> Awaitable[Response]:
+        """Run a transaction. A read-only one does not go through the log."""
+        proposal = self._consensus.prepare("txn", request, context.caller)
+        if proposal.compare_and_put is not None:
+            return self._submit(proposal, len(request), proposal.compare_and_put.check(self._max_txn_ops))
+        wanted: rpc_pb2.TxnRequest = proposal.request
+        if len(request) <= SMALL_TXN_BYTES:
+            return self._run_txn(proposal, len(request), finish(validate.check_txn(wanted, self._max_txn_ops)), context)
+        checked = self._scheduler.run(partial(validate.check_txn, wanted, self._max_txn_ops))
+        if checked.done():
+            return self._run_txn(proposal, len(request), checked.result(), context)
+        return self._run_txn_later(proposal, len(request), checked, context)
+
+    async def _run_txn_later(
+        self, proposal: Proposal, request_bytes: int, checked: asyncio.Future[validate.TxnSummary], context: Context
+    ) -> Response:
+        return await self._run_txn(proposal, request_bytes, await checked, context)
+
+    def _run_txn(
+        self, proposal: Proposal, request_bytes: int, summary: validate.TxnSummary, context: Context
+    ) -> Awaitable[Response]:
+        if summary.read_only:
+            return self._reader.read(proposal.request, context.caller, summary.serializable)
+        return self._submit(proposal, request_bytes, summary.put_cost)
+
+    async def compact(self, request: bytes, context: Context) -> list[bytes]:
+        """Compact the history. With `physical`, respond after this member has removed the old versions."""
+        proposal = self._consensus.prepare("compaction", request, context.caller)
+        response = await self._submit(proposal, len(request))
+        if proposal.request.physical:
+            await self._replica.maintenance.wait_for_compaction()
+        return response
+
+    def _submit(self, proposal: Proposal, request_bytes: int, cost_bytes: int = 0) -> Awaitable[list[bytes]]:
+        """Check the quota and the size of a write, in etcd's order, and propose it."""
+        if not self._quota.admits(cost_bytes):
+            return self._submit_if_admitted(proposal, request_bytes, cost_bytes)
+        if request_bytes > self._max_request_bytes:
+            raise errors.RequestTooLarge
+        return self._consensus.submit(proposal)
+
+    async def _submit_if_admitted(self, proposal: Proposal, request_bytes: int, cost_bytes: int) -> list[bytes]:
+        await self._quota.admit(cost_bytes)
+        return await self._submit(proposal, request_bytes)

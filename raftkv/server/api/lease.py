@@ -1,0 +1,140 @@
+"""etcdserverpb.Lease: granting, renewing, revoking and inspecting leases."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
+from typing import Final
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.protocol.wire import bytes_field, field_tag, int_field
+from raftkv.replica.api import ReplicaApi
+from raftkv.server.api.access import authenticate, caller, check_user
+from raftkv.server.api.messages import decode
+from raftkv.store.cooperative import OPERATION_COST, Steps, slices
+from raftkv.store.lease import MAX_TTL_SECONDS
+from raftkv.store.mvcc import validate
+from raftkv.transport.grpc import Context, Incoming
+
+_KEEP_ALIVE_ID: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "ID")
+_KEEP_ALIVE_TTL: Final = field_tag(rpc_pb2.LeaseKeepAliveResponse, "TTL")
+_LEASES_LEASES: Final = field_tag(rpc_pb2.LeaseLeasesResponse, "leases")
+_STATUS_ID: Final = field_tag(rpc_pb2.LeaseStatus, "ID")
+
+MAX_RENEWALS_PER_BATCH = 1024
+"""Maximum number of renewals on one stream that wait for the leader at the same time. Further requests are read
+afterwards."""
+
+
+class LeaseService:
+    """LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases."""
+
+    def __init__(self, replica: ReplicaApi) -> None:
+        self._replica = replica
+        self._leases = replica.leases
+        self._auth = replica.state.auth
+
+    async def lease_grant(self, request: bytes, context: Context) -> list[bytes]:
+        """Create a lease.
+
+        Its ID and minimum TTL are determined before it is proposed, because members could otherwise choose different
+        values.
+        """
+        wanted = decode(rpc_pb2.LeaseGrantRequest, request)
+        if wanted.TTL > MAX_TTL_SECONDS:
+            raise errors.LeaseTTLTooLarge
+        await self._replica.quota.admit(validate.LEASE_BYTES)
+        wanted.TTL = max(wanted.TTL, self._leases.min_ttl_seconds)
+        wanted.ID = wanted.ID or self._leases.unused_id()
+        return await self._replica.consensus.propose("lease_grant", wanted.SerializeToString(), context.caller)
+
+    async def lease_revoke(self, request: bytes, context: Context) -> list[bytes]:
+        """Revoke a lease and delete its keys."""
+        return await self._replica.consensus.propose("lease_revoke", request, context.caller)
+
+    async def lease_keep_alive(self, requests: Incoming, context: Context) -> AsyncIterator[bytes]:
+        """Renew leases. Responses are in the order of the requests; requests that have already arrived are batched.
+
+        After NoLeader, Timeout or Stopped, it is not known whether a lease was renewed.
+        """
+        renewals: deque[tuple[bytes, asyncio.Future[int]]] = deque()
+        failure: StatusError | None = None
+        ended = False
+        try:
+            while not ended:
+                try:
+                    renewals.append(await self._renew(await anext(requests), context))
+                    if requests.available() and len(renewals) < MAX_RENEWALS_PER_BATCH:
+                        continue
+                except StopAsyncIteration:
+                    ended = True
+                except StatusError as error:
+                    # Respond to the earlier requests first.
+                    failure, ended = error, True
+                while renewals:
+                    start, future = renewals[0]
+                    ttl = await future
+                    renewals.popleft()
+                    yield start + int_field(_KEEP_ALIVE_TTL, ttl)
+            if failure is not None:
+                raise failure
+        finally:
+            # Break the reference cycle between the exception and this frame, so that both are freed immediately.
+            failure = None
+            for _, future in renewals:
+                future.cancel()
+
+    async def _renew(self, request: bytes, context: Context) -> tuple[bytes, "asyncio.Future[int]"]:
+        """Start a renewal. Return the response without its last field, and a future for the TTL that belongs there."""
+        wanted = decode(rpc_pb2.LeaseKeepAliveRequest, request)
+        lease_id = wanted.ID
+        if self._auth.enabled:
+            try:
+                self._replica.state.authorizer.check_renewal(await authenticate(self._replica, context), lease_id)
+            except errors.EtcdError as error:
+                context.report_request(wanted, error.code)
+                raise
+        context.report_request(wanted, Code.OK)
+        # The header is encoded before the renewal, at a revision at which the lease existed.
+        start = self._replica.status.header() + int_field(_KEEP_ALIVE_ID, lease_id)
+        return start, self._leases.renew(lease_id)
+
+    async def lease_time_to_live(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the remaining time of a lease and, on request, its keys. The caller must be allowed to read them."""
+        body = await self._leases.time_to_live(decode(rpc_pb2.LeaseTimeToLiveRequest, request))
+        if self._auth.enabled:
+            keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(body).keys
+            await self._replica.consensus.linearizable()
+            await self._replica.scheduler.run(partial(self._check_keys, context, keys))
+        return [self._replica.status.header(), body]
+
+    def _check_keys(self, context: Context, keys: Sequence[bytes]) -> Steps[None]:
+        self._auth.check_user(caller(context))
+        yield OPERATION_COST
+        for some in slices(keys):
+            self._replica.state.authorizer.check_keys_read(caller(context), some)
+            yield 2 * len(some)
+
+    async def lease_leases(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the leases known to this member. The leader returns those that expire soonest first.
+
+        As in etcd, the caller must be allowed to read the keys of all leases.
+        """
+        if self._auth.enabled:
+            await check_user(self._replica, caller(context))
+        return await self._replica.scheduler.run(partial(self._list_leases, context))
+
+    def _list_leases(self, context: Context) -> Steps[list[bytes]]:
+        yield OPERATION_COST
+        if self._auth.enabled:
+            for lease in list(self._replica.state.leases.leases.values()):
+                yield from self._check_keys(context, list(lease.keys or ()))
+        pieces = [self._replica.status.header()]
+        ranking = yield from self._leases.soonest_first()
+        while some := ranking.take():
+            statuses = [bytes_field(_LEASES_LEASES, int_field(_STATUS_ID, lease_id)) for _, lease_id in some]
+            pieces.append(b"".join(statuses))
+            yield 2 * len(some)
+        return pieces

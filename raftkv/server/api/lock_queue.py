@@ -1,0 +1,304 @@
+"""Queues for locks and elections, like the concurrency recipes of etcd's client.
+
+Every participant creates a key `PREFIX/LEASE_ID`, attached to its lease. The participant with the oldest key, by create
+revision, holds the lock or leads. The create revision only grows, so it serves as a fencing token. Every other
+participant waits until the key just before its own is deleted.
+
+A member responds to a proposal after applying it. So when a participant has created its key, all older keys are present
+in the local store, except that some of them may have been deleted already. Only the deletion of its own key could still
+be unknown here, which a linearizable read rules out at the end.
+"""
+
+import asyncio
+import contextlib
+import logging
+import sys
+from collections import deque
+from collections.abc import Iterator
+from functools import partial
+from typing import TypeVar
+
+from google.protobuf.message import Message
+
+from raftkv import errors
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.prefix import prefix_end
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.api import ReplicaApi
+from raftkv.server.api import access
+from raftkv.server.api.lease import LeaseService
+from raftkv.server.api.messages import RequestLimits, decode
+from raftkv.store.auth import MEMBER
+from raftkv.store.cooperative import Steps
+from raftkv.store.mvcc import Store, validate
+from raftkv.store.mvcc import encoding as enc
+from raftkv.store.mvcc.interval import Interval, interval
+from raftkv.store.mvcc.responses import without_value
+from raftkv.transport.grpc import ChunkedMessage, Context
+from raftkv.transport.grpc.framing import Deframer
+
+M = TypeVar("M", bound=Message)
+
+logger = logging.getLogger(__name__)
+
+SESSION_TTL_SECONDS = 60
+"""TTL of the lease created for a caller without one."""
+
+
+class KeyEvents:
+    """Watches a key or a range of keys while it is used as a context manager.
+
+    This is no asynchronous generator, because Python cannot close one whose reader is closed while it waits.
+    """
+
+    def __init__(
+        self, replica: ReplicaApi, key: bytes, range_end: bytes = b"", *, after: int, puts: bool = True
+    ) -> None:
+        """Start after a revision; with `puts=False`, only deletions are returned."""
+        self._changed = asyncio.Event()
+        self._stream = replica.hub.open(self._changed.set)
+        self._frames = Deframer(b"", sys.maxsize)
+        self._events: deque[kv_pb2.Event | None] = deque()
+        filters = [] if puts else [rpc_pb2.WatchCreateRequest.NOPUT]
+        request = rpc_pb2.WatchCreateRequest(key=key, range_end=range_end, start_revision=after + 1, filters=filters)
+        # The limit on calls already bounds the number of these watchers.
+        self._stream.create(request, bounded=False)
+
+    def __enter__(self) -> "KeyEvents":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stream.close()
+
+    async def next(self) -> kv_pb2.Event | None:
+        """Wait for the next event, and return each one exactly once.
+
+        None means that events were compacted before they were read. Then read the keys, and watch again. StatusError
+        means that the watcher was refused, in which case retrying does not help.
+        """
+        while not self._events:
+            await self._changed.wait()
+            self._changed.clear()
+            for message in self._frames.feed(b"".join(iter(self._stream.take, b""))):
+                response = rpc_pb2.WatchResponse.FromString(message)
+                self._events.extend(response.events)
+                if response.compact_revision:
+                    self._events.append(None)
+                elif response.canceled:
+                    raise error_without_code(response.cancel_reason)
+        return self._events.popleft()
+
+
+class QueuePlace:
+    """A key in the queue under a prefix."""
+
+    def __init__(self, replica: ReplicaApi, name: bytes, lease_id: int, context: Context) -> None:
+        self._replica = replica
+        self._context = context
+        self._prefix = name + b"/"
+        self.lease_id = lease_id
+        """The caller's lease. Without one, `enter` creates one, which nothing renews, as in etcd."""
+        self.key = b""
+        self.create_revision = 0
+        self.revision = 0
+        """Revision at which the key became the oldest one."""
+        self.created = False
+        """Whether this call created the key. If not, another call with the same lease did, and will delete it."""
+
+    async def enter(self, value: bytes) -> rpc_pb2.TxnResponse:
+        """Create the key, unless it exists, and return the response of the transaction.
+
+        Raises:
+            LeaseNotFound: the lease does not exist.
+            StatusError: the proposal failed for any other reason.
+        """
+        if not self.lease_id:
+            grant = rpc_pb2.LeaseGrantRequest(TTL=SESSION_TTL_SECONDS).SerializeToString()
+            granted = await LeaseService(self._replica).lease_grant(grant, self._context)
+            self.lease_id = rpc_pb2.LeaseGrantResponse.FromString(b"".join(granted)).ID
+        self.key = self._prefix + b"%x" % self.lease_id
+        request = owner_txn(self.key, create_revision=0)
+        put = request.success.add().request_put
+        put.key, put.value, put.lease = self.key, value, self.lease_id
+        request.failure.add().request_range.key = self.key
+        with without_codes():
+            await self._replica.quota.admit(validate.put_cost(request))
+            await check_read(self._replica, self._prefix, self._context)
+        entering = access.propose_as_caller(self._replica, "txn", request.SerializeToString(), self._context)
+        future = asyncio.ensure_future(entering)
+        try:
+            with without_codes():
+                pieces = await asyncio.shield(future)
+        except asyncio.CancelledError:
+            # The key may still be created, although nobody is waiting for it any more.
+            future.add_done_callback(self._leave_late)
+            raise
+        return self._entered(pieces)
+
+    def _entered(self, pieces: list[bytes]) -> rpc_pb2.TxnResponse:
+        response = rpc_pb2.TxnResponse.FromString(b"".join(pieces))
+        self.created = response.succeeded
+        self.revision = self.create_revision = response.header.revision
+        if not self.created:
+            self.create_revision = response.responses[0].response_range.kvs[0].create_revision
+        return response
+
+    def _leave_late(self, future: "asyncio.Future[list[bytes]]") -> None:
+        if not future.cancelled() and future.exception() is None:
+            self._entered(future.result())
+            self.leave()
+
+    async def wait(self) -> bool:
+        """Wait until the key is the oldest one. Return False if it was deleted, together with its lease.
+
+        If this is cancelled or cannot be confirmed (Timeout, Stopped), the key is deleted.
+        """
+        oldest = False
+        try:
+            oldest = await self._becomes_oldest()
+        finally:
+            if not oldest:
+                self.leave()
+        return oldest
+
+    async def _becomes_oldest(self) -> bool:
+        waited = False
+        while (older := await self._predecessor()) is not None:
+            waited = True
+            revision = self._replica.state.store.revision
+            kv = read_key(self._replica, older)
+            # It may have been deleted while we searched, and even been created again after our key.
+            if kv is not None and kv.create_revision < self.create_revision:
+                with KeyEvents(self._replica, older, after=revision, puts=False) as deletions:
+                    await deletions.next()
+        if waited:
+            await self._replica.consensus.linearizable()
+        # Not the revision of `enter`, even without waiting: an older key may have been deleted after it.
+        self.revision = self._replica.state.store.revision
+        kv = read_key(self._replica, self.key)
+        return kv is not None and kv.create_revision == self.create_revision
+
+    async def _predecessor(self) -> bytes | None:
+        """Return the key just before ours. Keys created during the search come after ours."""
+        newest_older = rpc_pb2.RangeRequest(sort_order="DESCEND", max_create_revision=self.create_revision - 1)
+        found, _ = await _first_key(self._replica, self._prefix, newest_older)
+        return None if found is None else found.key
+
+    def leave(self) -> None:
+        """Delete the key, without waiting for it: the client may be gone, or the member about to stop."""
+        if not self.created:
+            return
+        request = owner_txn(self.key, self.create_revision)
+        request.success.add().request_delete_range.key = self.key
+        try:
+            # Not as the caller, whose permissions may have been revoked since it created the key.
+            future = self._replica.consensus.propose("txn", request.SerializeToString(), MEMBER)
+        except StatusError as error:
+            logger.info("a key in the queue under %r remains until its lease ends: %s", self._prefix, error.message)
+        else:
+            future.add_done_callback(_log_failure)
+
+
+def _log_failure(future: "asyncio.Future[list[bytes]]") -> None:
+    error = None if future.cancelled() else future.exception()
+    if error is not None:
+        logger.info("a key in a queue remains until its lease ends: %s", error)
+
+
+def owner_txn(key: bytes, create_revision: int) -> rpc_pb2.TxnRequest:
+    """Return a transaction whose success branch runs only if a key has this create revision; 0: it does not exist."""
+    compare = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.CREATE, create_revision=create_revision)
+    return rpc_pb2.TxnRequest(compare=[compare])
+
+
+async def check_read(replica: ReplicaApi, prefix: bytes, context: Context) -> None:
+    """Check that the caller may read all keys under a prefix that ends in a slash.
+
+    Raises:
+        UserEmpty: the caller has not authenticated.
+        AuthOldRevision: users or roles have changed since the caller authenticated.
+        PermissionDenied: the user does not exist, or may not read these keys.
+    """
+    if replica.state.auth.enabled:
+        await replica.consensus.linearizable()
+        replica.state.auth.check_read(access.caller(context), _below(prefix))
+
+
+def recheck_read(replica: ReplicaApi, prefix: bytes, context: Context) -> None:
+    """Check, before another response of a stream, that the caller still has the permission. Errors have no codes."""
+    if replica.state.auth.enabled:
+        with without_codes():
+            replica.state.auth.recheck_read(access.caller(context).user, _below(prefix))
+
+
+async def run_txn(replica: ReplicaApi, request: rpc_pb2.TxnRequest, context: Context) -> rpc_pb2.TxnResponse:
+    """Propose a transaction for the caller."""
+    with without_codes():
+        await replica.quota.admit(validate.put_cost(request))
+        pieces = await access.propose_as_caller(replica, "txn", request.SerializeToString(), context)
+    return rpc_pb2.TxnResponse.FromString(b"".join(pieces))
+
+
+def read_key(replica: ReplicaApi, key: bytes) -> kv_pb2.KeyValue | None:
+    """Read a key from the local store, without its value."""
+    store = replica.state.store
+    number = store.newest(key)
+    return enc.decode_kv(without_value(store.history, number)) if number else None
+
+
+def _below(prefix: bytes) -> Interval:
+    return interval(prefix, prefix_end(prefix))
+
+
+async def oldest_key(replica: ReplicaApi, prefix: bytes) -> tuple[kv_pb2.KeyValue | None, int]:
+    """Return the key that holds the lock or leads, and the revision at which it was read."""
+    return await _first_key(replica, prefix, rpc_pb2.RangeRequest(sort_order="ASCEND"))
+
+
+async def _first_key(
+    replica: ReplicaApi, prefix: bytes, request: rpc_pb2.RangeRequest
+) -> tuple[kv_pb2.KeyValue | None, int]:
+    """Return the first key under a prefix by create revision, with the order and filters of `request`, and the revision
+    of the local store. The name of a lock may also be the prefix of a million other keys."""
+    request.MergeFrom(rpc_pb2.RangeRequest(key=prefix, range_end=prefix_end(prefix), sort_target="CREATE", limit=1))
+    return await replica.scheduler.run(partial(_read_first, replica.state.store, request))
+
+
+def _read_first(store: Store, request: rpc_pb2.RangeRequest) -> Steps[tuple[kv_pb2.KeyValue | None, int]]:
+    revision, response = store.revision, ChunkedMessage()
+    yield from store.read_range(request, response)
+    kvs = rpc_pb2.RangeResponse.FromString(b"".join(response)).kvs
+    return kvs[0] if kvs else None, revision
+
+
+def encode_response(replica: ReplicaApi, response: Message, revision: int) -> bytes:
+    """Encode a response with a header for this revision."""
+    return replica.status.header(revision) + response.SerializeToString()
+
+
+def decode_bounded(kind: type[M], request: bytes, limits: RequestLimits) -> M:
+    """Decode a request that leads to a proposal.
+
+    Raises:
+        StatusError: the request is malformed or too large.
+    """
+    if len(request) > limits.max_request_bytes:
+        raise error_without_code(errors.RequestTooLarge.TEXT)
+    return decode(kind, request)
+
+
+def error_without_code(text: str) -> StatusError:
+    """Return an error as etcd's recipes raise it: with the code UNKNOWN."""
+    return StatusError(Code.UNKNOWN, text)
+
+
+@contextlib.contextmanager
+def without_codes() -> Iterator[None]:
+    """Replace the codes of errors with UNKNOWN, except UNAVAILABLE, as in etcd, where these services call the others
+    through a client."""
+    try:
+        yield
+    except errors.EtcdError as error:
+        if error.code is Code.UNAVAILABLE:
+            raise
+        raise error_without_code(error.message) from error

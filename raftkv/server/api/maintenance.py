@@ -1,0 +1,155 @@
+"""etcdserverpb.Maintenance: the status of this member, alarms, snapshots, hashes and defragmentation."""
+
+import hashlib
+import logging
+import re
+import time
+from collections.abc import AsyncIterator
+from functools import partial
+
+from raftkv import ETCD_API_VERSION, errors
+from raftkv.backup.snapshot.etcd_writer import etcd_database
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.api import ReplicaApi
+from raftkv.server.api.messages import decode, encode
+from raftkv.store.engine.segment_file import in_pieces
+from raftkv.transport.grpc import Context
+
+logger = logging.getLogger(__name__)
+
+_VERSION = re.compile(r"[0-9]+\.[0-9]+(\.[0-9]+(-[0-9A-Za-z.-]*)?(\+[0-9A-Za-z.-]*)?)?")
+"""The versions that etcd accepts: semantic versions, or only major and minor."""
+READ_BYTES = 4 << 20
+"""Size of the pieces of a backup that a thread encodes. Each takes two event loop iterations,
+which are long on a busy member."""
+BLOB_BYTES = 32 << 10
+"""Size of the data in one SnapshotResponse."""
+
+
+def _snapshot_response(remaining_bytes: int, blob: bytes) -> bytes:
+    response = rpc_pb2.SnapshotResponse(remaining_bytes=remaining_bytes, blob=blob, version=ETCD_API_VERSION)
+    return response.SerializeToString()
+
+
+class MaintenanceService:
+    """Alarm, Status, Defragment, Hash, HashKV, Snapshot, MoveLeader and Downgrade."""
+
+    def __init__(self, replica: ReplicaApi) -> None:
+        self._replica = replica
+
+    async def alarm(self, request: bytes, context: Context) -> list[bytes]:
+        """List, raise or disarm alarms. All of these go through the log."""
+        return await self._replica.consensus.propose("alarm", request, context.caller)
+
+    async def status(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the state of this member, without contacting others."""
+        replica = self._replica
+        status = replica.status
+        backend = replica.state.store.backend
+        response = rpc_pb2.StatusResponse(
+            version=ETCD_API_VERSION,
+            dbSize=backend.size_bytes,
+            leader=status.leader,
+            raftIndex=status.commit_index,
+            raftTerm=status.term,
+            raftAppliedIndex=replica.state.index,
+            errors=[*([] if status.leader else [errors.NoLeader.TEXT]), *replica.state.alarms.texts()],
+            dbSizeInUse=backend.size_in_use_bytes,
+            isLearner=status.learner,
+            dbSizeQuota=replica.quota.bytes,
+            storageVersion=ETCD_API_VERSION,
+            downgradeInfo=rpc_pb2.DowngradeInfo(),
+        )
+        return encode(replica, response)
+
+    async def defragment(self, request: bytes, context: Context) -> bytes:
+        """Release the space of all compacted history to the file system. As in etcd, the response has no header."""
+        try:
+            await self._replica.maintenance.defragment()
+        except OSError as error:
+            raise StatusError(Code.UNKNOWN, f"raftkv: cannot defragment the store: {error}") from error
+        return b""
+
+    async def downgrade(self, request: bytes, context: Context) -> bytes:
+        """Refuse the request with etcd's errors: there is no older version of raftkv to downgrade to."""
+        wanted = decode(rpc_pb2.DowngradeRequest, request)
+        if wanted.action == rpc_pb2.DowngradeRequest.CANCEL:
+            raise errors.NoInflightDowngrade
+        if not _VERSION.fullmatch(wanted.version):
+            raise errors.WrongDowngradeVersionFormat
+        raise errors.InvalidDowngradeTargetVersion
+
+    async def hash(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the hash of the whole history."""
+        found = await self._replica.maintenance.hash(0)
+        return encode(self._replica, rpc_pb2.HashResponse(hash=found.hash))
+
+    async def hash_kv(self, request: bytes, context: Context) -> list[bytes]:
+        """Return the hash of the history up to a revision, as etcd computes it."""
+        replica = self._replica
+        found = await replica.maintenance.etcd_hash(decode(rpc_pb2.HashKVRequest, request).revision)
+        response = rpc_pb2.HashKVResponse(
+            hash=found.crc, compact_revision=found.compacted_revision, hash_revision=found.revision
+        )
+        return encode(replica, response)
+
+    async def _catch_up(self) -> bool:
+        """Wait until every write that was acknowledged so far has been applied here. Return False if no quorum confirms
+        that in time.
+
+        Raises:
+            StatusError: UNAVAILABLE, if there is a quorum, but this member does not receive its entries.
+        """
+        try:
+            await self._replica.leadership.wait(patient=False)
+            await self._replica.consensus.linearizable()
+        except (errors.NoLeader, errors.Timeout) as error:
+            if self._replica.consensus.behind_leader:
+                # A disk can stay full for days, and a backup job would replace every good file meanwhile.
+                text = "raftkv: this member lacks acknowledged writes: save the snapshot from another member"
+                raise StatusError(Code.UNAVAILABLE, text) from error
+            logger.warning("sending a backup that may lack acknowledged writes: %s", error.message)
+            return False
+        return True
+
+    async def snapshot(self, request: bytes, context: Context) -> AsyncIterator[bytes]:
+        """Send the current store as an etcd database, followed by its SHA-256.
+
+        Without a quorum it is sent as well, because a backup is the way to recover from that state. Only then do the
+        responses have a header, which lets raftctl warn.
+        """
+        replica = self._replica
+        maintenance = replica.maintenance
+        started = time.perf_counter()
+        header = b"" if await self._catch_up() else replica.status.header()
+        view = await maintenance.settled_view()
+        left, pages = await maintenance.in_thread(partial(etcd_database, view))
+        pieces = in_pieces(pages, READ_BYTES)
+        digest = hashlib.sha256()
+
+        def read() -> bytes:
+            data = next(pieces, b"")
+            digest.update(data)
+            return data
+
+        following = maintenance.in_thread(read)
+        try:
+            while data := await following:
+                # The disk works while this piece is sent.
+                following = maintenance.in_thread(read)
+                for start in range(0, len(data), BLOB_BYTES):
+                    blob = data[start : start + BLOB_BYTES]
+                    left -= len(blob)
+                    yield header + _snapshot_response(left, blob)
+        finally:
+            if not following.cancel() and not following.cancelled():
+                # Otherwise asyncio would log an error of the last read as lost.
+                following.exception()
+        yield header + _snapshot_response(0, digest.digest())
+        maintenance.backed_up(time.perf_counter() - started)
+
+    async def move_leader(self, request: bytes, context: Context) -> bytes:
+        """Transfer leadership to another member. As in etcd, the response has no header."""
+        await self._replica.leadership.transfer(decode(rpc_pb2.MoveLeaderRequest, request).targetID)
+        return b""

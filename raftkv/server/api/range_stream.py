@@ -1,0 +1,31 @@
+"""KV.RangeStream. It is apart from `raftkv.server.api.kv` because mypyc cannot compile asynchronous generators."""
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.wire import bytes_field, field_tag
+from raftkv.replica.api import ReplicaApi
+from raftkv.server.api.access import caller
+from raftkv.store.mvcc import RangeStream
+from raftkv.transport.grpc import Context
+
+_STREAM_RANGE_RESPONSE: Final = field_tag(rpc_pb2.RangeStreamResponse, "range_response")
+
+
+async def range_stream(
+    replica: ReplicaApi, wanted: rpc_pb2.RangeRequest, context: Context, *, max_bytes: int
+) -> AsyncIterator[bytes]:
+    """Yield the encoded RangeStreamResponses for a range, all at the same revision.
+
+    Each response has up to `max_bytes` of keys and values.
+    """
+    if not wanted.serializable:
+        await replica.consensus.linearizable()
+    if replica.state.auth.enabled:
+        replica.state.authorizer.check_range(caller(context), wanted)
+    header = replica.status.header()
+    stream = RangeStream(replica.state.store, wanted, max_bytes)
+    while not (part := await replica.scheduler.run(stream.next_part)).last:
+        yield bytes_field(_STREAM_RANGE_RESPONSE, part.body)
+    yield bytes_field(_STREAM_RANGE_RESPONSE, header + part.body)

@@ -1,0 +1,90 @@
+"""The methods served on the client port."""
+
+import inspect
+import re
+import time
+from collections.abc import Callable
+
+from raftkv.pb.descriptors import POOL
+from raftkv.replica.api import ReplicaApi
+from raftkv.server.api.access import check_access_rules
+from raftkv.server.api.audit import with_audit
+from raftkv.server.api.audit_log import AuditLog
+from raftkv.server.api.auth import AuthService
+from raftkv.server.api.call_checks import with_call_checks
+from raftkv.server.api.cluster import ClusterService
+from raftkv.server.api.election import ElectionService
+from raftkv.server.api.kv import KVService
+from raftkv.server.api.lease import LeaseService
+from raftkv.server.api.lock import LockService
+from raftkv.server.api.maintenance import MaintenanceService
+from raftkv.server.api.messages import RequestLimits
+from raftkv.server.api.rate_limits import EXCLUDED_FROM_TOTAL, with_rate_limit
+from raftkv.server.api.watch import WatchService
+from raftkv.server.config import Config
+from raftkv.transport.grpc import Method, health, reflection
+from raftkv.transport.grpc.rate_limits import RateLimiter
+from raftkv.transport.grpc.timing import with_timing
+
+
+def client_methods(
+    config: Config,
+    replica: ReplicaApi,
+    *,
+    absence: Callable[[], str] = str,
+    audit: AuditLog | None = None,
+    clock: Callable[[], float] = time.monotonic,
+) -> dict[str, Method]:
+    """Return the methods by path, with all interceptors that the settings ask for.
+
+    `absence` returns why the member serves no data, or an empty string. By default, it always serves its data.
+
+    Raises:
+        RuntimeError: a method cannot be served safely, for example because it has no access rule.
+    """
+    limits = RequestLimits(max_request_bytes=config.max_request_bytes, max_txn_ops=config.max_txn_ops)
+    services = {
+        "etcdserverpb.KV": KVService(replica, limits),
+        "etcdserverpb.Watch": WatchService(replica, progress_seconds=config.watch_progress_notify_interval_seconds),
+        "etcdserverpb.Lease": LeaseService(replica),
+        "v3lockpb.Lock": LockService(replica, limits),
+        "v3electionpb.Election": ElectionService(replica, limits),
+        "etcdserverpb.Cluster": ClusterService(replica),
+        "etcdserverpb.Maintenance": MaintenanceService(replica),
+        "etcdserverpb.Auth": AuthService(replica, limits),
+    }
+    methods = {path: one for name, service in services.items() for path, one in _methods(name, service).items()}
+    public = health.methods(lambda: not replica.status.failed and not absence())
+    public |= reflection.methods({path.split("/")[1] for path in (*methods, *public)})
+    check_access_rules((*methods, *public))
+    if config.rate_limit:
+        rates = RateLimiter(config.rate_limit, clock, EXCLUDED_FROM_TOTAL)
+        methods = {path: with_rate_limit(replica, path, method, rates) for path, method in methods.items()}
+    methods = {path: with_call_checks(replica, path, method, absence) for path, method in methods.items()} | public
+    if audit is not None:
+        methods = {
+            path: with_audit(path, method, audit, lambda: replica.state.store.revision)
+            for path, method in methods.items()
+        }
+    if config.metrics == "extensive":
+        methods = {path: with_timing(method) for path, method in methods.items()}
+    return methods
+
+
+def _methods(name: str, service: object) -> dict[str, Method]:
+    """Return the methods of a service by path. The handler of an RPC has its name, in snake case.
+
+    Handlers that are asynchronous generators are served as streams, even if they yield only one response, because
+    streams are cancelled when the client disconnects or the server stops. Lock and Campaign may wait indefinitely.
+    """
+    methods = {}
+    for rpc in POOL.FindServiceByName(name).methods:
+        handler = getattr(service, re.sub("(?<=[a-z])(?=[A-Z])", "_", rpc.name).lower())
+        if rpc.client_streaming:
+            method = Method.bidi(handler)
+        elif rpc.server_streaming or inspect.isasyncgenfunction(handler):
+            method = Method.server_stream(handler)
+        else:
+            method = Method.unary(handler)
+        methods[f"/{name}/{rpc.name}"] = method
+    return methods

@@ -1,0 +1,204 @@
+"""Assembles a member from its parts, for the program as well as for the simulation.
+
+What differs between the two is passed in: the ports (`raftkv.replica.environment`), and the disk that holds the log.
+"""
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+
+from raftkv import errors
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.protocol.status import StatusError
+from raftkv.raft import Config as RaftConfig
+from raftkv.raft import Entry, EntryKind, HardState, RaftNode, Role
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.environment import Ports, ReplicaOptions
+from raftkv.replica.replica import Replica
+from raftkv.replica.requests.replacement import Refused, has_healthy_majority
+from raftkv.replica.state.membership import Membership, added_voter
+from raftkv.replica.state.state_machine import applied_position
+from raftkv.server.api.messages import decode
+from raftkv.server.config import Config
+from raftkv.server.datadir.identity import Identity
+from raftkv.store import cluster_version
+from raftkv.store.auth import MEMBER
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Log, WalContents
+
+logger = logging.getLogger(__name__)
+
+REQUEST_OVERHEAD_BYTES = 512 << 10
+"""etcd accepts this much more than --max-request-bytes on the wire, so that it can respond with its own error."""
+PUBLISH_RETRY_SECONDS = 1.0
+CONFIRM_SECONDS = 0.5
+"""Interval at which a member looks for a higher protocol level to confirm."""
+REJOIN = "/raftkvpb.Peer/Rejoin"
+
+
+def replica_options(config: Config) -> ReplicaOptions:
+    """Return the options of a replica with these settings."""
+    return ReplicaOptions(
+        tick_seconds=config.heartbeat_interval_ms / 1000,
+        election_ticks=max(2, round(config.election_timeout_ms / config.heartbeat_interval_ms)),
+        bcrypt_cost=config.bcrypt_cost,
+        quota_bytes=config.quota_backend_bytes,
+        watch_fragment_bytes=config.max_request_bytes + REQUEST_OVERHEAD_BYTES,
+        max_watch_bytes=config.max_watch_bytes,
+        slow_request_seconds=config.warning_apply_duration_seconds,
+        snapshot_count=config.snapshot_count,
+        catch_up_entries=config.snapshot_catchup_entries,
+        strict_reconfig_check=config.strict_reconfig_check,
+        max_learners=config.max_learners,
+    )
+
+
+def assemble(
+    identity: Identity,
+    wal: Log,
+    contents: WalContents | None,
+    store: Store,
+    membership: Membership,
+    ports: Ports,
+    options: ReplicaOptions,
+    raft_config: RaftConfig | None = None,
+) -> Replica:
+    """Connect consensus, the log and the store to a replica that is ready to start.
+
+    `contents` is what the log held when it was opened, None for a new one. The default of `raft_config` is used in
+    production; the simulation varies its limits.
+    """
+    if raft_config is None:
+        raft_config = RaftConfig(id=identity.member_id, random=ports.rng, election_ticks=options.election_ticks)
+    found = contents or WalContents(b"")
+    term, voted_for, commit = found.hard_state
+    snapshot_index, snapshot_term, _ = found.snapshot
+    before = [conf_state for index, conf_state in membership.points if index <= snapshot_index]
+    node = RaftNode(
+        raft_config,
+        before[-1] if before else membership.conf_state,
+        HardState(term=term, voted_for=voted_for, commit=commit, losses=found.losses, recovering=found.recovering),
+        [Entry(term, index, EntryKind(kind), data) for term, index, kind, data in found.entries],
+        snapshot_index=snapshot_index,
+        snapshot_term=snapshot_term,
+        applied=applied_position(store.backend)[0],
+        added_voter=added_voter,
+    )
+    for index, conf_state in membership.points:
+        if index > snapshot_index:
+            # The store has applied it already, and it will not be applied again.
+            node.apply_conf_state(conf_state, index)
+    headers = HeaderEncoder(identity.cluster_id, identity.member_id)
+    return Replica(
+        node=node, wal=wal, store=store, membership=membership, headers=headers, ports=ports, options=options
+    )
+
+
+def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers:
+    """Return the response to a joining member: the cluster's identity and members."""
+    return peer_pb2.KnownMembers(
+        cluster_id=identity.cluster_id,
+        cluster_token=identity.cluster_token,
+        members=replica.state.membership.members,
+        founders=replica.state.membership.founders,
+        lineages=replica.state.membership.lineages.values(),
+        leading=replica.node.role is Role.LEADER,
+        level=_above_base(replica.state.membership.versions.level),
+        healthy_majority=has_healthy_majority(replica.node),
+        awaited=_awaited_newcomers(replica),
+    )
+
+
+def _awaited_newcomers(replica: Replica) -> list[rpc_pb2.Member]:
+    """Return the voters that have never started, if this member's election lacks only their votes.
+
+    An unapplied entry may add one of them. It is not offered earlier, because a leader could still replace that entry,
+    and the new member would be left with an ID that the cluster does not know (docs/decisions/0027).
+    """
+    awaited, log = replica.node.awaited_votes(), replica.node.log
+    if not awaited:
+        return []
+    unapplied = log.slice(log.applied + 1, log.last_index + 1)
+    added = [log_pb2.ConfChange.FromString(one.data).add for one in unapplied if one.kind is EntryKind.CONF_CHANGE]
+    members = {one.ID: one for one in (*added, *replica.state.membership.members)}
+    newcomers = [one for one in members.values() if one.ID in awaited and not one.name]
+    return newcomers if len(newcomers) == len(awaited) else []
+
+
+def _above_base(level: int) -> int:
+    return 0 if level == cluster_version.BASE_LEVEL else level
+
+
+async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) -> bytes:
+    """Replace the caller, which has lost its data, or tell it why not: the handler of `REJOIN`.
+
+    Raises:
+        ClusterIDMismatch: the caller belongs to another cluster.
+        NotLeader: this member does not lead.
+        Timeout: the outcome is unknown.
+    """
+    wanted = decode(peer_pb2.RejoinRequest, request)
+    if wanted.cluster_id != identity.cluster_id:
+        raise errors.ClusterIDMismatch
+    try:
+        member = await replica.api.member_changes.replace(wanted)
+    except Refused as refused:
+        return peer_pb2.RejoinResponse(outcome=refused.outcome, reason=str(refused)).SerializeToString()
+    return peer_pb2.RejoinResponse(
+        outcome=peer_pb2.RejoinResponse.REPLACED, member_id=member, known=known_members(identity, replica)
+    ).SerializeToString()
+
+
+def watch_for_damage(
+    config: Config, replica: Replica, *, stay_seconds: float = 0.0
+) -> list[Coroutine[None, None, None]]:
+    """Return the tasks that find damage and differences, and then stop the replica for a repair.
+
+    For `stay_seconds`, it does not stop for damage with which it can keep serving.
+    """
+    parts = replica.parts
+    return [
+        parts.comparisons.follow(),
+        parts.comparisons.run(
+            at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds
+        ),
+        parts.scanner.run(interval_seconds=config.scan_interval_seconds, bytes_per_second=config.scan_bytes_per_second),
+        parts.repairs.leave_when_damaged(stay_seconds),
+    ]
+
+
+async def publish(config: Config, replica: Replica, version: str = "") -> None:
+    """Publish this member's name, client URLs, version and protocol level: retry until they have been applied."""
+    attributes = log_pb2.MemberAttributes(
+        member_id=replica.node.id,
+        name=config.name,
+        client_urls=config.advertise_client_urls,
+        version=version,
+        level=_above_base(cluster_version.SUPPORTED_LEVEL),
+    )
+    while True:
+        await replica.api.leadership.wait()
+        try:
+            await replica.api.consensus.propose("member_attributes", attributes.SerializeToString())
+        except StatusError as error:
+            logger.warning("could not publish this member's name yet: %s", error.message)
+            await asyncio.sleep(PUBLISH_RETRY_SECONDS)
+        else:
+            # Scripts and test containers wait for this phrase of etcd.
+            logger.info("ready to serve client requests")
+            return
+
+
+async def confirm_levels(replica: Replica) -> None:
+    """After `publish`, confirm each higher protocol level that all members offer, until this version's is in force."""
+    member, state = replica.node.id, replica.state
+    versions = state.membership.versions
+    while versions.level < cluster_version.SUPPORTED_LEVEL:
+        # What an earlier process of this member has published may have been applied late.
+        if versions.awaits(member, state.term) and versions.offered <= cluster_version.SUPPORTED_LEVEL:
+            confirmation = log_pb2.LevelConfirmation(member_id=member, level=versions.offered)
+            try:
+                await replica.api.consensus.propose("level_confirmation", confirmation.SerializeToString(), MEMBER)
+            except StatusError as error:
+                logger.info("could not confirm protocol level %d yet: %s", confirmation.level, error.message)
+        await asyncio.sleep(CONFIRM_SECONDS)

@@ -1,0 +1,259 @@
+"""Reading the settings of a member from the command line, the environment and a configuration file.
+
+A flag takes precedence over its environment variable (`RAFTKV_…`, then `ETCD_…`), which takes precedence over the
+file. Every error is one line that names the setting, where it comes from, and the remedy.
+"""
+
+import difflib
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import fields, replace
+from typing import Any, NamedTuple
+
+from raftkv.server.config import etcd_flags
+from raftkv.server.config import flag_types as kinds
+from raftkv.server.config.settings import Config, ConfigError, check
+from raftkv.server.config.tls import check_tls
+from raftkv.system.failpoints import VARIABLE
+
+SETTINGS = {re.sub("_(ms|seconds)$", "", one.name).replace("_", "-"): one for one in fields(Config) if one.metadata}
+"""The field of `Config` for each flag, in the order of the help text."""
+OPTIONS = (*SETTINGS, "config-file", "version")
+"""Flags that the help text lists."""
+SYSTEM_FILE = "/etc/raftkv.yaml"
+"""Configuration file that is read if it exists and no other one is named. The Docker image has one."""
+_HTTP_URLS = "listen-client-http-urls"
+"""etcd can serve HTTP apart from gRPC. Here every client URL serves both, so these are further client URLs."""
+_KINDS: dict[Any, kinds.FlagType] = {
+    str: kinds.TEXT,
+    bool: kinds.BOOLEAN,
+    int: kinds.integer(),
+    float: kinds.DURATION,
+    tuple[str, ...]: kinds.LIST,
+}
+FLAGS: dict[str, kinds.FlagType] = {
+    **{flag: one.metadata["kind"] or _KINDS[one.type] for flag, one in SETTINGS.items()},
+    **dict.fromkeys((*etcd_flags.IGNORED, *etcd_flags.REFUSED), kinds.TEXT),
+    **dict.fromkeys((*etcd_flags.IGNORED_SWITCHES, *etcd_flags.REFUSED_SWITCHES), kinds.BOOLEAN),
+    _HTTP_URLS: kinds.LISTEN_URLS,
+}
+"""The type of every accepted flag, including those of etcd."""
+_VARIABLES = {
+    prefix + name.upper().replace("-", "_"): flag
+    for prefix in ("ETCD_", "RAFTKV_")
+    for name, flag in (*etcd_flags.RENAMED.items(), *zip(FLAGS, FLAGS, strict=True))
+}
+"""The flag of each environment variable, in ascending order of precedence."""
+_FILE_VARIABLES = ("RAFTKV_CONFIG_FILE", "ETCD_CONFIG_FILE")
+_MIN_PROGRESS_SECONDS = 0.1
+_YAML = "tag:yaml.org,2002:"
+
+
+class HelpRequested(Exception):
+    """The command line contains --help."""
+
+
+class VersionRequested(Exception):
+    """The command line contains --version."""
+
+
+class UnexpectedArgument(ConfigError):
+    """The command line contains a word that is neither a flag nor its value."""
+
+
+class _Given(NamedTuple):
+    """The text of a setting. `source` names its origin in errors, unless it is the command line."""
+
+    text: str
+    source: str = ""
+
+
+def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Config:
+    """Read the settings from arguments (without the program's name), the environment and, if one is named, a file.
+
+    Raises:
+        ConfigError: a setting is unknown, malformed or contradicts another one.
+        HelpRequested: the arguments contain --help.
+        VersionRequested: the arguments contain --version.
+    """
+    arguments = _read_arguments(argv)
+    paths = (arguments.pop("config-file", _Given("")).text, *map(environ.get, _FILE_VARIABLES), SYSTEM_FILE)
+    path = next(filter(None, paths))
+    # An empty variable counts as unset, as in etcd.
+    variables = {flag: _Given(environ[name], name) for name, flag in _VARIABLES.items() if environ.get(name)}
+    settings = {} if path == SYSTEM_FILE and not os.path.exists(path) else _read_file(path)
+    given = {**settings, **variables, **arguments}
+    values = {}
+    first_start_problems = []
+    for flag, (text, source) in given.items():
+        if _means_default(flag, text):
+            continue
+        try:
+            values[flag] = _value(flag, text)
+        except ValueError as error:
+            problem = " ".join(f"--{flag}: {error}".split())
+            if flag not in etcd_flags.FIRST_START_ONLY:
+                raise ConfigError(f"{problem} (from {source})" if source else problem) from error
+            first_start_problems.append(problem)
+    sources = {flag: source for flag, (_, source) in given.items() if source}
+    try:
+        config = replace(_build(values), sources=sources, first_start_problems=tuple(first_start_problems))
+        check(config)
+        check_tls(config)
+    except ConfigError as error:
+        raise ConfigError(with_sources(str(error), sources)) from error
+    return config
+
+
+def with_sources(problem: str, sources: Mapping[str, str]) -> str:
+    """Add the variable, or the file and line, of each flag that an error message names."""
+    flags = dict.fromkeys(re.findall("--([a-z-]+)", problem))
+    found = "; ".join(f"--{flag} is from {sources[flag]}" for flag in flags if flag in sources)
+    return f"{problem} ({found})" if found else problem
+
+
+def _value(flag: str, text: str) -> Any:
+    """Parse a setting.
+
+    Raises:
+        ValueError: the setting is malformed, or raftkv can neither honour nor ignore it.
+    """
+    value = FLAGS[flag].parse(text)
+    if flag in etcd_flags.REFUSED:
+        accepted, reason = etcd_flags.REFUSED[flag]
+        if str(value).lower() not in accepted:
+            raise ValueError(f"{text} cannot be honoured: {reason}")
+    return value
+
+
+def _means_default(flag: str, text: str) -> bool:
+    if text in ("0", "0s", "0ns"):
+        return flag in etcd_flags.DEFAULT_IF_ZERO
+    return not text and flag in etcd_flags.DEFAULT_IF_EMPTY
+
+
+def environment_warnings(environ: Mapping[str, str]) -> list[str]:
+    """Return a line for each variable that looks like a setting but is not one."""
+    known = {*_VARIABLES, *_FILE_VARIABLES, VARIABLE, "RAFTKV_PURE"}
+    # Kubernetes sets such variables in every container for services named raftkv or etcd.
+    foreign = re.compile(r"(RAFTKV|ETCD)_(\w+_)?(SERVICE_|PORT(_|$))|ETCD_(UNSUPPORTED_ARCH|VERIFY)$")
+    return [
+        _unknown("environment variable", name, sorted(known)) + " (ignored)"
+        for name in sorted(environ)
+        if name.startswith(("RAFTKV_", "ETCD_")) and name not in known and not foreign.match(name)
+    ]
+
+
+def _read_arguments(argv: Sequence[str]) -> dict[str, _Given]:
+    """Return the flags on the command line. As in Go programs, one dash is enough, and a boolean flag without a value
+    is true."""
+    given = {}
+    words = list(argv)
+    while words:
+        word = words.pop(0)
+        name, equals, text = word.lstrip("-").partition("=")
+        flag = etcd_flags.RENAMED.get(name, name)
+        if not word.startswith("-"):
+            raise UnexpectedArgument(f"got unexpected extra argument ({word}): settings are flags")
+        if flag in ("help", "h"):
+            raise HelpRequested
+        if flag == "version":
+            raise VersionRequested
+        if flag != "config-file" and flag not in FLAGS:
+            raise ConfigError(_unknown("flag", f"--{name}", [f"--{one}" for one in OPTIONS]))
+        if not equals:
+            if FLAGS.get(flag) is kinds.BOOLEAN and (not words or words[0].startswith("-")):
+                text = "true"
+            elif words:
+                text = words.pop(0)
+            else:
+                raise ConfigError(f"option '--{name}' requires an argument")
+        given[flag] = _Given(text)
+    return given
+
+
+def _read_file(path: str) -> dict[str, _Given]:
+    """Read a YAML file whose keys are names of flags. Empty keys are left out."""
+    import yaml
+
+    try:
+        with open(path, encoding="utf-8") as file:
+            root = yaml.compose(file, yaml.SafeLoader)
+    except OSError as error:
+        raise ConfigError(f"cannot read --config-file {path}: {(error.strerror or str(error)).lower()}") from error
+    except (yaml.YAMLError, UnicodeDecodeError) as error:
+        raise ConfigError(f"--config-file {path} is not YAML: {' '.join(str(error).split())}") from error
+    return {} if root is None else dict(_file_settings(f"--config-file {path}", root))
+
+
+def _file_settings(file: str, node: Any, section: str = "") -> Iterator[tuple[str, _Given]]:
+    """Yield the settings in a YAML node. etcd's files have the TLS settings in two sections."""
+    if node.id != "mapping":
+        what = f"{section} in {file}" if section else file
+        raise ConfigError(f"{what} must be a mapping of settings, such as `name: n1`")
+    for key_node, value in node.value:
+        key, source = key_node.value, f"{file}, line {key_node.start_mark.line + 1}"
+        if value.tag == _YAML + "null" or not value.value:
+            continue
+        if key in etcd_flags.SECTIONS and not section:
+            yield from _file_settings(file, value, key)
+            continue
+        if section:
+            key = etcd_flags.SECTION_KEYS.get(section, {}).get(key, etcd_flags.SECTIONS[section] + key)
+        flag = etcd_flags.RENAMED.get(key, key)
+        if flag not in FLAGS:
+            raise ConfigError(f"{source}: {_unknown('key', key, list(SETTINGS))}")
+        parts = value.value if value.id == "sequence" else [value]
+        if any(part.id != "scalar" for part in parts):
+            raise ConfigError(f"{source}: {key} must be a string, a number or a list of strings")
+        text = ",".join(part.value for part in parts)
+        # etcd writes durations as nanoseconds.
+        is_nanoseconds = value.tag == _YAML + "int" and FLAGS[flag] is kinds.DURATION
+        yield flag, _Given(f"{text}ns" if is_nanoseconds else text, source)
+
+
+def _build(given: dict[str, Any]) -> Config:
+    """Fill in the defaults that depend on other settings.
+
+    Raises:
+        ConfigError: a required setting is missing.
+    """
+    ignored = tuple(
+        f"--{flag}"
+        for flag in sorted({*etcd_flags.IGNORED_SWITCHES, *etcd_flags.IGNORED} & given.keys())
+        if given[flag] != ""
+    )
+    if "listen-client-urls" in given and "advertise-client-urls" not in given:
+        raise ConfigError(
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly: "
+            "set it to the URLs at which clients reach this member"
+        )
+    defaults = Config()
+    if _HTTP_URLS in given:
+        given["listen-client-urls"] = given.get("listen-client-urls", defaults.listen_client_urls) + given[_HTTP_URLS]
+    name = given.setdefault("name", defaults.name)
+    # With data in etcd's default directory, the member must offer to import it instead of starting empty.
+    only_etcd = os.path.isdir(f"{name}.etcd/member") and not os.path.exists(f"{name}.raftkv")
+    given.setdefault("data-dir", f"{name}.etcd" if only_etcd else f"{name}.raftkv")
+    advertised = given.setdefault("initial-advertise-peer-urls", defaults.initial_advertise_peer_urls)
+    given.setdefault("initial-cluster", ((name, advertised),))
+    gates = dict(given.get("feature-gates", ()))
+    if "InitialCorruptCheck" in gates:
+        given.setdefault("initial-corrupt-check", gates["InitialCorruptCheck"])
+    corrections = []
+    if given.get("watch-progress-notify-interval", _MIN_PROGRESS_SECONDS) < _MIN_PROGRESS_SECONDS:
+        given["watch-progress-notify-interval"] = _MIN_PROGRESS_SECONDS
+        corrections.append("--watch-progress-notify-interval is too short; using 100ms")
+    if not 4 <= given.get("bcrypt-cost", defaults.bcrypt_cost) <= 31:
+        corrections.append(
+            f"--bcrypt-cost {given.pop('bcrypt-cost')} is not from 4 to 31; using {defaults.bcrypt_cost}"
+        )
+    settings = {SETTINGS[flag].name: value for flag, value in given.items() if flag in SETTINGS}
+    return Config(**settings, ignored_flags=ignored, corrections=tuple(corrections))
+
+
+def _unknown(what: str, name: str, known: Sequence[str]) -> str:
+    close = difflib.get_close_matches(name, known, n=1, cutoff=0.6)
+    hint = f"did you mean {close[0]}?" if close else "see `raftkv --help`"
+    return f"unknown {what} {name}: {hint}"

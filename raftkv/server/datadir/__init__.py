@@ -1,0 +1,1 @@
+"""The data directory: its lock, its files, and how it is created or restored."""

@@ -1,0 +1,233 @@
+"""The data directory: locking it, and explaining why it cannot be used.
+
+As in etcd, all data of a member is in the subdirectory `member`, so that scripts which test for, move, replace or
+delete it have the effect that they intend (docs/decisions/0018). Other programs may keep files beside it.
+
+One process at a time may change that subdirectory (`raftkv.server.datadir.directory_lock`). A refused start leaves the
+disk unchanged: everything this process created is removed again, unless it has also created a log or a mark.
+"""
+
+import contextlib
+import errno
+import os
+import shutil
+import tempfile
+
+from raftkv import system
+from raftkv.server.config import StartError
+from raftkv.server.datadir import directory_lock
+from raftkv.system.disk import MORE_FILES, Disk, OsDisk
+
+MEMBER = "member"
+TOOK_PART = "took-part"
+"""The mark of a member without data (`raftkv.server.recovery.markers`). A directory with only this file counts as
+empty."""
+_FIXTURES = "fixtures"
+_IGNORED = frozenset({"lost+found"})
+"""Entries of a newly created file system."""
+
+_FIRST_BYTES = 256 << 10
+"""Free space required at the first start. This is enough to reach the point from which a full disk is reported like any
+other error."""
+
+
+def member_directory(data_dir: str) -> str:
+    """Return the directory of the log and the store for a --data-dir."""
+    return os.path.join(data_dir, MEMBER)
+
+
+class DataDir:
+    """A member's directory. `root` is --data-dir, `path` its `member_directory`, and `wal` and `store` are the paths of
+    the two parts in there.
+
+    Invariants:
+    1. Between `lock` and `close`, no other process that takes the lock uses the directory.
+    """
+
+    def __init__(self, path: str, import_command: str = "") -> None:
+        """`import_command` is the command that imports the data of an etcd from this directory; errors mention it."""
+        self.root = os.path.abspath(path)
+        self.path = member_directory(self.root)
+        self._import_command = import_command
+        self.wal = os.path.join(self.path, "wal")
+        self.store = os.path.join(self.path, "store")
+        self._lock = directory_lock.DirectoryLock(self.path)
+        self._writable = False
+        """Whether this process holds the exclusive lock."""
+        self._created: list[str] = []
+        self.was_empty = False
+        """Whether `path` was empty when it was locked."""
+        self._beside: set[str] = set()
+        """Entries of `root` other than `member`, when it was locked."""
+
+    @property
+    def other_files(self) -> list[str]:
+        """Names of the entries that other programs have put beside `member`, known once locked."""
+        return sorted(self._beside - {_FIXTURES})
+
+    def warnings(self) -> list[str]:
+        """Return what is unusual about the locked directory, one line each."""
+        return [f"ignoring other files in {self.root}: {', '.join(self.other_files)}"] if self.other_files else []
+
+    def lock(self, *, read_only: bool = False) -> None:
+        """Create the directory if it is missing, and lock it.
+
+        With `read_only`, the directory must exist, and need not be writable. Nothing is written, and only processes
+        that would change it are kept out.
+
+        Raises:
+            StartError: the path is locked, not writable, not a directory or holds other data, or the system is
+                Windows. Nothing is changed.
+        """
+        try:
+            system.require_unix("a command that uses a data directory")
+            self.check_format()
+            self._check_not_etcd()
+            if not read_only:
+                self._make()
+            self._acquire(shared=read_only)
+            self._check_contents()
+            if not read_only:
+                self._try_to_write()
+        except system.UnsupportedSystem as error:
+            raise StartError(str(error)) from error
+        except OSError as error:
+            self.close()
+            if error.filename == self.path and not os.path.lexists(self.path):
+                error.filename = self.root
+            raise disk_error(error, self.root) from error
+        except StartError:
+            self.close()
+            raise
+
+    def check_format(self) -> None:
+        """Raise StartError if a version of raftkv whose store was an LMDB file has written the directory."""
+        # The earliest versions had no subdirectory.
+        for directory in (self.path, self.root):
+            if os.path.lexists(path := os.path.join(directory, "store", "data.mdb")):
+                raise StartError(
+                    f"{path} has the format of an earlier version of raftkv, and was left untouched. Start that "
+                    "version, and run `raftctl snapshot save FILE`. Then run `raftctl snapshot restore FILE` of this "
+                    "version, with a new --data-dir"
+                )
+
+    def close(self) -> None:
+        """Release the directory, and remove what this process created if there is no log. Safe to call twice."""
+        is_new = self._writable and self.was_empty
+        has_new_log = is_new and self.has_log()
+        if is_new and not has_new_log:
+            self._empty()
+        self._writable = False
+        # A file server keeps an open file under another name, so the directory is empty only after this.
+        self._lock.release(keep_file=has_new_log)
+        # This keeps directories that are no longer empty, and their parents.
+        with contextlib.suppress(OSError):
+            while self._created:
+                os.rmdir(self._created.pop())
+        self._created.clear()
+
+    def has_log(self, disk: Disk | None = None) -> bool:
+        """Return whether the directory contains a log: on `disk`, by default that of the operating system."""
+        return any(name.endswith(".wal") for name in (disk or OsDisk()).list(self.wal))
+
+    def _make(self) -> None:
+        missing = []
+        path = self.path
+        while not os.path.lexists(path):
+            missing.append(path)
+            path = os.path.dirname(path)
+        for path in reversed(missing):
+            os.mkdir(path, 0o700)
+            self._created.append(path)
+            # A parent directory may be writable but not readable; it cannot be synced then.
+            with contextlib.suppress(PermissionError):
+                OsDisk().sync_directory(os.path.dirname(path))
+
+    def _acquire(self, *, shared: bool) -> None:
+        try:
+            self._lock.acquire(shared=shared)
+        except BlockingIOError:
+            holder = self._lock.holder
+            who = f"process {holder}" if holder else "another process, perhaps on another machine"
+            # Somebody who finds no such process may take the file for a leftover.
+            warning = "" if holder else f". Never delete {MEMBER}/{directory_lock.FILE}"
+            raise StartError(
+                f"{self.root} is in use by {who}: stop it, or choose another --data-dir{warning}"
+            ) from None
+        except OSError as error:
+            if not os.path.lexists(os.path.join(self.path, directory_lock.FILE)):
+                # It is the directory that does not allow a new file.
+                error.filename = self.path
+            raise
+        self._writable = not shared
+
+    def _check_not_etcd(self) -> None:
+        # etcd has this directory whatever its --wal-dir is.
+        if os.path.lexists(os.path.join(self.path, "snap")):
+            raise StartError(self._etcd_problem(also_ours=os.path.lexists(self.store)))
+
+    def _check_contents(self) -> None:
+        names = set(os.listdir(self.path)) - _IGNORED - {directory_lock.FILE, TOOK_PART}
+        self._beside = set(os.listdir(self.root)) - _IGNORED - {MEMBER}
+        self.was_empty = not names
+        if MEMBER in names:
+            raise StartError(
+                f"{self.path} contains another directory `{MEMBER}`, whose data would be ignored: move the data that "
+                f"you want to use to {os.path.join(self.root, MEMBER)}, and the rest out of {self.root}"
+            )
+        if not {"wal", "store"} & names and (others := names - {"heard", "kept"}):
+            raise StartError(
+                f"{self.path} holds other files ({min(others)}), but neither a log nor a store: move it away, or "
+                "choose another --data-dir"
+            )
+
+    def _etcd_problem(self, *, also_ours: bool) -> str:
+        found = f"{self.root} holds etcd's data{' as well as that of raftkv' if also_ours else ''}"
+        if not self._import_command:
+            return f"{found}: choose an empty or a new --data-dir"
+        keep = f". To keep raftkv's data instead, move etcd's files out of {self.root}/{MEMBER}" if also_ours else ""
+        return (
+            f"{found}, which was left untouched. Stop etcd, run `{self._import_command}`, and start this member with "
+            f"that --data-dir{keep}"
+        )
+
+    def _try_to_write(self) -> None:
+        """Write a file, because permissions do not reveal read-only or full file systems."""
+        try:
+            with tempfile.TemporaryFile(dir=self.path) as file:
+                if self.was_empty:
+                    # Later starts do not need this space, and a member may have to start in order to free some.
+                    system.allocate(file.fileno(), _FIRST_BYTES)
+        except OSError as error:
+            # Name the directory, not the temporary file.
+            error.filename = self.path
+            raise
+
+    def _empty(self) -> None:
+        for part in (self.wal, self.store):
+            shutil.rmtree(part, ignore_errors=True)
+        if _FIXTURES not in self._beside:
+            shutil.rmtree(os.path.join(self.root, _FIXTURES), ignore_errors=True)
+        # The file rarely exists, and a read-only file system returns an error even for missing files.
+        with contextlib.suppress(OSError):
+            os.unlink(os.path.join(self.path, "heard"))
+
+
+def disk_error(error: OSError, path: str) -> StartError:
+    """Describe an error of the operating system in one line, with its remedy."""
+    where = error.filename if isinstance(error.filename, str) else path
+    reason = (error.strerror or str(error)).lower()
+    remedies = {
+        errno.ENOSPC: "free some space, or choose another --data-dir",
+        errno.EDQUOT: "raise the quota, or choose another --data-dir",
+        errno.EACCES: "let this user read and write the whole data directory, or choose another --data-dir",
+        errno.EPERM: "remove any immutable attribute (`chattr -R -i`), or choose another --data-dir",
+        errno.EROFS: "mount the file system writable, or choose another --data-dir",
+        errno.ENOLCK: "enable locks on the file server, or choose another --data-dir",
+        errno.EMFILE: MORE_FILES,
+        errno.ENFILE: MORE_FILES,
+        errno.ENOTDIR: "move the file out of the way, or choose another --data-dir",
+        errno.EEXIST: "move the file out of the way, or choose another --data-dir",
+    }
+    remedy = remedies.get(error.errno or 0, "check the disk, or choose another --data-dir")
+    return StartError(f"cannot use {where}: {reason}: {remedy}")

@@ -1,0 +1,228 @@
+"""Creating the data of a new member, and checking the data of an existing one.
+
+The store is created before the log, so a log proves that both are complete. A later start checks that neither is
+missing, and that the store is not ahead of the log.
+"""
+
+import errno
+import logging
+import os
+import shlex
+from collections.abc import Sequence
+
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.raft import Entry, EntryKind, NodeId
+from raftkv.replica.persistence.snapshot_files import open_backend
+from raftkv.replica.state.membership import Membership, encode_conf_state, stored_conf_state
+from raftkv.replica.state.state_machine import applied_position
+from raftkv.server.config import Config, StartError
+from raftkv.server.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN
+from raftkv.server.datadir.data_dir import DataDir, disk_error
+from raftkv.server.datadir.identity import DataLost, Identity
+from raftkv.store.cooperative import SLICE_ITEMS
+from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import RefusedLog, Wal, WalContents, WalError
+from raftkv.store.wal.log import SEGMENT_BYTES
+from raftkv.system.disk import Disk, with_retries
+
+logger = logging.getLogger(__name__)
+
+_REPLACE = (
+    "remove the member and add it as a new one; a cluster of one member is restored with `raftctl snapshot restore`"
+)
+
+
+class DamagedStore(StartError):
+    """The store cannot be used, but the log can. Other members may be able to repair it."""
+
+    def __init__(self, damage: StoreDamaged) -> None:
+        super().__init__(damage.message.removeprefix("raftkv: "))
+        self.damage = damage
+
+
+def bootstrap(
+    disk: Disk,
+    data_dir: DataDir,
+    store: Store,
+    identity: Identity,
+    members: Sequence[rpc_pb2.Member],
+    *,
+    introduced: Sequence[rpc_pb2.Member] = (),
+    segment_bytes: int = SEGMENT_BYTES,
+) -> Wal:
+    """Write a new member's identity and the founders of the cluster, durably. A member that joins later also gets the
+    current members (`introduced`).
+
+    Raises:
+        DataLost: there is a used store or a vote, but no log.
+        StartError: the disk is full or not writable.
+    """
+    check_store_unused(data_dir, store)
+    Membership(store).bootstrap(members, introduced)
+    try:
+        store.backend.tidy()
+        store.flush()
+        return Wal.create(disk, data_dir.wal, identity.encode(), segment_bytes)
+    except RefusedLog as error:
+        raise _refusal(error) from error
+    except OSError as error:
+        raise disk_error(error, data_dir.path) from error
+
+
+def check_store_unused(data_dir: DataDir, store: Store) -> None:
+    """Raise DataLost if a store without a log has applied entries."""
+    index, _ = applied_position(store.backend)
+    if index:
+        problem = f"{data_dir.store} contains entries up to {index}, but the log is missing"
+        remedy = f"if {data_dir.wal} was only moved, put it back, but never an older copy. Otherwise {_REPLACE}"
+        raise DataLost(problem, f"{problem}, and with it this member's votes: {remedy}")
+
+
+def open_log(disk: Disk, data_dir: DataDir, segment_bytes: int = SEGMENT_BYTES) -> tuple[Wal, WalContents]:
+    """Open the log without changing it, as `Wal.open` does. Blocks.
+
+    Raises:
+        DataLost: acknowledged records or the vote are lost.
+        StartError: another version has written the log.
+        OSError: a file cannot be read.
+    """
+    try:
+        return Wal.open(disk, data_dir.wal, segment_bytes)
+    except RefusedLog as error:
+        raise _refusal(error) from error
+
+
+def _refusal(error: RefusedLog) -> StartError:
+    return DataLost(error.problem, str(error)) if error.problem else StartError(str(error))
+
+
+def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, slice_keys: int = SLICE_ITEMS) -> Store:
+    """Open the store without changing it. `contents` are those of the log; None if there is none yet. Blocks.
+
+    Raises:
+        DamagedStore: the store is damaged, or is missing although there is a log.
+        StartError: it has another format, or cannot be read.
+    """
+    try:
+        if contents is not None:
+            check_store_exists(disk, data_dir)
+        index = 0 if contents is None else contents.snapshot[0]
+        backend = with_retries(disk, lambda: open_backend(disk, data_dir.store, index))
+    except StoreDamaged as error:
+        raise DamagedStore(error) from error
+    except UnsupportedFormat as error:
+        raise StartError(str(error)) from error
+    except OSError as error:
+        if error.errno == errno.EIO and contents is not None:
+            raise DamagedStore(StoreDamaged(error.filename or data_dir.store, "cannot be read")) from error
+        raise disk_error(error, data_dir.store) from error
+    return Store(backend, slice_keys=slice_keys)
+
+
+def etcd_import_command(config: Config) -> str:
+    """Return the command that imports the data of an etcd in `--data-dir` into a new directory beside it."""
+    path = config.data_dir.rstrip("/")
+    words = [
+        "raftctl",
+        "snapshot",
+        "restore",
+        f"{path}/member/snap/db",
+        "--skip-hash-check",
+        f"--data-dir={path.removesuffix('.etcd')}.raftkv",
+    ]
+    cluster = ",".join(f"{name}={url}" for name, urls in config.initial_cluster for url in urls)
+    for flag, value, default in (
+        ("name", config.name, Config().name),
+        ("initial-cluster", cluster, f"{Config().name}={DEFAULT_PEER_URLS[0]}"),
+        ("initial-cluster-token", config.initial_cluster_token, DEFAULT_TOKEN),
+        ("initial-advertise-peer-urls", ",".join(config.initial_advertise_peer_urls), DEFAULT_PEER_URLS[0]),
+    ):
+        if value != default:
+            words.append(f"--{flag}={value}")
+    return shlex.join(words)
+
+
+def check_store_exists(disk: Disk, data_dir: DataDir) -> None:
+    """Raise DamagedStore if a log has no store. Opening it would begin an empty one."""
+    if MANIFEST not in disk.list(data_dir.store):
+        raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), "is missing"))
+
+
+def check_store_follows(data_dir: DataDir, store: Store, contents: WalContents) -> None:
+    """Raise StartError if a store and a log do not belong together.
+
+    If the store ends before the start of the log, the store is an older copy: a `DamagedStore`. If the store is ahead
+    of the log, the log has lost acknowledged entries or is an older copy: `DataLost`. A recovering member expects
+    that: see `continue_from_store`.
+    """
+    index, term = applied_position(store.backend)
+    if index < contents.compacted():
+        problem = f"contains entries up to {index}, but the log begins after {contents.compacted()}"
+        raise DamagedStore(StoreDamaged(os.path.join(data_dir.store, MANIFEST), problem))
+    if _log_leads_to(contents, index, term):
+        return
+    own_term, _, commit = contents.hard_state
+    contradicts = index <= commit and any(entry[1] == index and entry[0] != term for entry in contents.entries)
+    if contents.recovering and term <= own_term and not contradicts:
+        return
+    last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
+    problem = f"{data_dir.store} contains entry {index} of term {term}, but the log ends at {last} or differs"
+    raise DataLost(problem, f"{problem}: {_REPLACE}", Identity.decode(contents.identity))
+
+
+def _log_leads_to(contents: WalContents, index: int, term: int) -> bool:
+    """Whether a log continues its snapshot point without a gap, and includes this position."""
+    entries, start = contents.entries, contents.snapshot[0]
+    if entries and entries[0][1] != start + 1:
+        return False
+    return index == start or (start < index <= start + len(entries) and entries[index - start - 1][0] == term)
+
+
+def continue_from_store(wal: Wal, contents: WalContents, store: Store) -> None:
+    """Let a log that has lost its end continue from the store, unless it still leads there. Blocks.
+
+    The lost records may include entries that the store has applied, or a snapshot record after which the store was
+    replaced or segments were removed. The store holds only committed entries, so it serves as a snapshot.
+
+    Raises:
+        StartError: the log cannot be written.
+    """
+    index, term = applied_position(store.backend)
+    if not contents.recovering or _log_leads_to(contents, index, term):
+        return
+    # One leader wrote all entries of a term, so a successor of the same term matches as well, as does a committed one.
+    matches = contents.hard_state[2] > index or any(
+        entry[0] == term and entry[1] in (index, index + 1) for entry in contents.entries
+    )
+    contents.entries = [entry for entry in contents.entries if matches and entry[1] > index]
+    contents.snapshot = index, term, encode_conf_state(stored_conf_state(store.backend))
+    try:
+        wal.write([wal.encode(None, (), snapshot=contents.snapshot, restored=not matches)])
+    except WalError as error:
+        raise StartError(f"{error}: check the disk and its free space") from error
+    logger.warning("the log continues from the store, which has applied the entries up to %d", index)
+
+
+def force_new_cluster(config: Config, wal: Wal, contents: WalContents, membership: Membership, member: NodeId) -> bool:
+    """Make a member the only one of its cluster (--force-new-cluster), without asking the others. Blocks.
+
+    Every entry of its log counts as committed, because acknowledged writes are among them. One more entry removes all
+    other members for good. Return False, and change nothing, if it is the only member already.
+    """
+    changes = [log_pb2.ConfChange.FromString(entry[3]) for entry in contents.entries if entry[2] and entry[3]]
+    # The last change in the log counts: the store may lag.
+    alone = member == changes[-1].sole.ID if changes else membership.conf_state.members() == (member,)
+    if alone:
+        logger.warning("--force-new-cluster has no effect: this member is the only one already; remove the flag")
+        return False
+    term, voted_for, _ = contents.hard_state
+    last = contents.entries[-1][1] if contents.entries else contents.snapshot[0]
+    own = rpc_pb2.Member(ID=member, peerURLs=config.initial_advertise_peer_urls)
+    data = log_pb2.ConfChange(sole=own).SerializeToString()
+    entry = Entry(term, last + 1, EntryKind.CONF_CHANGE, data)
+    contents.hard_state = (term, voted_for, last + 1)
+    contents.entries.append((term, last + 1, EntryKind.CONF_CHANGE, data))
+    wal.write([wal.encode(contents.hard_state, [entry])])
+    logger.warning("--force-new-cluster: member %x continues alone after entry %d", member, last)
+    return True

@@ -1,0 +1,117 @@
+"""The identity of a member: IDs derived from the settings of the first start, and kept in the data directory.
+
+All founders compute the same IDs, as etcd does: the first eight bytes, big endian, of a SHA-1. A cluster moved from
+etcd with the same URLs and token keeps its IDs. The header of every log segment contains the identity, so it is as
+durable as the log.
+
+After the first start, the data directory determines the identity, and the --initial-... settings are ignored: members
+come and go, clusters are restored and machines are replaced. Settings that differ cause a warning. Only the name and
+URL of another member of the same cluster are refused, because two processes would then act as one member.
+"""
+
+import hashlib
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.replica.runtime.failures import AUTO_REJOIN_HINT
+from raftkv.server.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN, Config, StartError, check_first_start
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Identity:
+    """IDs fixed at the first start. `cluster_token` is never sent; it distinguishes clusters with the same URLs."""
+
+    cluster_id: int
+    member_id: int
+    cluster_token: str
+
+    @classmethod
+    def decode(cls, encoded: bytes) -> "Identity":
+        """Decode the identity in a log."""
+        found = log_pb2.Identity.FromString(encoded)
+        return cls(cluster_id=found.cluster_id, member_id=found.member_id, cluster_token=found.cluster_token)
+
+    def encode(self) -> bytes:
+        """Encode the identity for the log."""
+        message = log_pb2.Identity(
+            cluster_id=self.cluster_id, member_id=self.member_id, cluster_token=self.cluster_token
+        )
+        return message.SerializeToString()
+
+
+class DataLost(StartError):
+    """The member has forgotten its votes or acknowledgements, and can only continue with a new ID."""
+
+    def __init__(self, problem: str, refusal: str = "", former: Identity | None = None) -> None:
+        """`refusal` is the message for an operator, with the remedy. `former` is the identity in a readable log."""
+        super().__init__(f"{refusal or problem}. {AUTO_REJOIN_HINT}")
+        self.problem = problem
+        self.former = former
+
+
+class TookPart(DataLost):
+    """The member has no data, but another member knows that it has run before."""
+
+
+def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
+    """Derive this member's identity and all founders from the settings of a first start.
+
+    Raises:
+        StartError: the settings do not describe a cluster that contains this member.
+    """
+    check_first_start(config)
+    token = config.initial_cluster_token
+    ids = {name: member_id(urls, token) for name, urls in config.initial_cluster}
+    members = [rpc_pb2.Member(ID=ids[name], peerURLs=urls) for name, urls in config.initial_cluster]
+    identity = Identity(cluster_id=cluster_id(ids.values()), member_id=ids[config.name], cluster_token=token)
+    return identity, members
+
+
+def check_settings(config: Config, identity: Identity, members: Sequence[rpc_pb2.Member]) -> list[str]:
+    """Return a warning for each setting of a later start that differs from the data directory. Default values are not
+    compared.
+
+    Raises:
+        StartError: the settings are those of another one of `members`.
+    """
+    ignored = f"is ignored: it only applies to the first start. According to {config.data_dir},"
+    found = [f"ignored, because this is not the first start: {problem}" for problem in config.first_start_problems]
+    if config.initial_cluster_token not in (DEFAULT_TOKEN, identity.cluster_token):
+        found.append(
+            f"--initial-cluster-token {ignored} cluster {identity.cluster_id:x} has {identity.cluster_token!r}"
+        )
+    named = dict(config.initial_cluster)
+    if named == {config.name: DEFAULT_PEER_URLS} and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS:
+        return found
+    known = sorted(url for member in members for url in member.peerURLs)
+    if sorted(url for urls in named.values() for url in urls) != known:
+        found.append(f"--initial-cluster {ignored} the members are {', '.join(known)}")
+    given = {*named.get(config.name, ()), *config.initial_advertise_peer_urls}
+    # A member that has just joined does not find itself until it has caught up.
+    own = next((member for member in members if identity.member_id == member.ID), None)
+    if own is None or not given.isdisjoint(own.peerURLs):
+        return found
+    other = next((member for member in members if not given.isdisjoint(member.peerURLs)), None)
+    if other is not None and config.name != own.name and not config.force_new_cluster:
+        raise StartError(
+            f"{config.data_dir} belongs to member {own.ID:x}, but the flags name member {other.ID:x}: "
+            "use another --data-dir, or the --name and URLs it was created with"
+        )
+    update = f"raftctl member update {own.ID:x} --peer-urls {','.join(config.initial_advertise_peer_urls)}"
+    moved = f"this member is at {', '.join(own.peerURLs)}. If it has moved, run `{update}`"
+    return [*found, f"--initial-advertise-peer-urls {ignored} {moved}"]
+
+
+def member_id(peer_urls: Iterable[str], cluster_token: str) -> int:
+    """Derive a member's ID from its peer URLs, in any order, and the cluster's token."""
+    return _first_eight_bytes("".join(sorted(peer_urls)).encode() + cluster_token.encode())
+
+
+def cluster_id(member_ids: Iterable[int]) -> int:
+    """Derive the cluster's ID from the IDs of its founders, in any order."""
+    return _first_eight_bytes(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
+
+
+def _first_eight_bytes(data: bytes) -> int:
+    return int.from_bytes(hashlib.sha1(data, usedforsecurity=False).digest()[:8], "big")

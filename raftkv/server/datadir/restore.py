@@ -1,0 +1,213 @@
+"""A data directory for a member of a new cluster, made from a snapshot or from the store of a stopped member.
+
+The store is the snapshot's, with the members of the new cluster and without alarms. The log is new and begins after
+entry 1 of term 1, which stands for the store: a member without data, or one that joins later, is sent the store instead
+of starting from nothing. For the same reason, all founders are recorded as known: one that starts without a restored
+directory would vote for an empty store, and is refused as a member that lost its data.
+
+Everything is written to `member/restoring/`, synced and moved into place. The log comes last: without a
+log there is no member, and a start is refused.
+"""
+
+import asyncio
+import contextlib
+import os
+import shutil
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from raftkv import system
+from raftkv.backup.snapshot.conversion import ALL_KEYS, convert
+from raftkv.backup.snapshot.etcd_file import EtcdFile
+from raftkv.backup.snapshot.snapshot_file import READ_BYTES, OfflineError, Progress, no_progress
+from raftkv.pb import rpc_pb2
+from raftkv.raft import ConfState, NodeId
+from raftkv.replica.state.alarms import Alarms
+from raftkv.replica.state.membership import Membership, encode_conf_state
+from raftkv.replica.state.state_machine import end_timeline, set_applied_position
+from raftkv.server.config import Config, StartError
+from raftkv.server.config.flags import parse
+from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.host_names import with_listed_urls
+from raftkv.server.datadir.identity import Identity, first_members
+from raftkv.server.datadir.known_peers import FILE as KNOWN_PEERS
+from raftkv.server.datadir.known_peers import note_heard
+from raftkv.store.engine import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
+from raftkv.store.lease import LeaseStore
+from raftkv.store.mvcc import Store, load_bump
+from raftkv.store.wal import Wal, WalError
+from raftkv.system.disk import OsDisk
+
+RESTORING = "restoring"
+INDEX, TERM = 1, 1
+"""The entry that the store stands for."""
+REVISION_MAX = (1 << 63) - 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """What to restore, and for whom. `flags` are those of `raftkv` that describe a first start."""
+
+    path: str
+    flags: Sequence[str] = ()
+    skip_hash_check: bool = False
+    bump_revision: int = 0
+    """Amount by which the revision is increased, which also compacts all history."""
+
+
+@dataclass(slots=True)
+class Restored:
+    """The result. `notes` are messages for the operator."""
+
+    data_dir: str
+    cluster_id: int
+    member_id: int
+    revision: int = 0
+    keys: int = 0
+    notes: list[str] = field(default_factory=list)
+
+
+def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress = no_progress) -> Restored:
+    """Create a data directory.
+
+    Raises:
+        OfflineError: the snapshot cannot be restored. Nothing is changed.
+    """
+    system.raise_file_limit()
+    with contextlib.ExitStack() as stack:
+        try:
+            config = asyncio.run(with_listed_urls(parse(plan.flags, {})))
+            identity, members = first_members(config)
+            source = None
+            if not _is_store(plan.path):
+                _check_is_snapshot(plan.path)
+                source = EtcdFile(plan.path, skip_hash_check=plan.skip_hash_check, progress=checking)
+                stack.callback(source.close)
+            data_dir = DataDir(config.data_dir)
+            data_dir.lock()
+        except StartError as error:
+            raise OfflineError(str(error)) from error
+        stack.callback(data_dir.close)
+        if data_dir.other_files:
+            raise OfflineError(
+                f"data-dir {config.data_dir!r} exists and is not empty: it holds other files "
+                f"({data_dir.other_files[0]}); choose another --data-dir"
+            )
+        if not data_dir.was_empty:
+            raise OfflineError(f"data-dir {config.data_dir!r} exists and is not empty: choose another --data-dir")
+        scratch = os.path.join(data_dir.path, RESTORING)
+        stack.callback(shutil.rmtree, scratch, ignore_errors=True)
+        try:
+            for directory in (scratch, os.path.join(scratch, "store")):
+                os.mkdir(directory, 0o700)
+            return _write(plan, config, identity, members, scratch, source, writing)
+        except OSError as error:
+            raise OfflineError(f"cannot write {data_dir.path}: {(error.strerror or str(error)).lower()}") from error
+        except StoreDamaged as error:
+            raise OfflineError(
+                f"{error.detail}: use the store of another member or a backup, or save what is intact with "
+                "`raftctl snapshot salvage`"
+            ) from error
+        except (WalError, UnsupportedFormat) as error:
+            raise OfflineError(str(error)) from error
+
+
+def _is_store(path: str) -> bool:
+    """Return whether a path is the store of a member, our counterpart of etcd's `member/snap/db`."""
+    return os.path.isfile(os.path.join(path, MANIFEST))
+
+
+def _check_is_snapshot(path: str) -> None:
+    """Raise OfflineError for the paths that are easily mistaken for a snapshot or a store."""
+    if os.path.basename(path) == "data.mdb" or os.path.isfile(os.path.join(path, "data.mdb")):
+        raise OfflineError(
+            f"{path} has the format of an earlier version of raftkv: start that version, run `raftctl snapshot save "
+            "FILE`, and restore that file"
+        )
+    if os.path.isdir(path):
+        raise OfflineError(
+            f"{path} is a directory without a {MANIFEST}: give a snapshot file, or the directory member/store of a "
+            "stopped member"
+        )
+
+
+def _write(
+    plan: Plan,
+    config: Config,
+    identity: Identity,
+    members: Sequence[rpc_pb2.Member],
+    scratch: str,
+    source: EtcdFile | None,
+    writing: Progress,
+) -> Restored:
+    """Write store, known peers and log to `scratch`, and move them into place. Without `source`, copy a store."""
+    restored = Restored(config.data_dir, identity.cluster_id, identity.member_id)
+    disk = OsDisk()
+    directory = os.path.join(scratch, "store")
+    backend = _copy(plan.path, directory, writing) if source is None else Backend(directory)
+    try:
+        if source is not None:
+            convert(source, backend, progress=writing)
+        saved = () if source is None else source.members
+        conf_state = _take_over(Store(backend), saved, members, plan.bump_revision, restored)
+    finally:
+        backend.close()
+    disk.sync_directory(directory)
+    wal = Wal.create(disk, os.path.join(scratch, "wal"), identity.encode())
+    try:
+        wal.write([wal.encode((TERM, 0, INDEX), (), snapshot=(INDEX, TERM, encode_conf_state(conf_state)))])
+    finally:
+        wal.close()
+    note_heard(disk, scratch, [member.ID for member in members])
+    data_dir = os.path.dirname(scratch)
+    for part in ("store", KNOWN_PEERS, "wal"):
+        disk.sync_directory(scratch)
+        disk.rename(os.path.join(scratch, part), os.path.join(data_dir, part))
+        disk.sync_directory(data_dir)
+    disk.sync_directory(os.path.dirname(data_dir))
+    return restored
+
+
+def _copy(path: str, directory: str, writing: Progress) -> Backend:
+    """Copy the store in `path`, verifying every value, and return the open copy."""
+    unpacker = Unpacker(OsDisk("store"), directory, 1)
+    with contextlib.closing(Backend(path)) as original, contextlib.ExitStack() as failing:
+        failing.callback(unpacker.discard)
+        packer, done = Packer(original), 0
+        while data := packer.read(READ_BYTES):
+            unpacker.write(data)
+            done += len(data)
+            writing(done, packer.size_bytes)
+        copy = unpacker.finish()
+        failing.pop_all()
+    copy.install()
+    return copy
+
+
+def _take_over(
+    store: Store, saved: Sequence[NodeId], members: Sequence[rpc_pb2.Member], bump_revision: int, restored: Restored
+) -> ConfState:
+    """Write the members of the new cluster to the store, durably, and return its configuration. `saved` are
+    members of the old cluster that the store does not name."""
+    leases = LeaseStore(store)
+    membership = Membership(store)
+    if {*saved, *(member.ID for member in membership.members)} & {member.ID for member in members}:
+        restored.notes.append(
+            "some members of the new cluster have the same IDs as those of the old one: unless that is gone for good, "
+            "use another --initial-cluster-token"
+        )
+    membership.bootstrap(members)
+    Alarms(store).forget()
+    end_timeline(store)
+    set_applied_position(store, INDEX, TERM)
+    if bump_revision:
+        store.skip_revisions(bump_revision)
+        if store.revision > REVISION_MAX:
+            raise OfflineError(f"--bump-revision {bump_revision} is too large")
+        store.compact(store.revision)
+        load_bump(store.backend, store.revision)
+    if lost := sum(map(len, leases.orphans.values())):
+        restored.notes.append(f"{lost} keys refer to leases that are not in the snapshot: they will not expire")
+    restored.revision, restored.keys = store.revision, store.count(ALL_KEYS)
+    store.flush()
+    return membership.conf_state

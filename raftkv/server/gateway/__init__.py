@@ -1,0 +1,24 @@
+"""Everything on the client port that is not gRPC: the JSON gateway, health checks, metrics and other pages.
+
+- `router`: routes a request to the JSON gateway or to a page.
+- `json_gateway`: translates JSON requests into gRPC calls within the process, so that the same handlers, limits and
+  errors apply to both. `json_paths`, `json_messages` and `json_text` define the mapping, `websocket` adds WebSockets.
+- `pages`, `health`, `metrics`: the pages for operators.
+"""
+
+from raftkv.server.gateway.health import HealthChecks
+from raftkv.server.gateway.json_gateway import Gateway
+from raftkv.server.gateway.json_paths import gateway_paths
+from raftkv.server.gateway.pages import client_pages, metrics_pages, peer_pages, variables_page
+from raftkv.server.gateway.router import Router
+
+__all__ = [
+    "Gateway",
+    "HealthChecks",
+    "Router",
+    "client_pages",
+    "gateway_paths",
+    "metrics_pages",
+    "peer_pages",
+    "variables_page",
+]

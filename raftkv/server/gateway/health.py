@@ -1,0 +1,122 @@
+"""The health checks behind /health, /livez and /readyz, which are those of etcd.
+
+/livez tells whether restarting the member would help, and /readyz whether it can serve requests. /health is older and
+kept for load balancers that use it.
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Sequence
+
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.api import ReplicaApi
+
+logger = logging.getLogger(__name__)
+
+Check = Callable[[], Awaitable[None]]
+"""A health check.
+
+Raises:
+    StatusError: the check fails. The message says why.
+"""
+
+_ONE_KEY = rpc_pb2.RangeRequest(key=b"\0", keys_only=True, serializable=True)
+
+
+class HealthChecks:
+    """Runs the checks of one member and counts the results."""
+
+    def __init__(
+        self,
+        replica: Callable[[], ReplicaApi | None],
+        absence: Callable[[], str] = lambda: "this member has not started yet",
+    ) -> None:
+        """`replica` returns None while the member serves no data, and `absence` then says why.
+
+        The member is then alive, because a restart would not help, but not ready.
+        """
+        self._started = replica
+        self._absence = absence
+        ready = (self.data_corruption, self.serializable_read, self.linearizable_read, self.non_learner)
+        self.by_kind: dict[str, dict[str, Check]] = {
+            "livez": {"serializable_read": self.serializable_read},
+            "readyz": {check.__name__: check for check in ready},
+        }
+        self.health_successes = 0
+        self.health_failures = 0
+        self.results: Counter[tuple[str, str, str]] = Counter()
+        """Number of results, by (livez or readyz, name of the check, success or error)."""
+        self.last: dict[tuple[str, str], bool] = {}
+        """Whether the last run of a check succeeded, by (livez or readyz, name of the check)."""
+
+    @property
+    def _replica(self) -> ReplicaApi:
+        replica = self._started()
+        if replica is None:
+            raise StatusError(Code.UNAVAILABLE, f"raftkv: {self._absence()}")
+        return replica
+
+    async def health(self, excluded_alarms: Collection[str], *, serializable: bool) -> str:
+        """Run the checks of /health, in etcd's order. Return why the member is unhealthy, or an empty string."""
+        reason = await self._health(excluded_alarms, serializable=serializable)
+        if reason:
+            self.health_failures += 1
+            logger.warning("this member is unhealthy: %s", reason)
+        else:
+            self.health_successes += 1
+        return reason
+
+    async def _health(self, excluded_alarms: Collection[str], *, serializable: bool) -> str:
+        if self._started() is None:
+            return "" if serializable else "RAFT NO LEADER"
+        for alarm in self._replica.state.alarms.names():
+            if alarm not in excluded_alarms:
+                # The name of an alarm type is a number if this version does not know it.
+                return "ALARM UNKNOWN" if alarm.isdecimal() else f"ALARM {alarm}"
+        if not serializable and not self._replica.status.leader:
+            return "RAFT NO LEADER"
+        try:
+            await (self.serializable_read() if serializable else self.linearizable_read())
+        except StatusError as error:
+            return f"RANGE ERROR:{error.message}"
+        return ""
+
+    async def run(self, kind: str, names: Sequence[str]) -> dict[str, str]:
+        """Run some of the checks of livez or readyz. Return for each why it failed, or an empty string."""
+        outcome = {}
+        for name in names:
+            try:
+                await self.by_kind[kind][name]()
+            except StatusError as error:
+                outcome[name] = str(error)
+                logger.warning("%s check %s failed: %s", kind, name, error)
+            else:
+                outcome[name] = ""
+            self.last[kind, name] = not outcome[name]
+            self.results[kind, name, "error" if outcome[name] else "success"] += 1
+        return outcome
+
+    async def data_corruption(self) -> None:
+        """Fail if the CORRUPT alarm is active."""
+        if "CORRUPT" in self._replica.state.alarms.names():
+            raise StatusError(Code.DATA_LOSS, "alarm activated: CORRUPT")
+
+    async def serializable_read(self) -> None:
+        """Read from the local store, if there is one."""
+        if self._started() is not None:
+            self._replica.state.store.range(_ONE_KEY)
+
+    async def linearizable_read(self) -> None:
+        """Read from the local store after confirming that it is up to date. Without a leader, this fails after the read
+        timeout. It fails immediately while the disk is stalled or has no room to catch up, because no further write
+        could be applied."""
+        if problem := self._replica.status.disk_problem:
+            raise StatusError(Code.UNAVAILABLE, f"raftkv: {problem}")
+        await self._replica.consensus.linearizable()
+        self._replica.state.store.range(_ONE_KEY)
+
+    async def non_learner(self) -> None:
+        """Fail while this member is a learner, because learners do not serve clients."""
+        if self._replica.status.learner:
+            raise StatusError(Code.UNAVAILABLE, "not supported for learner")

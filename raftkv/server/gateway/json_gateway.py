@@ -1,0 +1,306 @@
+"""The JSON gateway, an ASGI application: translates a JSON request into a gRPC call, and its responses into JSON.
+
+The call goes to the gRPC application of the same process.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+from urllib.parse import unquote
+
+from google.protobuf.message import Message
+
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.chunked import PIECE_BYTES
+from raftkv.protocol.status import Code, StatusError
+from raftkv.server.gateway import websocket
+from raftkv.server.gateway.json_events import encode_watch_response
+from raftkv.server.gateway.json_messages import decode, transcode
+from raftkv.server.gateway.json_paths import Route, json_routes
+from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps
+from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout
+from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, drain, in_time
+from raftkv.transport.http.asgi import BODY_COMPLETE, ASGIApp, Receive, Scope, Send, respond
+from raftkv.transport.http.limits import IterationBudget, ServerLoad
+
+_STATUS = {
+    Code.OK: 200,
+    Code.CANCELED: 499,
+    Code.INVALID_ARGUMENT: 400,
+    Code.DEADLINE_EXCEEDED: 504,
+    Code.NOT_FOUND: 404,
+    Code.ALREADY_EXISTS: 409,
+    Code.PERMISSION_DENIED: 403,
+    Code.RESOURCE_EXHAUSTED: 429,
+    Code.FAILED_PRECONDITION: 400,
+    Code.ABORTED: 409,
+    Code.OUT_OF_RANGE: 400,
+    Code.UNIMPLEMENTED: 501,
+    Code.UNAVAILABLE: 503,
+    Code.UNAUTHENTICATED: 401,
+}
+"""HTTP status by gRPC code, as in etcd 3.7. All other codes map to 500."""
+
+_JSON = (b"content-type", b"application/json")
+_GRPC_RESPONSE = (b"grpc-metadata-content-type", b"application/grpc")
+_GRPC_REQUEST = [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
+_METADATA = b"grpc-metadata-"
+_LARGE_BYTES = 4 << 10
+_INLINE_WATCH_BYTES = 6 << 20
+"""Size of the watch responses that all streams together convert in one event loop iteration; about 35 ms."""
+_EVENT_BYTES = 2 << 10
+"""Number of bytes whose conversion takes as long as that of a small event."""
+_MAX_FRAME_BYTES = (1 << 32) - 1
+
+T = TypeVar("T")
+Screen = Callable[[str, Iterable[tuple[bytes, bytes]], Message], StatusError | None]
+"""Called with the gRPC path, the metadata and the first request of a call. It returns an error to refuse the call."""
+
+
+class Gateway:
+    """Serves the paths below `/v3/`. Others end with 404.
+
+    The body of a streaming request is a sequence of JSON objects. Streamed responses have one object per line.
+    """
+
+    def __init__(
+        self, grpc: ASGIApp, *, max_receive_bytes: int, load: ServerLoad | None = None, screen: Screen = lambda *_: None
+    ) -> None:
+        """`max_receive_bytes` is the maximum size of a message in `grpc`. Request bodies count towards `load`."""
+        self._load = load or ServerLoad()
+        self._grpc = grpc
+        self._screen = screen
+        self._routes = json_routes()
+        self._budget = IterationBudget(_INLINE_WATCH_BYTES)
+        # JSON is longer than the encoded message, because of base64, field names and decimal numbers.
+        self._max_body_bytes = 4 * max_receive_bytes
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve one HTTP request or WebSocket."""
+        route = self._routes.get(scope["path"])
+        if scope["type"] == "websocket":
+            streams = route is not None and route.request_streams
+            await websocket.serve(self, scope, receive, send, streams=streams, max_body_bytes=self._max_body_bytes)
+        elif route is not None and scope["method"] == "POST":
+            requests = _Requests(route, receive, self._max_body_bytes, self._load)
+            try:
+                await self._call(route, requests, scope, send)
+            finally:
+                requests.reserved.resize(0)
+        else:
+            await drain(receive)
+            if route is None:
+                await _send_error(send, Code.NOT_FOUND, "Not Found")
+            else:
+                await _send_error(send, Code.UNIMPLEMENTED, "Method Not Allowed")
+
+    async def _call(self, route: Route, requests: "_Requests", scope: Scope, send: Send) -> None:
+        try:
+            headers = [*_GRPC_REQUEST, *_metadata(scope["headers"]), (b"grpcgateway-accept", b"*/*")]
+            first = await requests.begin()
+        except _Disconnected:
+            return
+        except InvalidJson as error:
+            await _send_error(send, Code.INVALID_ARGUMENT, str(error))
+            return
+        except StatusError as error:
+            await _send_error(send, error.code, error.message)
+            return
+        responses = _Responses(route, send, self._budget)
+        if refusal := self._screen(route.call, headers, first):
+            await responses.end(refusal.code, refusal.message)
+            return
+        call = {**scope, "method": "POST", "path": route.call, "headers": headers}
+        call["extensions"] = {"http.response.trailers": {}, BODY_COMPLETE: lambda: True}
+        await self._grpc(call, requests.receive, responses.handle)
+
+
+class _Disconnected(Exception):
+    """The client disconnected before its request was complete."""
+
+
+class _Requests:
+    """The requests of a call, decoded from the body of an HTTP request as they arrive."""
+
+    def __init__(self, route: Route, receive: Receive, max_bytes: int, load: ServerLoad) -> None:
+        self._kind = route.request
+        self._streams = route.request_streams
+        self._receive = receive
+        self._max_bytes = max_bytes
+        self.reserved = ByteReservation(load)
+        self._values = JsonSplitter(max_bytes)
+        self._ready: list[Message] = []
+        self._begun = False
+        self._body_ended = False
+        self._finished = False
+
+    async def begin(self) -> Message:
+        """Return the only request, or the first one of a stream, which may be empty. Then the call begins.
+
+        Raises:
+            InvalidJson: the body does not begin with a request.
+            StatusError: the request is late or too large.
+        """
+        deadline = body_deadline()
+        if self._streams:
+            while not self._ready and not self._body_ended:
+                await in_time(deadline, self._read_stream())
+        else:
+            body = bytearray()
+            while not self._body_ended:
+                body += await in_time(deadline, self._read())
+                if len(body) > self._max_bytes:
+                    text = f"the request's body is larger than {self._max_bytes} bytes"
+                    raise StatusError(Code.RESOURCE_EXHAUSTED, text)
+                self.reserved.resize(len(body))
+            self._ready.append(await _convert(len(body), lambda: decode(self._kind, bytes(body))))
+        self._begun = True
+        return self._ready[0] if self._ready else self._kind()
+
+    async def receive(self) -> dict[str, Any]:
+        """Return the next requests as one ASGI event; after the last one, wait until the client disconnects."""
+        if self._finished:
+            while (event := await self._receive())["type"] != "http.disconnect":
+                pass
+            return dict(event)
+        if not self._ready and not self._body_ended:
+            try:
+                await self._read_stream()
+            except _Disconnected:
+                return {"type": "http.disconnect"}
+        ready, self._ready, self._finished = self._ready, [], self._body_ended
+        body = b"".join(frame(message.SerializeToString(), _MAX_FRAME_BYTES) for message in ready)
+        return {"type": "http.request", "body": body, "more_body": not self._finished}
+
+    async def _read(self) -> bytes:
+        event = await self._receive()
+        if event["type"] == "http.disconnect":
+            raise _Disconnected
+        self._body_ended = not event.get("more_body", False)
+        return bytes(event.get("body", b""))
+
+    async def _read_stream(self) -> None:
+        data = await self._read()
+        unread_bytes = self._values.waiting_bytes + len(data)
+        self.reserved.resize(unread_bytes)
+        try:
+            await _convert(unread_bytes, lambda: self._decode(data))
+        except InvalidJson:
+            if not self._begun and not self._ready:
+                raise
+            # There may have been responses already. As in etcd, the rest of the body is ignored.
+            self._body_ended = True
+
+    def _decode(self, data: bytes) -> None:
+        for value in self._values.feed(data, last=self._body_ended):
+            self._ready.append(decode(self._kind, value))
+
+
+class _Responses:
+    """Translates the ASGI events of a gRPC call into an HTTP response."""
+
+    def __init__(self, route: Route, send: Send, budget: IterationBudget) -> None:
+        self._route = route
+        self._budget = budget
+        self._send = send
+        self._frames = Deframer(b"", _MAX_FRAME_BYTES)
+        self._pieces: list[bytes] = []
+        """The only response with its prefix, unless responses are streamed."""
+        self._started = False
+
+    async def handle(self, event: Any) -> None:
+        """Handle an event sent by the gRPC application."""
+        if event["type"] == "http.response.body" and not self._route.response_streams:
+            self._pieces.append(event["body"])
+        elif event["type"] == "http.response.body":
+            for message in self._frames.feed(event["body"]):
+                await self._send_line(200, b'{"result":' + await self._encode(message) + b"}\n", more=True)
+        elif event["type"] == "http.response.trailers":
+            trailers = dict(event["headers"])
+            await self.end(Code(int(trailers[b"grpc-status"])), unquote(trailers.get(b"grpc-message", b"").decode()))
+
+    async def end(self, code: Code, text: str) -> None:
+        """End the response with the status of the call."""
+        if self._route.response_streams:
+            line = b"" if code is Code.OK else dumps({"error": {"code": int(code), "message": text}}) + b"\n"
+            await self._send_line(_STATUS.get(code, 500), line, more=False)
+        elif code is Code.OK:
+            await self._respond(await _convert(sum(map(len, self._pieces)), self._to_json))
+        else:
+            await _send_error(self._send, code, text)
+
+    async def _encode(self, message: bytes) -> bytes:
+        """Convert a response to JSON.
+
+        A thread returns its result two event loop iterations later. On a busy member, watch responses arrive faster
+        than that, so they are converted here, except for very large ones.
+        """
+        kind = self._route.response
+        if kind is rpc_pb2.WatchResponse and len(message) <= _INLINE_WATCH_BYTES:
+            response = rpc_pb2.WatchResponse.FromString(message)
+            work = len(message) + len(response.events) * _EVENT_BYTES
+            if work <= _INLINE_WATCH_BYTES:
+                await self._budget.reserve(work)
+                return encode_watch_response(response)
+        return await _convert(len(message), partial(transcode, kind, message))
+
+    def _to_json(self) -> bytes:
+        # Unlike most copies, a large join releases the interpreter lock.
+        framed, self._pieces = b"".join(self._pieces), []
+        return transcode(self._route.response, memoryview(framed)[PREFIX_BYTES:])
+
+    async def _respond(self, body: bytes) -> None:
+        """Send the only response, a large one in pieces."""
+        headers = [_JSON, _GRPC_RESPONSE, (b"content-length", b"%d" % len(body))]
+        with suppress(OSError):
+            await self._send({"type": "http.response.start", "status": 200, "headers": headers})
+            for start in range(0, len(body), PIECE_BYTES):
+                if start:
+                    # Sending to a fast client does not suspend this task.
+                    await asyncio.sleep(0)
+                end = start + PIECE_BYTES
+                await self._send({"type": "http.response.body", "body": body[start:end], "more_body": end < len(body)})
+
+    async def _send_line(self, status: int, line: bytes, *, more: bool) -> None:
+        if not self._started:
+            # The status is not known before the first line.
+            self._started = True
+            headers = [_JSON, _GRPC_RESPONSE] if status == 200 else [_JSON]
+            await self._send({"type": "http.response.start", "status": status, "headers": headers})
+        await self._send({"type": "http.response.body", "body": line, "more_body": more})
+
+
+async def _convert(size: int, conversion: Callable[[], T]) -> T:
+    """Run a conversion from or to JSON; in a thread if `size` is large, because it may take milliseconds."""
+    return conversion() if size < _LARGE_BYTES else await asyncio.to_thread(conversion)
+
+
+def _metadata(headers: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the metadata of the call: the token, the timeout, and all headers that begin with `grpc-metadata-`.
+
+    Raises:
+        StatusError: the timeout is invalid.
+    """
+    for name, value in headers:
+        if name == b"authorization":
+            yield name, value
+        elif name == b"grpc-timeout":
+            try:
+                parse_timeout(value)
+            except StatusError as error:
+                text = f"invalid grpc-timeout: {value.decode('latin-1')}"
+                raise StatusError(Code.INVALID_ARGUMENT, text) from error
+            yield name, value
+        elif name.startswith(_METADATA):
+            forwarded = name[len(_METADATA) :]
+            # Clients must not change the headers that gRPC itself uses.
+            if forwarded and forwarded not in (b"content-type", b"te") and not forwarded.startswith(b"grpc-"):
+                yield forwarded, value
+
+
+async def _send_error(send: Send, code: Code, message: str) -> None:
+    # Clients written for etcd 3.4 read the message from `error`, which etcd 3.7 omits.
+    body = dumps({"code": int(code), "message": message, "error": message})
+    await respond(send, _STATUS.get(code, 500), body, [_JSON])

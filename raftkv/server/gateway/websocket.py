@@ -1,0 +1,60 @@
+"""WebSockets on the paths of the JSON gateway. They let browsers send requests while receiving responses, which
+HTTP/1.1 does not.
+
+As in etcd, the client's messages together are the body of a POST request, and every line of the response is a message
+to the client. The socket is closed after the last line. A token is passed as a subprotocol: `Bearer, TOKEN`.
+"""
+
+from typing import Any
+
+from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter
+from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
+
+_NORMAL = 1000
+_BEARER = "Bearer"
+
+
+async def serve(
+    post: ASGIApp, scope: Scope, receive: Receive, send: Send, *, streams: bool, max_body_bytes: int
+) -> None:
+    """Serve a WebSocket by translating it into a POST request to the same path.
+
+    With `streams`, the request body ends when the client disconnects. Otherwise it ends after the first JSON value,
+    which may consist of several messages with up to `max_body_bytes`.
+    """
+    values = JsonSplitter(max_body_bytes)
+    unsent = b""
+
+    def ends_with(body: bytes) -> bool:
+        try:
+            return not streams and any(True for _ in values.feed(body))
+        except InvalidJson:
+            return True
+
+    async def receive_body() -> dict[str, Any]:
+        event = await receive()
+        if event["type"] != "websocket.receive":
+            return {"type": "http.disconnect"}
+        body = (event.get("bytes") or (event.get("text") or "").encode()) + b"\n"
+        return {"type": "http.request", "body": body, "more_body": not ends_with(body)}
+
+    async def send_lines(event: Any) -> None:
+        nonlocal unsent
+        if event["type"] != "http.response.body":
+            return
+        last = not event.get("more_body", False)
+        *lines, unsent = (unsent + event.get("body", b"")).split(b"\n")
+        for line in [*lines, unsent] if last and unsent else lines:
+            await send({"type": "websocket.send", "text": line.decode()})
+        if last:
+            await send({"type": "websocket.close", "code": _NORMAL})
+
+    await receive()
+    offered = scope.get("subprotocols", ())
+    await send({"type": "websocket.accept", "subprotocol": _BEARER if _BEARER in offered else None, "headers": []})
+    headers = [header for header in scope["headers"] if header[0] in (b"origin", b"referer", b"authorization")]
+    token = [protocol for protocol in offered if protocol != _BEARER]
+    if token and _BEARER in offered:
+        headers.insert(0, (b"authorization", f"{_BEARER} {token[0]}".encode("latin-1")))
+    request = {**scope, "type": "http", "method": "POST", "scheme": "http", "headers": headers}
+    await post(request, receive_body, send_lines)

@@ -1,0 +1,74 @@
+"""The continuous backup of a member: its settings, its threads and its metrics."""
+
+import random
+import time
+from collections.abc import Callable
+
+from raftkv.backup.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, Sealer, open_bucket
+from raftkv.backup.archive.names import MICROSECONDS
+from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.background import Blocking
+from raftkv.server.config import Config, StartError
+from raftkv.server.gateway.metrics import counter, gauge
+from raftkv.server.member.resource_scope import Run
+
+
+class Backup:
+    """Runs an archiver beside each replica, if --backup-url is set."""
+
+    def __init__(self, config: Config, run: Run) -> None:
+        """The archive is not contacted: a member starts without it.
+
+        Raises:
+            StartError: a setting is invalid, or needs an extra that is not installed.
+        """
+        self._run = run
+        self._options = ArchiveOptions(retention_seconds=config.backup_retention_seconds)
+        self._archiver: Archiver | None = None
+        flag = "--backup-url"
+        try:
+            self._bucket = open_bucket(config.backup_url) if config.backup_url else None
+            flag = "--backup-recipient"
+            self._sealer = Sealer(config.backup_recipient)
+        except ArchiveError as error:
+            raise StartError(f"{flag}: {error}") from error
+
+    def attach(self, replica: Replica, thread: Callable[[str], Blocking]) -> None:
+        """Archive the changes of a replica that has not started, until the end of the run. `thread` starts one."""
+        if self._bucket is None:
+            return
+        ports = ArchivePorts(
+            upload_thread=thread("backup-upload"),
+            upkeep_thread=thread("backup-upkeep"),
+            store_thread=thread("backup-store"),
+            now_us=lambda: time.time_ns() // 1000,
+            rng=random.SystemRandom(),
+        )
+        archiver = self._archiver = Archiver(replica.parts.feed, self._bucket, self._sealer, self._options, ports)
+        archiver.start()
+
+        async def close() -> None:
+            self._archiver = None
+            # The state of a replica that has failed may be wrong.
+            await archiver.close(upload=not replica.lifecycle.failed.done())
+
+        self._run.closing.push_async_callback(close)
+
+    def render(self) -> bytes:
+        """Return the metrics in Prometheus' text format 0.0.4; none without an archiver."""
+        if (archiver := self._archiver) is None:
+            return b""
+        status, verified = archiver.status, archiver.status.verified_us / MICROSECONDS
+        own = (
+            gauge("raftkv_backup_age_seconds", "Age of the oldest write that is not archived.", archiver.age_seconds),
+            gauge(
+                "raftkv_backup_backlog_bytes", "Memory for changes that may not be archived.", archiver.backlog_bytes
+            ),
+            counter("raftkv_backup_failures_total", "Failed attempts to use the archive.", status.failures),
+            counter("raftkv_backup_gaps_total", "Gaps in the archive that have required a full copy.", status.gaps),
+            counter("raftkv_backup_full_copies_total", "Full copies that this member has archived.", status.copies),
+            gauge(
+                "raftkv_backup_verified_timestamp_seconds", "When the archive was last verified; 0: unknown.", verified
+            ),
+        )
+        return "".join(own).encode()

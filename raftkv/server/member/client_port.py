@@ -1,0 +1,197 @@
+"""What a member serves to its clients, in each of its states. docs/explanations/lifecycle.md has the table."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from raftkv.replica.api import ReplicaApi
+from raftkv.replica.replica import Replica
+from raftkv.server.api.audit_log import AuditLog
+from raftkv.server.api.call_checks import unavailable
+from raftkv.server.api.drain import served_when_joining, served_without_replica
+from raftkv.server.api.rate_limits import URGENT
+from raftkv.server.api.services import client_methods
+from raftkv.server.assembly import REQUEST_OVERHEAD_BYTES
+from raftkv.server.config import Config
+from raftkv.server.gateway import (
+    Gateway,
+    HealthChecks,
+    Router,
+    client_pages,
+    gateway_paths,
+    metrics_pages,
+    variables_page,
+)
+from raftkv.server.gateway.metrics import Metrics, starting_metrics
+from raftkv.server.member.backup import Backup
+from raftkv.server.member.drain import ClientDiversion
+from raftkv.server.member.listeners import Listeners
+from raftkv.server.member.resource_scope import Run, completed
+from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
+from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.system.disk import DiskTimes
+from raftkv.system.histogram import Histogram
+from raftkv.transport.grpc import App, ClientVersionCounter, Multiplexer
+from raftkv.transport.grpc.app import is_grpc
+from raftkv.transport.grpc.responses import send_status
+from raftkv.transport.http import ServerLoad
+from raftkv.transport.http.asgi import ASGIApp, Receive, Scope, Send
+from raftkv.transport.http.limits import connections_allowed
+from raftkv.transport.peer import PeerTransport
+
+METRICS_INFLIGHT_BYTES = 64 << 20
+"""Limit on the bytes in flight on the metrics port: large HTTP/2 headers, and responses that wait."""
+METRICS_STREAMS = 1024
+"""Maximum number of incomplete requests on the metrics port. Those of probes and scrapers arrive complete."""
+
+
+class ClientPort:
+    """The client port, and the health checks and metrics. What they answer follows the member's state."""
+
+    def __init__(
+        self,
+        config: Config,
+        listeners: Listeners,
+        run: Run,
+        current: CurrentState,
+        repairs: RepairStatus,
+        backup: Backup,
+        *,
+        audit: AuditLog | None,
+        clock: Callable[[], float],
+    ) -> None:
+        """`current`, `repairs` and `backup` are only read."""
+        self._config = config
+        self._listeners = listeners
+        self._run = run
+        self._current = current
+        self._repairs = repairs
+        self._backup = backup
+        self._audit = audit
+        self._clock = clock
+        self._diversion = ClientDiversion(listeners.send_away)
+        self._serving: tuple[Replica, App] | None = None
+        self._refusing: asyncio.Task[None] | None = None
+        """Starts the server that answers without a replica."""
+        self._waiting: asyncio.TimerHandle | None = None
+        """Ends the time for which connections wait at a start."""
+        self._replica_metrics: Callable[[], bytes] = starting_metrics
+        self._checks = HealthChecks(self._replica_with_data, self._absence)
+        current.subscribe(self._follow_state)
+
+    async def start(self, monitors: Listeners) -> None:
+        """Serve the pages of --listen-metrics-urls. The caller stops `monitors`, and calls `stop_refusing`."""
+        self._waiting = asyncio.get_running_loop().call_later(START_WAIT_SECONDS, self._begin_refusing)
+        load = ServerLoad(METRICS_INFLIGHT_BYTES, max_streams=METRICS_STREAMS)
+        pages = Router(metrics_pages(self._checks, self._render_metrics))
+        await monitors.serve(partial(App({}, load=load).pass_on, pages), load)
+
+    def _replica_with_data(self) -> ReplicaApi | None:
+        return None if self._serving is None or self._current.absence else self._serving[0].api
+
+    def _absence(self) -> str:
+        """Return why the member is not ready. If its disk keeps it from catching up, waiting will not help."""
+        absence = self._current.absence or "this member is not listening"
+        problem = "" if self._serving is None else self._serving[0].api.status.disk_problem
+        return f"{absence}: {problem}" if problem else absence
+
+    def _follow_state(self) -> None:
+        state = self._current.state
+        if state is State.STOPPED:
+            return
+        if self._current.absence:
+            # Every new member passes through these two.
+            quietly = state in (State.STARTING, State.JOINING)
+            has_replica = state in (State.JOINING, State.SERVING, State.DRAINING)
+            serves = served_when_joining if has_replica else served_without_replica
+            self._diversion.begin(self._current.absence, serves, quietly=quietly)
+        elif state is State.SERVING:
+            self._diversion.end()
+        elif self._serving is not None:
+            replica, app = self._serving
+            self._diversion.follow(app, replica.api.leadership, replica.parts.availability.outage)
+
+    def _new_load(self) -> ServerLoad:
+        config = self._config
+        return ServerLoad(
+            config.max_inflight_bytes, config.max_connections or connections_allowed(), config.max_streams
+        )
+
+    def _render_metrics(self) -> bytes:
+        parts = (self._current, self._repairs, self._diversion, self._backup)
+        return self._replica_metrics() + b"".join(part.render() for part in parts)
+
+    def _router(self, grpc: ASGIApp, load: ServerLoad, replica: Replica | None) -> Router:
+        """Return the pages, and the JSON gateway to a gRPC application."""
+        config = self._config
+        max_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
+        pages = client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
+        if replica is not None:
+            pages["/debug/vars"] = partial(variables_page, replica.api)
+        gateway = Gateway(grpc, max_receive_bytes=max_bytes, load=load, screen=self._diversion.screen_json)
+        return Router(
+            pages,
+            gateway=gateway if config.enable_grpc_gateway else None,
+            origins=config.cors,
+            auth_enabled=lambda: replica is not None and replica.state.auth.enabled,
+        )
+
+    # With a replica
+
+    async def serve(
+        self, replica: Replica, transport: PeerTransport, log_times: DiskTimes, flush_seconds: Histogram
+    ) -> None:
+        """Serve a replica until the end of the run. Its metrics include the times of the log and of flushes."""
+        config, current, checks, load = self._config, self._current, self._checks, self._new_load()
+        methods = client_methods(
+            config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
+        )
+        versions = ClientVersionCounter(b"client-api-version")
+        metrics = Metrics(config, replica.parts, transport, checks, methods, versions, log_times, flush_seconds, load)
+        max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
+        urgent = {*URGENT, *gateway_paths(URGENT)}
+        app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)
+        self._serving, self._replica_metrics = (replica, app), metrics.render
+        # The member may have begun to drain while connections waited.
+        self._follow_state()
+        self._run.closing.push_async_callback(self._listeners.stop)
+        self._run.closing.callback(self._forget_replica)
+        both = Multiplexer(app, self._router(app, load, replica))
+        await self._listeners.serve(both, load, ping_seconds=config.grpc_keepalive_min_time_seconds)
+
+    def _forget_replica(self) -> None:
+        self._serving, self._replica_metrics = None, starting_metrics
+
+    # Without a replica
+
+    async def refuse(self) -> None:
+        """Answer probes, and refuse all calls with UNAVAILABLE, until `stop_refusing`. Safe to call twice."""
+        await asyncio.shield(self._begin_refusing())
+
+    def _begin_refusing(self) -> "asyncio.Task[None]":
+        if self._refusing is None:
+            load = self._new_load()
+            pages = partial(App({}, load=load).pass_on, self._router(self._refuse_call, load, None))
+
+            async def app(scope: Scope, receive: Receive, send: Send) -> None:
+                grpc = is_grpc(dict(scope["headers"]).get(b"content-type", b""))
+                await (self._refuse_call if grpc else pages)(scope, receive, send)
+
+            self._follow_state()
+            self._refusing = asyncio.ensure_future(self._listeners.serve(app, load))
+        return self._refusing
+
+    async def _refuse_call(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await send_status(send, unavailable(self._current.absence), started=False)
+
+    async def stop_refusing(self) -> None:
+        """End `refuse`, or the wait for it. New connections then wait for `serve`."""
+        if self._waiting is not None:
+            self._waiting.cancel()
+        refusing, self._refusing = self._refusing, None
+        if refusing is not None:
+            await completed(self._stop_after(refusing))
+
+    async def _stop_after(self, starting: "asyncio.Task[None]") -> None:
+        await asyncio.wait([starting])
+        await self._listeners.stop()

@@ -1,0 +1,120 @@
+"""What a member needs from the machine that it runs on: disks, threads and a network.
+
+`raftkv.server.member.system_host` provides them with the operating system, and `raftkv.tools.simulation.machine` under
+virtual time. The lifecycle cannot tell the difference, so every simulated run starts, repairs and rejoins as a real
+member does.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Protocol, TypeVar
+
+from raftkv.raft import NodeId
+from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.background import Blocking
+from raftkv.replica.runtime.protocols import Volume
+from raftkv.replica.state.membership import Membership
+from raftkv.server.datadir.identity import Identity
+from raftkv.server.recovery.contacts import CallUrl
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal, WalContents
+from raftkv.system.disk import Disk
+from raftkv.transport.grpc import Context, Requests
+from raftkv.transport.http import ServerLoad
+from raftkv.transport.http.asgi import ASGIApp
+
+T = TypeVar("T")
+
+Remember = Callable[[NodeId], Awaitable[None]]
+"""Records durably that messages of a member are accepted.
+
+Raises:
+    StatusError: the disk fails.
+"""
+
+
+class Listening(Protocol):
+    """A port of the member."""
+
+    async def serve(self, app: ASGIApp, load: ServerLoad | None = None) -> None:
+        """Answer the requests on this port with an application, until `stop`."""
+
+    async def stop(self) -> None:
+        """End the requests in progress, and accept no more. Safe to call twice."""
+
+
+class Network(Protocol):
+    """The connections between one replica and the other members."""
+
+    def start(self) -> None:
+        """Begin to connect."""
+
+    def is_connected(self, peer: NodeId) -> bool:
+        """Return whether messages reach a member."""
+
+    def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
+        """Return the newer URLs that callers have announced while they wait to be admitted, by caller."""
+
+    async def receive(self, batches: Requests, context: Context) -> bytes:
+        """Pass the Raft messages in another member's stream to the replica."""
+
+    async def admit(self, context: Context) -> NodeId:
+        """Return the member that makes a call. Raise StatusError if it is no current member of this cluster."""
+
+    async def close(self) -> None:
+        """Close all connections, including the streams of other members."""
+
+
+class Host(Protocol):
+    """The machine of one member. Threads, connections and replicas last until the end of the current `Run`."""
+
+    disk: Disk
+    """Holds the log and the small files."""
+    store_disk: Disk
+    """Holds the store. It is the same device, but is timed and disturbed separately."""
+    volume: Volume | None
+    """The free space of that device; None: it is not watched."""
+    segment_bytes: int
+    """Size of a segment of the log."""
+    slice_keys: int
+    """Number of keys that the store handles in one step."""
+    version: str
+    """The version of raftkv that the member publishes."""
+    peer_port: Listening
+
+    async def blocking(self, work: Callable[[], T]) -> T:
+        """Do blocking work outside the event loop. A cancellation waits for it, so it may add to `Run.closing`."""
+
+    def repair_thread(self) -> Blocking:
+        """Start the thread in which a repair writes the new store."""
+
+    def caller(self) -> CallUrl:
+        """Return a function that calls other members by their URL."""
+
+    async def look_up(self, name: str) -> list[str]:
+        """Return the addresses of a host name. Raise OSError if it has none."""
+
+    def assemble(
+        self,
+        identity: Identity,
+        wal: Wal,
+        contents: WalContents | None,
+        store: Store,
+        membership: Membership,
+        remember: Remember,
+    ) -> tuple[Replica, Network]:
+        """Build a replica with `raftkv.server.assembly.assemble`, and its network. Neither has been started.
+
+        The network awaits `remember` before it passes on the first message of a member.
+        """
+
+    async def serve_clients(self, replica: Replica) -> None:
+        """Let the replica answer on the client port, as far as the member's state allows."""
+
+    async def refuse_clients(self) -> None:
+        """Answer on the client port without a replica, until `stop_refusing`. Safe to call twice."""
+
+    async def stop_refusing(self) -> None:
+        """Let new connections to the client port wait for `serve_clients`."""
+
+    def collect_garbage(self) -> None:
+        """Free the memory of a replica or a repair that has ended."""

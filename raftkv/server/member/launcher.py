@@ -1,0 +1,240 @@
+"""Opening the data of a member, and starting a replica with it.
+
+A member without data first asks the others whether it may take part (`raftkv.server.recovery.rejoin_check`), and only
+then creates its data.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.raft import NodeId
+from raftkv.replica.replica import Replica
+from raftkv.replica.state.membership import Membership
+from raftkv.server.config import Config
+from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.first_start import (
+    DamagedStore,
+    bootstrap,
+    check_store_follows,
+    check_store_unused,
+    continue_from_store,
+    force_new_cluster,
+    open_log,
+    open_store,
+)
+from raftkv.server.datadir.host_names import with_listed_urls
+from raftkv.server.datadir.identity import DataLost, Identity, check_settings, first_members
+from raftkv.server.datadir.known_peers import KnownPeers
+from raftkv.server.member.first_election import hold_first_election
+from raftkv.server.member.host import Host
+from raftkv.server.member.peer_port import PeerPort
+from raftkv.server.member.resource_scope import Run
+from raftkv.server.recovery import join, markers, rejoin_check
+from raftkv.server.recovery.rejoin import Rejoiner
+from raftkv.server.recovery.repair import other_urls
+from raftkv.server.recovery.witnesses import Witnesses, needs_witnesses
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal, WalContents
+from raftkv.system.failpoints import failpoint
+
+logger = logging.getLogger(__name__)
+
+AlsoCheck = Callable[[], Awaitable[None]] | None
+"""A further check while a first start waits for the other members."""
+
+
+class OpenData(NamedTuple):
+    """The data of a member, ready for a replica."""
+
+    wal: Wal
+    contents: WalContents | None
+    """What the log held when it was opened; None if it has just been created."""
+    store: Store
+    membership: Membership
+    known_peers: KnownPeers
+
+
+class Launcher:
+    """Opens the data of a member, and starts a replica. Both last until the end of the run."""
+
+    def __init__(self, config: Config, data_dir: DataDir, host: Host, run: Run, peers: PeerPort) -> None:
+        self._config = config
+        self._data_dir = data_dir
+        self._host = host
+        self._run = run
+        self._peers = peers
+        self._identity: Identity | None = None
+
+    @property
+    def identity(self) -> Identity:
+        """IDs of the cluster and of this member, known once its log is open or has been created."""
+        assert self._identity is not None, "the log has not been opened"
+        return self._identity
+
+    async def open(self, *, force: bool, also_check: AlsoCheck) -> OpenData:
+        """Open the data directory, or create its contents at the first start. `force` is --force-new-cluster.
+
+        A refusal leaves the directory unchanged.
+
+        Raises:
+            StoreDamaged, StateDiffers: the store cannot be used, and there are other members to repair it from.
+            DataLost: the member has lost its log or its votes.
+            StartError, OSError: the start is refused for another reason, or the disk fails.
+        """
+        host = self._host
+        known_peers = await host.blocking(partial(KnownPeers, host.disk, self._data_dir.path))
+        if await host.blocking(partial(self._data_dir.has_log, host.disk)):
+            return await host.blocking(partial(self._later_start, known_peers, force=force))
+        return await self._first_start(known_peers, also_check)
+
+    async def launch(self, data: OpenData) -> Replica:
+        """Start a replica, and let it answer on the peer port."""
+        closing = self._run.closing
+
+        witnessed = asyncio.Event()
+        search: asyncio.Task[None] | None = None
+
+        async def record(member: NodeId) -> None:
+            try:
+                await data.known_peers.remember(member)
+            except OSError as error:
+                replica.lifecycle.fail(error)
+                raise errors.Stopped from error
+
+        async def remember(member: NodeId) -> None:
+            await record(member)
+            await witnessed.wait()
+            if search is not None and (search.cancelled() or search.exception()):
+                raise errors.Stopped
+
+        replica, network = self._host.assemble(
+            self.identity, data.wal, data.contents, data.store, data.membership, remember
+        )
+        closing.push_async_callback(replica.parts.incoming.close)
+        closing.push_async_callback(replica.close)
+        closing.push_async_callback(replica.parts.outgoing.close)
+        self._peers.attach(replica, network, record)
+        if data.contents is not None:
+            await self._peers.serve(self.identity, data.known_peers)
+        # Closed first: the server of the peer port waits for the streams of other members to end.
+        closing.push_async_callback(network.close)
+        if replica.blank and needs_witnesses(self.identity.member_id, data.membership):
+            witnesses = Witnesses(self.identity, data.membership, self._host.caller(), network.announced_urls)
+            search = self._run.task(witnesses.find())
+            search.add_done_callback(lambda _: witnessed.set())
+        else:
+            witnessed.set()
+        network.start()
+        replica.start()
+        self._run.task(hold_first_election(replica.node, network.is_connected, replica.parts.wakeup.set))
+        return replica
+
+    def open_log(self) -> tuple[Wal, WalContents]:
+        """Open the log for this run, and take the identity from it, with the errors of `first_start.open_log`.
+        Blocks."""
+        wal, contents = open_log(self._host.disk, self._data_dir, self._host.segment_bytes)
+        self._run.closing.callback(wal.close)
+        if contents.repaired:
+            logger.warning("%s", contents.repaired)
+        self._identity = Identity.decode(contents.identity)
+        return wal, contents
+
+    def check_store_unused(self) -> None:
+        """Raise DataLost if there is a used or a damaged store, although there is no log. Blocks."""
+        check_store_unused(self._data_dir, self._open_store_without_log())
+
+    def _open_store(self, contents: WalContents | None) -> Store:
+        failpoint("store-open")
+        store = open_store(self._host.store_disk, self._data_dir, contents, slice_keys=self._host.slice_keys)
+        # An installed snapshot replaces the backend.
+        self._run.closing.callback(lambda: store.backend.close())
+        return store
+
+    def _open_store_without_log(self) -> Store:
+        try:
+            return self._open_store(None)
+        except DamagedStore as refusal:
+            raise DataLost(f"{refusal.damage.problem}, and the log is missing", str(refusal)) from refusal
+
+    async def _first_start(self, known_peers: KnownPeers, also_check: AlsoCheck) -> OpenData:
+        founders: Sequence[rpc_pb2.Member]
+        voters: Sequence[rpc_pb2.Member]
+        members: Sequence[rpc_pb2.Member] = ()
+        host = self._host
+        config = await with_listed_urls(self._config, host.look_up)
+        call = host.caller()
+        joins = config.initial_cluster_state == "existing"
+        if joins:
+            config, known = await join.ask_members(config, call, host.look_up)
+            self._identity = join.joined_identity(config, known)
+            founders, members = known.founders, join.all_members(known)
+            voters = [one for one in members if not one.isLearner]
+        else:
+            self._identity, founders = first_members(config)
+            voters = founders
+        await self._peers.serve(self.identity, known_peers)
+        rejoiner = Rejoiner(config, call, lambda: self._peers.announced)
+
+        async def current_voters() -> Sequence[rpc_pb2.Member]:
+            nonlocal members
+            newer = await rejoiner.leaders_members(self.identity)
+            listed = () if newer is None else newer.members
+            if own := next((one for one in listed if self.identity.member_id == one.ID), None):
+                join.check_never_started(config, own)
+                members = listed
+            return [one for one in members if not one.isLearner]
+
+        refresh = current_voters if joins else None
+        await rejoin_check.check_rejoin(config, self.identity, voters, call, also_check, refresh)
+
+        def create() -> OpenData:
+            store = self._open_store_without_log()
+            wal = bootstrap(
+                host.disk,
+                self._data_dir,
+                store,
+                self.identity,
+                founders,
+                introduced=members,
+                segment_bytes=host.segment_bytes,
+            )
+            self._run.closing.callback(wal.close)
+            return _tidied(OpenData(wal, None, store, Membership(store), known_peers))
+
+        return await host.blocking(create)
+
+    def _later_start(self, known_peers: KnownPeers, *, force: bool) -> OpenData:
+        config, data_dir, disk = self._config, self._data_dir, self._host.disk
+        wal, contents = self.open_log()
+        if not force:
+            markers.check_marks(disk, data_dir, self.identity)
+        try:
+            store = self._open_store(contents)
+            check_store_follows(data_dir, store, contents)
+        except DamagedStore as refusal:
+            if force or other_urls(self._host.store_disk, config, data_dir, contents) is None:
+                raise
+            raise refusal.damage from None
+        membership = Membership(store)
+        join.check_not_removed(config, membership, self.identity)
+        for warning in check_settings(config, self.identity, membership.members):
+            logger.warning(warning)
+        data = _tidied(OpenData(wal, contents, store, membership, known_peers))
+        continue_from_store(wal, contents, store)
+        if force:
+            force_new_cluster(config, wal, contents, membership, self.identity.member_id)
+            markers.remove_marks(disk, data_dir)
+        return data
+
+
+def _tidied(data: OpenData) -> OpenData:
+    """Complete or undo what a crash has interrupted. These are the first changes, after the last refusal. Blocks."""
+    data.wal.repair()
+    data.store.backend.tidy()
+    data.known_peers.mend(data.membership, data.contents)
+    return data

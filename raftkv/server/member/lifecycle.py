@@ -1,0 +1,380 @@
+"""The life of a member: one state machine, which real members and the simulation both run.
+
+Normally a member opens its data once, and its replica runs until the member is stopped. If the data cannot be opened,
+or the replica stops because of it, the problem selects the next state:
+
+    the store is damaged, or differs     repairing   fetch a store from the others (`raftkv.server.recovery.repair`)
+    the log or the votes are lost        rejoining   get a new ID, with --auto-rejoin (`raftkv.server.recovery.rejoin`)
+    anything else                        stopped
+
+After a repair or a rejoin, the member opens its data again, exactly as at a start. Neither passes anything on in
+memory, so a crash at any point leaves a case that the next start handles in the same way.
+"""
+
+import asyncio
+import itertools
+import logging
+from functools import partial
+from typing import Any, NamedTuple
+
+from raftkv.raft import ConflictingHistories, LostEntries
+from raftkv.replica.persistence.compaction import AutoCompactor
+from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.failures import Replaced, StateDiffers, explain_conflict
+from raftkv.server.assembly import confirm_levels, publish, watch_for_damage
+from raftkv.server.config import Config, StartError
+from raftkv.server.datadir.data_dir import DataDir, disk_error
+from raftkv.server.datadir.first_start import DamagedStore
+from raftkv.server.datadir.host_names import spelled_like
+from raftkv.server.datadir.identity import DataLost, Identity, TookPart
+from raftkv.server.datadir.known_peers import KnownPeers
+from raftkv.server.datadir.quarantine import Kept
+from raftkv.server.member.host import Host
+from raftkv.server.member.launcher import Launcher
+from raftkv.server.member.peer_port import PeerPort
+from raftkv.server.member.resource_scope import Run
+from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
+from raftkv.server.recovery import markers, rejoin
+from raftkv.server.recovery.repair import StoreRepair, keep_differing_store, other_urls
+from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.store.engine import StoreDamaged
+
+logger = logging.getLogger(__name__)
+
+HEALTHY_SECONDS = 60.0
+"""Time after which a replica counts as healthy. Repairs that follow each other more closely are slowed down."""
+PROMPT_REPAIRS = 3
+"""Number of consecutive repairs that begin without a delay."""
+MAX_REPAIR_PAUSE_SECONDS = 600.0
+JOINING_POLL_SECONDS = 0.02
+"""Interval at which a joining member checks whether it has caught up."""
+MARK_RETRY_SECONDS = 1.0
+"""Pause between attempts to write a mark."""
+
+
+class _Next(NamedTuple):
+    """The state that follows a problem."""
+
+    state: State
+    cause: BaseException
+
+
+class MemberLifecycle:
+    """Takes one member through its states.
+
+    Invariants:
+    1. `replica` is set while the member is joining, serving or draining, and not while it repairs itself or rejoins.
+    2. A problem that the next start could not find again is marked on disk before the state changes.
+    """
+
+    def __init__(
+        self, config: Config, data_dir: DataDir, host: Host, run: Run, current: CurrentState, repairs: RepairStatus
+    ) -> None:
+        """Describe a member that is starting.
+
+        `data_dir` is locked. The caller ends `run` after `live` has returned or was cancelled. `current` and `repairs`
+        are updated from here.
+        """
+        self._config = config
+        self._data_dir = data_dir
+        self._host = host
+        self._run = run
+        self._current = current
+        self._repairs = repairs
+        self._peer_port = PeerPort(host.peer_port, run)
+        self._launcher = Launcher(config, data_dir, host, run, self._peer_port)
+        self._stopping = False
+        self._relapses = 0
+        """Number of replicas in a row that have stopped before they counted as healthy."""
+        self._hints: set[str] = set()
+        """Peer URLs from a store that was given up, at which a member without data looks for its cluster."""
+        self._wait_until = 0.0
+        """Time until which connections to the client port may wait, on the event loop's clock."""
+        self._caught_up = asyncio.Event()
+        self.replica: Replica | None = None
+        self.started = asyncio.Event()
+        """Set once the first replica runs."""
+        self.ready = asyncio.Event()
+        """Set once the member has published its name, and has thus applied all that was committed before its start."""
+        self.removed = asyncio.Event()
+        """Set once the member has been removed from its cluster. The caller should stop it then."""
+
+    @property
+    def identity(self) -> Identity:
+        """IDs of the cluster and of this member, known once its log has been opened or created."""
+        return self._launcher.identity
+
+    def prepare_to_stop(self) -> None:
+        """Let the next problem stop the member, instead of beginning a repair or a rejoin."""
+        self._stopping = True
+
+    async def live(self) -> BaseException:
+        """Run the member until a problem stops it, and return the problem. A refusal to start is a StartError."""
+        self._wait_until = asyncio.get_running_loop().time() + START_WAIT_SECONDS
+        cause: BaseException | None = None
+        while True:
+            try:
+                if cause is not None:
+                    await self._recover(cause)
+                state, cause = await self._serve(await self._open())
+            except Exception as error:
+                # StateDiffers is raised here only for a store that has its mark already.
+                if isinstance(error, TookPart | ConflictingHistories):
+                    await self._mark(error)
+                state, cause = self._after_refusal(error)
+            if state is State.STOPPED or self._stopping:
+                self._current.enter(State.STOPPED, cause)
+                return cause
+            # These would keep the previous replica and its store in memory.
+            cause.__traceback__ = cause.__context__ = cause.__cause__ = None
+            self._current.enter(state, cause, _describe(cause))
+            self.replica = None
+
+    # Transitions
+
+    @property
+    def _may_rejoin(self) -> bool:
+        return self._config.auto_rejoin and not self._config.force_new_cluster
+
+    def _after_refusal(self, error: Exception) -> _Next:
+        """Return what follows if the data cannot be opened, or a repair or a rejoin fails."""
+        if isinstance(error, StoreDamaged | StateDiffers):
+            return _Next(State.REPAIRING, error)
+        if isinstance(error, DataLost) and self._may_rejoin:
+            return _Next(State.REJOINING, error)
+        if isinstance(error, ConflictingHistories):
+            return _Next(State.STOPPED, StartError(explain_conflict(str(error))))
+        return _Next(State.STOPPED, disk_error(error, self._config.data_dir) if isinstance(error, OSError) else error)
+
+    def _after_failure(self, replica: Replica) -> _Next:
+        """Return what follows for a replica that has failed."""
+        error = replica.lifecycle.failed.result()
+        if isinstance(error, StoreDamaged | StateDiffers) and len(replica.state.membership.peers) > 1:
+            return _Next(State.REPAIRING, error)
+        if isinstance(error, LostEntries | Replaced) and self._may_rejoin:
+            lost = DataLost(f"member {self.identity.member_id:x}: {error}", former=self.identity)
+            return _Next(State.REJOINING, lost)
+        return _Next(State.STOPPED, error)
+
+    # Starting
+
+    async def _open(self) -> Replica:
+        """Open or create the data, and start a replica. The errors are those of `Launcher.open`."""
+        disk, data_dir = self._host.disk, self._data_dir
+        await self._count_kept()
+        await self._host.blocking(Kept(disk, data_dir.path).check_differences)
+        # After the first replica, the cluster may have grown again.
+        force = self._config.force_new_cluster and not self.started.is_set()
+        if not force:
+            await self._host.blocking(partial(markers.check_no_conflict, disk, data_dir))
+        await self._host.blocking(partial(rejoin.check_not_interrupted, disk, data_dir))
+        if self._config.initial_cluster_state == "new":
+            await self._host.blocking(partial(markers.check_may_found, disk, data_dir))
+        also_check = None
+        if self._may_rejoin and not await self._host.blocking(partial(data_dir.has_log, disk)):
+            await self._check_first_start()
+            also_check = self._rejoiner().check_first_start
+        data = await self._launcher.open(force=force, also_check=also_check)
+        await self._host.stop_refusing()
+        return await self._launcher.launch(data)
+
+    async def _check_first_start(self) -> None:
+        """Raise DataLost if the files or the other members show that a missing log is a loss."""
+        await self._host.blocking(self._launcher.check_store_unused)
+        await self._peer_port.serve_without_identity()
+        rejoiner = self._rejoiner()
+        await rejoiner.wait_for_cluster()
+        await rejoiner.check_first_start()
+        await self._run.end()
+
+    async def _count_kept(self) -> None:
+        await self._host.blocking(partial(self._repairs.count, Kept(self._host.disk, self._data_dir.path)))
+
+    # Joining, serving and draining
+
+    async def _serve(self, replica: Replica) -> _Next:
+        """Serve with a replica until it fails."""
+        clock = asyncio.get_running_loop().time
+        began, self.replica = clock(), replica
+        self._caught_up.clear()
+        self._repairs.returned()
+        self._current.enter(State.JOINING if lacks_data(replica) else State.SERVING)
+        replica.parts.availability.subscribe(lambda _: self._follow(replica))
+        replica.lifecycle.subscribe(partial(self._drain_before_leaving, replica))
+        stay_seconds = min(2.0 ** min(max(0, self._relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
+        self._start_tasks(replica, stay_seconds)
+        if self._current.state is State.JOINING:
+            await self._let_clients_wait(replica)
+        if self._current.state is State.JOINING:
+            logger.info("this member serves no data until it has caught up with its cluster")
+        await self._host.serve_clients(replica)
+        self.started.set()
+
+        error = await asyncio.shield(replica.lifecycle.failed)
+        if markers.needs_mark(error):
+            # A replica that has failed still answers serializable reads.
+            self._current.withhold_data("this member has found that its data is wrong")
+            await self._mark(error)
+        self._relapses = self._relapses + 1 if clock() - began < HEALTHY_SECONDS + stay_seconds else 0
+        return self._after_failure(replica)
+
+    async def _let_clients_wait(self, replica: Replica) -> None:
+        """Wait until the member has caught up, but no longer than `START_WAIT_SECONDS` after its start."""
+        seconds = self._wait_until - asyncio.get_running_loop().time()
+        if seconds > 0:
+            caught_up = self._run.task(self._caught_up.wait())
+            ends: list[asyncio.Future[Any]] = [caught_up, replica.lifecycle.failed]
+            await asyncio.wait(ends, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+
+    def _follow(self, replica: Replica) -> None:
+        """Enter the state that the replica is in now."""
+        if replica is self.replica and self._current.state is not State.STOPPED:
+            if self._current.state is State.JOINING and lacks_data(replica):
+                return
+            self._current.enter(State.SERVING if replica.parts.availability.outage is None else State.DRAINING)
+            self._caught_up.set()
+
+    def _drain_before_leaving(self, replica: Replica) -> None:
+        """Send clients away from a replica that has just failed, unless the process exits at once."""
+        stays = self._after_failure(replica).state is not State.STOPPED
+        if stays or markers.needs_mark(replica.lifecycle.failed.result()):
+            replica.parts.availability.damaged()
+
+    def _start_tasks(self, replica: Replica, stay_seconds: float) -> None:
+        """Start the background tasks of a replica. For `stay_seconds`, it leaves for a repair only if it must."""
+        config, api, task = self._config, replica.api, self._run.task
+        task(self._publish(replica))
+        task(self._finish_joining(replica))
+        task(self._end_if_removed(replica))
+        if self._may_rejoin:
+            task(self._notice_replacement(replica))
+        compactor = AutoCompactor(replica.node, replica.state.store, api.consensus.propose)
+        task(compactor.run(config.auto_compaction_mode, config.auto_compaction_retention))
+        for work in watch_for_damage(config, replica, stay_seconds=stay_seconds):
+            task(work)
+        task(api.member_changes.promote_learners(every=config.auto_promote_learners))
+
+    async def _publish(self, replica: Replica) -> None:
+        await publish(self._config, replica, self._host.version)
+        self._follow(replica)
+        self.ready.set()
+        await confirm_levels(replica)
+
+    async def _finish_joining(self, replica: Replica) -> None:
+        while self._current.state is State.JOINING:
+            await asyncio.sleep(JOINING_POLL_SECONDS)
+            self._follow(replica)
+
+    async def _end_if_removed(self, replica: Replica) -> None:
+        """Let a member that was removed end, unless another process has replaced it. It then rejoins."""
+        await asyncio.shield(replica.lifecycle.removed)
+        if self._may_rejoin and await self._rejoiner(replica).was_replaced(self.identity, replica.state.membership):
+            replica.lifecycle.fail(Replaced("another process has replaced it"))
+        else:
+            self.removed.set()
+
+    async def _notice_replacement(self, replica: Replica) -> None:
+        await self._rejoiner(replica).wait_until_replaced(self.identity, lambda: bool(replica.node.leader))
+        replica.lifecycle.fail(Replaced("another process has replaced it"))
+
+    async def _mark(self, error: BaseException) -> None:
+        """Write a mark, however long that takes. If the member exited without it, a restart would use the data."""
+        for attempt in itertools.count():
+            try:
+                return await self._host.blocking(partial(markers.write_mark, self._host.disk, self._data_dir, error))
+            except OSError as failure:
+                if not attempt:
+                    logger.error(
+                        "cannot mark the data as unusable: %s. Retrying until that succeeds. Repair the disk, and do "
+                        "not restart this member until then, because it would use that data again",
+                        failure,
+                    )
+            await asyncio.sleep(MARK_RETRY_SECONDS)
+        return None
+
+    # Repairing and rejoining
+
+    async def _recover(self, cause: BaseException) -> None:
+        """Do the work of the states repairing and rejoining, in a run of its own."""
+        await self._end_run()
+        await self._host.refuse_clients()
+        if isinstance(cause, DataLost):
+            await self._rejoin(cause)
+        elif isinstance(cause, StoreDamaged):
+            await self._repair(cause)
+        else:
+            # The member then finds its store missing, and repairs that.
+            keep = partial(keep_differing_store, self._host.disk, self._data_dir, str(cause))
+            logger.warning("the store that differed is kept in %s", await self._host.blocking(keep))
+        await self._end_run()
+
+    async def _end_run(self) -> None:
+        await self._run.end()
+        self._host.collect_garbage()
+
+    async def _repair(self, damage: StoreDamaged) -> None:
+        """Try to replace the store. If no member provides one, the old store is still there.
+
+        Raises:
+            StartError: there is no other member. The errors of `StoreRepair.run` are passed on too.
+        """
+        host, data_dir, disk = self._host, self._data_dir, self._host.store_disk
+        if not await host.blocking(partial(data_dir.has_log, disk)):
+            # The files were deleted while the member ran.
+            raise DataLost(f"{damage.problem}, and the log is missing", str(DamagedStore(damage)))
+        wal, contents = await host.blocking(self._launcher.open_log)
+        urls = await host.blocking(partial(other_urls, disk, self._config, data_dir, contents))
+        if urls is None:
+            raise DamagedStore(damage)
+        logger.warning("%s; fetching a store from another member", damage.problem)
+        await self._count_kept()
+        await host.blocking(wal.repair)
+        heard = await host.blocking(partial(KnownPeers, disk, data_dir.path))
+        call, thread = host.caller(), host.repair_thread()
+        repair = StoreRepair(
+            damage, disk, data_dir, wal, contents, heard=heard, urls=urls, call=call, thread=thread, volume=host.volume
+        )
+        self._run.closing.push_async_callback(repair.close)
+        self._repairs.attempt(repair.room)
+        await self._peer_port.serve(self.identity, heard, repair.methods)
+        if await repair.run():
+            self._repairs.repaired()
+
+    async def _rejoin(self, lost: DataLost) -> None:
+        """Get a new ID, and create its data.
+
+        Raises:
+            StartError: the cluster has no place for this member, or the disk is full.
+        """
+        host, data_dir = self._host, self._data_dir
+        self._hints.update(await host.blocking(partial(rejoin.stored_urls, host.disk, data_dir)))
+        await self._peer_port.serve_without_identity()
+        identity, known = await self._rejoiner().replace(lost)
+        await host.blocking(partial(rejoin.start_anew, host.disk, data_dir, lost, identity, known, host.segment_bytes))
+        logger.warning("member %s (%x) has rejoined as a learner", self._config.name, identity.member_id)
+
+    def _rejoiner(self, replica: Replica | None = None) -> rejoin.Rejoiner:
+        def hints() -> list[str]:
+            listed = () if replica is None else itertools.chain(*replica.state.membership.peers.values())
+            return [*self._hints, *self._peer_port.announced, *listed]
+
+        spell = partial(spelled_like, resolve=self._host.look_up)
+        return rejoin.Rejoiner(self._config, self._host.caller(), hints, spell)
+
+
+def lacks_data(replica: Replica) -> bool:
+    """Return whether a replica has never caught up with its cluster, so that its store may be empty.
+
+    A member publishes its name through the log. Once its own store has that name, it also has all that was committed
+    before. A member that has replaced a voter must also have been promoted: clients still use its address, and would
+    not try another member after the error of a learner.
+    """
+    member, membership = replica.node.id, replica.state.membership
+    if membership.conf_state.voters == (member,):
+        return False
+    own = next((one for one in membership.members if member == one.ID), None)
+    return own is None or not own.name or membership.lineage(member).promote
+
+
+def _describe(cause: BaseException) -> str:
+    return cause.problem if isinstance(cause, StoreDamaged | DataLost) else "its store differed from the others"

@@ -1,0 +1,113 @@
+"""Ports of a member: bound before anything is written, served once there is something to serve."""
+
+import asyncio
+import contextlib
+import errno
+import os
+import socket
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+from raftkv.server.config import Config, StartError
+from raftkv.server.config.flag_types import socket_path
+from raftkv.server.config.tls import Port, listener_tls
+from raftkv.server.member.resource_scope import completed
+from raftkv.transport.http import HttpServer, ServerLoad, listen, listen_unix
+from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.http.drain import Away
+from raftkv.transport.http.tls import ListenerTls
+
+_REMEDIES = {
+    errno.EADDRINUSE: "stop the program that uses it, or choose another",
+    errno.EACCES: "allow this user to use it, or choose another",
+    errno.EADDRNOTAVAIL: "no interface of this machine has that address: choose another",
+}
+
+
+def _host(name: str | None) -> str:
+    """Return the host to bind. As in etcd, 0.0.0.0 and :: both stand for all addresses of IPv4 and IPv6."""
+    return name if name and (name == "localhost" or not ip_address(name).is_unspecified) else ""
+
+
+def _duplicate(listener: socket.socket) -> socket.socket:
+    """Return a socket that a server may close, while the address stays bound for the next server."""
+    duplicate = socket.socket(fileno=os.dup(listener.fileno()))
+    duplicate.setblocking(False)
+    return duplicate
+
+
+class Listeners:
+    """The sockets of one kind of port, one for each URL of a --listen-... flag."""
+
+    def __init__(self, config: Config, flag: str, port: Port, closing: contextlib.AsyncExitStack) -> None:
+        """Bind every URL of `flag`, such as `listen-client-urls`. `closing` closes the sockets.
+
+        Raises:
+            StartError: a URL cannot be served.
+        """
+        self._config = config
+        self._port = port
+        self._urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
+        self._sockets: list[socket.socket] = []
+        self._servers: list[HttpServer] = []
+        self._tls: ListenerTls | None = None
+        """Outlives the servers, so that a repair does not fail on files that are just being replaced."""
+        self._away: Away | None = None
+        closing.callback(self.unbind)
+        for url in self._urls:
+            self._sockets.append(self._bind(flag, url))
+        self.addresses: tuple[str, ...] = ()
+        """`host:port` or `unix://PATH` of each URL, once served."""
+
+    def _bind(self, flag: str, url: str) -> socket.socket:
+        parts, path = urlsplit(url), socket_path(url)
+        try:
+            listener = listen_unix(path) if path else listen(_host(parts.hostname), parts.port or 0)
+        except OSError as error:
+            reason = (error.strerror or str(error)).lower()
+            remedy = _REMEDIES.get(error.errno or 0, "choose another")
+            raise StartError(f"cannot listen on {url}: {reason}: {remedy} --{flag}") from error
+        return listener
+
+    async def serve(self, app: ASGIApp, load: ServerLoad | None = None, *, ping_seconds: float = 0.0) -> None:
+        """Serve an application on every socket. `ping_seconds` is the minimum time between a client's pings.
+
+        The caller calls `stop`, also after an error.
+        """
+        for listener, url in zip(self._sockets, self._urls, strict=True):
+            server = HttpServer(
+                app,
+                _duplicate(listener),
+                max_concurrent_streams=self._config.max_concurrent_streams,
+                tls=self._tls_of(url),
+                load=load,
+                ping_seconds=ping_seconds,
+            )
+            self._servers.append(server)
+            server.send_away(self._away)
+            await server.start()
+        self.addresses = tuple(server.address for server in self._servers)
+
+    def _tls_of(self, url: str) -> ListenerTls | None:
+        rules = listener_tls(self._config, self._port, url)
+        if rules is None:
+            return None
+        # All https URLs of a port have the same rules.
+        self._tls = self._tls or ListenerTls(rules)
+        return self._tls
+
+    def send_away(self, away: Away | None) -> None:
+        """Send the clients of every socket to other members, also after the next `serve`; None: serve them again."""
+        self._away = away
+        for server in self._servers:
+            server.send_away(away)
+
+    async def stop(self) -> None:
+        """Stop serving. Until `unbind`, new connections wait for the next `serve`. Safe to call twice."""
+        servers, self._servers = self._servers, []
+        await completed(asyncio.gather(*(server.stop() for server in servers)))
+
+    def unbind(self) -> None:
+        """Give up the addresses, each as soon as it is no longer served. Safe to call twice."""
+        while self._sockets:
+            self._sockets.pop().close()

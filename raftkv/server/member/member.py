@@ -1,0 +1,203 @@
+"""A real member: it binds the ports, locks the data directory, and then runs its lifecycle.
+
+A port in use or a data directory of another cluster is found before anything is written. A start can take long, so
+--listen-metrics-urls are served first.
+"""
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable
+
+from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.background import WorkerThread
+from raftkv.server.api.audit_log import AuditLog, RotatingFile
+from raftkv.server.api.rate_limits import check_rate_limits
+from raftkv.server.config import Config, StartError
+from raftkv.server.config.tls import check_files, make_files
+from raftkv.server.datadir.data_dir import DataDir, disk_error
+from raftkv.server.datadir.first_start import etcd_import_command
+from raftkv.server.datadir.identity import Identity
+from raftkv.server.member.backup import Backup
+from raftkv.server.member.client_port import ClientPort
+from raftkv.server.member.lifecycle import MemberLifecycle
+from raftkv.server.member.listeners import Listeners
+from raftkv.server.member.resource_scope import Run
+from raftkv.server.member.states import CurrentState, State
+from raftkv.server.member.system_host import SystemHost, make_tokens
+from raftkv.server.recovery.repair_status import RepairStatus
+
+logger = logging.getLogger(__name__)
+
+
+class Member:
+    """One running member: `start`, then `stop`; `wait_failed` returns when it failed by itself."""
+
+    def __init__(
+        self,
+        config: Config,
+        *,
+        clock: Callable[[], float] = time.monotonic,
+        collect_garbage: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Describe a member. `clock` returns monotonic seconds, for leases and rate limits. `collect_garbage` is called
+        when a replica or a repair has ended."""
+        self.config = config
+        self._collect_garbage = collect_garbage
+        self._clock = clock
+        self._exit = contextlib.AsyncExitStack()
+        self._current = CurrentState()
+        self._running: tuple[MemberLifecycle, asyncio.Task[BaseException]] | None = None
+        self._listeners: dict[str, Listeners] = {}
+
+    @property
+    def _lifecycle(self) -> MemberLifecycle:
+        assert self._running is not None, "call start() first"
+        return self._running[0]
+
+    @property
+    def state(self) -> State:
+        """What this member is doing."""
+        return self._current.state
+
+    @property
+    def identity(self) -> Identity:
+        """IDs of the cluster and of this member, known once started."""
+        return self._lifecycle.identity
+
+    @property
+    def replica(self) -> Replica:
+        """The replica, while the member is joining, serving or draining."""
+        assert self._lifecycle.replica is not None, f"this member is {self.state.value}"
+        return self._lifecycle.replica
+
+    @property
+    def client_addresses(self) -> tuple[str, ...]:
+        """`host:port` or `unix://PATH` of each client URL, known once started."""
+        return self._listeners["client"].addresses if self._listeners else ()
+
+    @property
+    def peer_addresses(self) -> tuple[str, ...]:
+        """`host:port` of each peer URL, known once started."""
+        return self._listeners["peer"].addresses if self._listeners else ()
+
+    async def start(self) -> None:
+        """Open or create the data, serve all ports and begin to take part. A damaged store is repaired first.
+
+        Raises:
+            StartError: a port is in use; the data directory belongs to another member, is locked, not writable or
+                beyond repair; or it is empty although this member took part before.
+        """
+        try:
+            lifecycle = await self._acquire()
+            living = asyncio.ensure_future(lifecycle.live())
+            self._running = lifecycle, living
+            started = asyncio.ensure_future(lifecycle.started.wait())
+            try:
+                await asyncio.wait([living, started], return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                started.cancel()
+            if not lifecycle.started.is_set():
+                raise living.result()
+        except OSError as error:
+            await self.stop()
+            raise disk_error(error, self.config.data_dir) from error
+        except BaseException:
+            await self.stop()
+            raise
+
+    async def _acquire(self) -> MemberLifecycle:
+        """Check the settings, and take what lasts as long as the member: its addresses, its lock and its audit log."""
+        config, current, run, repairs = self.config, self._current, Run(), RepairStatus()
+        check_rate_limits(config.rate_limit)
+        try:
+            check_files(config)
+            make_tokens(config)
+        except ValueError as error:
+            raise StartError(str(error)) from error
+        backup = Backup(config, run)
+        clients = Listeners(config, "listen-client-urls", "client", self._exit)
+        peers = Listeners(config, "listen-peer-urls", "peer", self._exit)
+        monitors = Listeners(config, "listen-metrics-urls", "client", self._exit)
+        data_dir = DataDir(config.data_dir, etcd_import_command(config))
+        data_dir.lock()
+        self._exit.callback(data_dir.close)
+        for warning in data_dir.warnings():
+            logger.warning(warning)
+        make_files(config)
+        self._listeners = {"client": clients, "peer": peers}
+        audit = self._open_audit_log()
+        client_port = ClientPort(config, clients, run, current, repairs, backup, audit=audit, clock=self._clock)
+        self._exit.push_async_callback(run.end)
+        self._exit.push_async_callback(client_port.stop_refusing)
+        self._exit.push_async_callback(monitors.stop)
+        for listeners in (clients, peers, monitors):
+            # First, so that connections are refused while the member stops.
+            self._exit.callback(listeners.unbind)
+        await client_port.start(monitors)
+        host = SystemHost(
+            config, run, peers, client_port, backup, clock=self._clock, collect_garbage=self._collect_garbage
+        )
+        return MemberLifecycle(config, data_dir, host, run, current, repairs)
+
+    async def stop(self) -> None:
+        """Transfer leadership, finish the calls in progress, flush and close. Safe to call twice."""
+        if self._running is None:
+            await self._exit.aclose()
+        else:
+            await self._stop(*self._running)
+        self._current.enter(State.STOPPED)
+
+    async def _stop(self, lifecycle: MemberLifecycle, living: "asyncio.Task[BaseException]") -> None:
+        lifecycle.prepare_to_stop()
+        replica = lifecycle.replica
+        if replica is not None and lifecycle.started.is_set() and not replica.lifecycle.stopped:
+            await replica.api.leadership.hand_over()
+            if not replica.lifecycle.stopped:
+                # The lifecycle keeps running, because the disk may fail during the last flush.
+                await self._exit.aclose()
+        # After a failure, it ends by itself once it has marked the data, if that is necessary.
+        if replica is None or not replica.lifecycle.failed.done():
+            living.cancel()
+        await asyncio.wait([living])
+        await self._exit.aclose()
+
+    async def wait_ready(self) -> None:
+        """Wait until this member has published its name, and has thus applied all that was committed before its
+        start."""
+        await self._lifecycle.ready.wait()
+
+    async def wait_removed(self) -> None:
+        """Wait until this member has been removed from its cluster; it should be stopped then."""
+        await self._lifecycle.removed.wait()
+
+    async def wait_failed(self) -> BaseException:
+        """Wait until the member fails by itself beyond repair, and return the reason."""
+        assert self._running is not None, "call start() first"
+        _, living = self._running
+        await asyncio.wait([living])
+        if living.cancelled():
+            # The member has been stopped, and can no longer fail.
+            await asyncio.Event().wait()
+        return living.result()
+
+    def _open_audit_log(self) -> AuditLog | None:
+        """Open the audit log.
+
+        Raises:
+            StartError: the file cannot be written.
+        """
+        path = self.config.audit_log
+        if not path:
+            return None
+        try:
+            file = RotatingFile(path, max_bytes=self.config.audit_log_max_bytes, backups=self.config.audit_log_backups)
+        except OSError as error:
+            raise StartError(f"--audit-log: cannot write {path}: {error.strerror or error}") from error
+        self._exit.callback(file.close)
+        worker = WorkerThread("audit")
+        self._exit.callback(worker.stop)
+        log = AuditLog(file, worker.run, clock=time.time)
+        self._exit.push_async_callback(log.close)
+        return log

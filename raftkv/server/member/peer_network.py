@@ -1,0 +1,92 @@
+"""The connections of one replica to the other members, over real sockets."""
+
+import random
+from collections.abc import Awaitable, Callable
+
+from raftkv.raft import InstallSnapshot, NodeId
+from raftkv.replica.persistence.snapshot_files import StoreCopy
+from raftkv.replica.replica import Replica
+from raftkv.replica.state.membership import Membership
+from raftkv.server.datadir.identity import Identity
+from raftkv.server.member.host import Remember
+from raftkv.transport.grpc import Context, Requests
+from raftkv.transport.peer import PeerClient, PeerTransport
+from raftkv.transport.peer import snapshot as peer_snapshot
+from raftkv.transport.peer.authentication import call_metadata
+from raftkv.transport.peer.connection import Dialer
+
+
+class PeerNetwork:
+    """A `Network` of streams for Raft messages, unary calls and snapshots.
+
+    A replica is built with the functions that send, and the network delivers to that replica. So `attach` must be
+    called in between, before `start`.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        membership: Membership,
+        remember: Remember,
+        *,
+        dial: Dialer,
+        rng: random.Random,
+        snapshot_bytes_per_second: int,
+    ) -> None:
+        self._identity = identity
+        self._dial = dial
+        self._snapshot_bytes_per_second = snapshot_bytes_per_second
+        self.transport = PeerTransport(
+            identity.cluster_id,
+            identity.member_id,
+            on_messages=lambda *messages: self._replica.inbox.receive(*messages),
+            on_unreachable=lambda peer: self._replica.inbox.unreachable(peer),
+            on_down=lambda peer: self._replica.inbox.down(peer),
+            admit=remember,
+            rng=rng,
+            on_snapshot=lambda message: self._replica.parts.outgoing.send(message),
+            is_removed=membership.is_removed,
+            on_removed=lambda: self._replica.lifecycle.set_removed(),
+            dial=dial,
+        )
+        self.client = PeerClient(identity.cluster_id, identity.member_id, self.transport.url, dial)
+
+    def attach(self, replica: Replica) -> None:
+        """Set the replica that receives the messages."""
+        self._replica = replica
+
+    def start(self) -> None:
+        self.transport.start()
+
+    def is_connected(self, peer: NodeId) -> bool:
+        return self.transport.is_connected(peer)
+
+    def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
+        return self.transport.announced_urls()
+
+    async def receive(self, batches: Requests, context: Context) -> bytes:
+        return await self.transport.receive(batches, context)
+
+    async def admit(self, context: Context) -> NodeId:
+        return await self.transport.admit(context)
+
+    async def close(self) -> None:
+        await self.transport.close()
+        await self.client.close()
+
+    async def send_snapshot(
+        self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
+    ) -> None:
+        """Send a copy of the store, as `Ports.send_snapshot` does."""
+        url = self.transport.url(message.to)
+        if url is None:
+            raise ConnectionError(f"member {message.to:x} is not known")
+        await peer_snapshot.send_snapshot(
+            url,
+            call_metadata(self._identity.cluster_id, self._identity.member_id, message.to),
+            message,
+            copy.size_bytes,
+            read,
+            bytes_per_second=self._snapshot_bytes_per_second,
+            dial=self._dial,
+        )

@@ -1,0 +1,142 @@
+"""What a member serves to the other members: with a replica, before it has one, and without an ID."""
+
+from collections.abc import Mapping
+from functools import partial
+
+from raftkv import errors
+from raftkv.pb import peer_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.integrity.vote_exchange import PEER_VOTE
+from raftkv.replica.replica import Replica
+from raftkv.replica.requests.member_changes import PEER_MEMBERS
+from raftkv.server.api.peer_calls import peer_methods, repair_methods
+from raftkv.server.assembly import REJOIN, answer_rejoin, known_members
+from raftkv.server.datadir.identity import Identity
+from raftkv.server.datadir.known_peers import KnownPeers
+from raftkv.server.gateway import Router, peer_pages
+from raftkv.server.member.host import Listening, Network, Remember
+from raftkv.server.member.resource_scope import Run
+from raftkv.server.recovery import rejoin_check
+from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests
+from raftkv.transport.grpc.framing import decode
+from raftkv.transport.http import ServerLoad
+from raftkv.transport.peer import MESSAGES, SNAPSHOT, PeerAuthenticator
+from raftkv.transport.peer import snapshot as peer_snapshot
+from raftkv.transport.peer.authentication import announcement
+
+PEER_MESSAGE_BYTES = 512 << 20
+"""Maximum size of a message from an authenticated member, as in etcd: a leader may have a larger --max-request-bytes.
+Other requests on the peer port are read before the sender is known, and are small."""
+PEER_INFLIGHT_BYTES = 64 << 20
+"""Maximum bytes buffered for incomplete requests on the peer port."""
+PEER_STREAMS = 4096
+"""Maximum number of incomplete requests on the peer port; the streams of members do not count."""
+MAX_ANNOUNCED_URLS = 64
+"""Number of URLs after which a member without data ignores those of further callers."""
+
+
+class PeerPort:
+    """The peer port. Each `serve` lasts until the end of the run."""
+
+    def __init__(self, listeners: Listening, run: Run) -> None:
+        self._listeners = listeners
+        self._run = run
+        self._replica: Replica | None = None
+        self._network: Network | None = None
+        self._record: Remember | None = None
+        self.announced: set[str] = set()
+        """Peer URLs that other members have announced while this one had no replica."""
+
+    def attach(self, replica: Replica, network: Network, record: Remember) -> None:
+        """Let a replica answer from now on, and stop serving before anything that the run has opened so far closes.
+
+        `record` makes this member the witness of another one.
+        """
+        self._replica, self._network, self._record = replica, network, record
+        self._run.closing.callback(self._detach)
+        self._run.closing.push_async_callback(self._listeners.stop)
+
+    def _detach(self) -> None:
+        self._replica = self._network = self._record = None
+
+    async def serve(self, identity: Identity, heard: KnownPeers, instead: Mapping[str, Method] | None = None) -> None:
+        """Serve the calls of other members. Until `attach`, only introductions and the methods in `instead` are
+        answered."""
+        cluster_id, member_id = identity.cluster_id, identity.member_id
+        authenticator = PeerAuthenticator(cluster_id, member_id)
+        methods = {
+            rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, heard)),
+            PEER_MEMBERS: Method.unary(partial(self._answer_members, identity)),
+            REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
+            MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
+            PEER_VOTE: Method.client_stream(self._exchange_votes, PEER_MESSAGE_BYTES, limited=False),
+            SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
+            **peer_methods(cluster_id, member_id, lambda: self._replica.api if self._replica else None),
+            **repair_methods(cluster_id, member_id, lambda: self._replica.parts.repairs if self._replica else None),
+            **(instead or {}),
+        }
+        pages = peer_pages(cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
+        await self._serve(methods, Router(pages))
+
+    async def serve_without_identity(self) -> None:
+        """Refuse other members, and note the URLs that they announce."""
+
+        async def refuse(batches: Requests, context: Context) -> bytes:
+            self._note_urls(context)
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has no data")
+
+        await self._serve({MESSAGES: Method.client_stream(refuse)}, Router({}))
+
+    async def _serve(self, methods: Mapping[str, Method], pages: Router) -> None:
+        load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
+        self._run.closing.push_async_callback(self._listeners.stop)
+        await self._listeners.serve(Multiplexer(App(methods, load=load, urgent=methods), pages), load)
+
+    def _note_urls(self, context: Context) -> None:
+        if len(self.announced) < MAX_ANNOUNCED_URLS:
+            self.announced.update(announcement(context).urls)
+
+    def _started(self) -> tuple[Replica, Network]:
+        if self._replica is None or self._network is None:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not started yet")
+        return self._replica, self._network
+
+    async def _receive(self, batches: Requests, context: Context) -> bytes:
+        if self._replica is None:
+            self._note_urls(context)
+        return await self._started()[1].receive(batches, context)
+
+    async def _exchange_votes(self, batches: Requests, context: Context) -> bytes:
+        replica, network = self._started()
+        return await replica.parts.votes.exchange(await network.admit(context), batches)
+
+    async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
+        replica, network = self._started()
+        sender = await network.admit(context)
+        return await peer_snapshot.receive_snapshot(parts, sender, replica.node.id, replica.parts.incoming.begin)
+
+    async def _answer_members(self, identity: Identity, request: bytes, context: Context) -> bytes:
+        """Return the member list to a joining member."""
+        if self._replica is None:
+            raise errors.Stopped
+        return known_members(identity, self._replica).SerializeToString()
+
+    async def _answer_rejoin(self, identity: Identity, request: bytes, context: Context) -> bytes:
+        if self._replica is None:
+            raise errors.Stopped
+        return await answer_rejoin(identity, self._replica, request)
+
+    async def _answer_introduction(
+        self, authenticator: PeerAuthenticator, heard: KnownPeers, request: bytes, context: Context
+    ) -> bytes:
+        """Tell a member without data whether it has taken part before, or become the witness of a new member."""
+        sender = authenticator.sender(context)
+        if decode(peer_pb2.Introduction, request).has_data:
+            if self._replica is None or self._record is None:
+                raise errors.Stopped
+            membership = self._replica.state.membership
+            await self._record(sender)
+            answer = peer_pb2.Acquaintance(members=membership.members, changed_at=membership.changed_at)
+            return answer.SerializeToString()
+        blank = self._replica is None or self._replica.blank
+        return peer_pb2.Acquaintance(blank=blank, took_part=sender in heard).SerializeToString()

@@ -1,0 +1,98 @@
+"""The states of a member, and the transitions between them.
+
+`raftkv.server.member.lifecycle` makes the transitions. docs/explanations/lifecycle.md has a diagram, and a table of
+what each state answers to clients and probes.
+"""
+
+from collections.abc import Callable
+from enum import Enum
+
+from raftkv.server.gateway.metrics import gauge
+
+START_WAIT_SECONDS = 3.0
+"""Time for which connections wait for a new process that is starting or joining. That is usually enough, so a script
+may start a member and call it at once. After this time, the member tells its clients to try another one."""
+
+
+class State(Enum):
+    """What a member is doing. The value is the name in metrics and errors."""
+
+    STARTING = "starting"
+    """It opens its data. If it has none, it asks the other members whether it may take part."""
+    JOINING = "joining"
+    """Its replica runs, but has never caught up with the cluster, so its store may be empty."""
+    SERVING = "serving"
+    """Its replica runs, and it answers all calls."""
+    DRAINING = "draining"
+    """It has its data, but cannot serve calls that need a quorum, and sends their clients to other members."""
+    REPAIRING = "repairing"
+    """It has no replica, and replaces its store with that of another member."""
+    REJOINING = "rejoining"
+    """It has no replica, and asks the leader for a new ID, because its log or its votes are lost."""
+    STOPPED = "stopped"
+    """It has been stopped, has failed, or has refused to start."""
+
+
+_AFTER_A_PROBLEM = frozenset({State.REPAIRING, State.REJOINING, State.STOPPED})
+_AFTER_OPENING = _AFTER_A_PROBLEM | {State.JOINING, State.SERVING}
+TRANSITIONS = {
+    State.STARTING: _AFTER_OPENING,
+    State.JOINING: _AFTER_A_PROBLEM | {State.SERVING, State.DRAINING},
+    State.SERVING: _AFTER_A_PROBLEM | {State.DRAINING},
+    State.DRAINING: _AFTER_A_PROBLEM | {State.SERVING},
+    State.REPAIRING: _AFTER_OPENING,
+    State.REJOINING: _AFTER_OPENING,
+    State.STOPPED: frozenset(),
+}
+"""The states that may follow each state."""
+_ABSENCES = {
+    State.STARTING: "this member has not started yet",
+    State.JOINING: "this member is joining, and has not caught up with its cluster yet",
+    State.REPAIRING: "this member is being repaired",
+    State.REJOINING: "this member is rejoining",
+    State.STOPPED: "this member has stopped",
+}
+
+
+class CurrentState:
+    """The state that one member is in."""
+
+    def __init__(self) -> None:
+        self.state = State.STARTING
+        self.absence = _ABSENCES[State.STARTING]
+        """Why the member serves no data, for errors and probes. Empty while it serves its data."""
+        self.cause: BaseException | None = None
+        """The problem that has led to this state, if one has."""
+        self._listeners: list[Callable[[], None]] = []
+
+    def subscribe(self, listener: Callable[[], None]) -> None:
+        """Call `listener` after each `enter` and `withhold_data`."""
+        self._listeners.append(listener)
+
+    def enter(self, state: State, cause: BaseException | None = None, problem: str = "") -> None:
+        """Change to a state, or enter the current one again. `problem` describes `cause` for clients.
+
+        Raises:
+            RuntimeError: `TRANSITIONS` does not allow this, which is a bug.
+        """
+        if state is not self.state and state not in TRANSITIONS[self.state]:
+            raise RuntimeError(f"a member that is {self.state.value} cannot become {state.value}")
+        if state is not self.state:
+            # Within one state, clients keep seeing the first problem, because later ones follow from it.
+            self.absence = ": ".join(filter(None, (_ABSENCES.get(state), problem)))
+        self.state, self.cause = state, cause
+        self._notify()
+
+    def withhold_data(self, reason: str) -> None:
+        """Serve no data until the next change of state. `reason` is shown to clients."""
+        self.absence = reason
+        self._notify()
+
+    def _notify(self) -> None:
+        for listener in self._listeners:
+            listener()
+
+    def render(self) -> bytes:
+        """Return the metric of the state in Prometheus' text format 0.0.4."""
+        values = (({"state": state.value}, state is self.state) for state in State if state is not State.STOPPED)
+        return gauge("raftkv_member_state", "1 for the state that this member is in.", values).encode()

@@ -1,0 +1,184 @@
+"""The `Host` of a real member: the files, threads, sockets and clocks of the operating system."""
+
+import asyncio
+import itertools
+import os
+import random
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+from raftkv import __version__
+from raftkv.replica.environment import Ports
+from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.background import Blocking, WorkerThread, in_thread
+from raftkv.replica.runtime.protocols import Volume
+from raftkv.replica.state.membership import Membership
+from raftkv.server.assembly import assemble, replica_options
+from raftkv.server.config import Config
+from raftkv.server.config.tls import dial_tls
+from raftkv.server.datadir.data_dir import member_directory
+from raftkv.server.datadir.identity import Identity
+from raftkv.server.datadir.volume import DataVolume
+from raftkv.server.member.backup import Backup
+from raftkv.server.member.client_port import ClientPort
+from raftkv.server.member.host import Listening, Network, Remember
+from raftkv.server.member.peer_network import PeerNetwork
+from raftkv.server.member.resource_scope import Run, completed
+from raftkv.server.recovery.contacts import CallUrl
+from raftkv.store.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
+from raftkv.store.cooperative import SLICE_ITEMS
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal, WalContents
+from raftkv.store.wal.log import SEGMENT_BYTES
+from raftkv.system.disk import Disk, OsDisk
+from raftkv.system.histogram import Histogram
+from raftkv.transport.peer.connection import Dialer
+from raftkv.transport.peer.resolver import look_up
+from raftkv.transport.peer.unary import ConnectionPool
+
+T = TypeVar("T")
+
+PASSWORD_THREADS = 4
+READ_THREADS = 4
+
+
+def make_tokens(config: Config) -> SimpleTokens | JwtTokens:
+    """Return the tokens of one replica.
+
+    Raises:
+        ValueError: --auth-token is not valid.
+    """
+    clock = asyncio.get_running_loop().time
+    return parse_auth_token(config.auth_token, ttl_seconds=config.auth_token_ttl_seconds, clock=clock, now=time.time)
+
+
+class SystemHost:
+    """Implements `Host`, which documents the attributes and methods."""
+
+    def __init__(
+        self,
+        config: Config,
+        run: Run,
+        peer_port: Listening,
+        client_port: ClientPort,
+        backup: Backup,
+        *,
+        clock: Callable[[], float],
+        collect_garbage: Callable[[], None],
+    ) -> None:
+        """`clock` and `collect_garbage` are those of `Member`."""
+        self._config = config
+        self._run = run
+        self._client_port = client_port
+        self._backup = backup
+        self._clock = clock
+        self._collect_garbage = collect_garbage
+        self._dial = Dialer(dial_tls(config))
+        self._rng = random.Random()
+        self._flush_seconds = Histogram()
+        self._log_disk = OsDisk()
+        self._network: PeerNetwork | None = None
+        self.disk: Disk = self._log_disk
+        self.store_disk: Disk = OsDisk("store")
+        self.volume: Volume | None = DataVolume(self.disk, member_directory(os.path.abspath(config.data_dir)))
+        self.segment_bytes = SEGMENT_BYTES
+        self.slice_keys = SLICE_ITEMS
+        self.version = __version__
+        self.peer_port = peer_port
+
+    async def blocking(self, work: Callable[[], T]) -> T:
+        worker = WorkerThread("open")
+        try:
+            return await completed(in_thread(worker.run, work))
+        finally:
+            worker.stop()
+
+    def repair_thread(self) -> Blocking:
+        return self._thread("repair")
+
+    def caller(self) -> CallUrl:
+        connections = ConnectionPool(self._dial)
+        self._run.closing.callback(connections.close)
+        return connections.call
+
+    async def look_up(self, name: str) -> list[str]:
+        return await look_up(name)
+
+    def assemble(
+        self,
+        identity: Identity,
+        wal: Wal,
+        contents: WalContents | None,
+        store: Store,
+        membership: Membership,
+        remember: Remember,
+    ) -> tuple[Replica, Network]:
+        config, rate = self._config, self._config.snapshot_send_bytes_per_second
+        network = self._network = PeerNetwork(
+            identity, membership, remember, dial=self._dial, rng=self._rng, snapshot_bytes_per_second=rate
+        )
+        self._run.closing.callback(self._forget_network)
+        options = replace(replica_options(config), tokens=make_tokens(config))
+        replica = assemble(identity, wal, contents, store, membership, self._ports(network), options)
+        network.attach(replica)
+        # Closed after the replica, so that its last upload has every applied entry.
+        self._backup.attach(replica, self._thread)
+        return replica, network
+
+    async def serve_clients(self, replica: Replica) -> None:
+        assert self._network is not None, "assemble() has made the replica"
+        await self._client_port.serve(replica, self._network.transport, self._log_disk.times, self._flush_seconds)
+
+    async def refuse_clients(self) -> None:
+        await self._client_port.refuse()
+
+    async def stop_refusing(self) -> None:
+        await self._client_port.stop_refusing()
+
+    def collect_garbage(self) -> None:
+        self._collect_garbage()
+
+    def _forget_network(self) -> None:
+        self._network = None
+
+    def _ports(self, network: PeerNetwork) -> Ports:
+        return Ports(
+            send=network.transport.send,
+            call_peer=network.client.call,
+            send_snapshot=network.send_snapshot,
+            wal_thread=self._thread("wal"),
+            flush_thread=self._timed_thread("flush", self._flush_seconds),
+            background_thread=self._thread("background"),
+            reclaim_thread=self._thread("reclaim"),
+            read_threads=self._threads("read", READ_THREADS),
+            auth_threads=self._threads("auth", min(PASSWORD_THREADS, os.cpu_count() or 1)),
+            rng=self._rng,
+            clock=self._clock,
+            volume=self.volume,
+            is_connected=network.transport.is_connected,
+            set_addresses=network.transport.update,
+        )
+
+    def _thread(self, name: str) -> Blocking:
+        worker = WorkerThread(name)
+        self._run.closing.callback(worker.stop)
+        return worker.run
+
+    def _timed_thread(self, name: str, seconds: Histogram) -> Blocking:
+        """Start a thread, and observe how long each of its jobs takes."""
+        thread = self._thread(name)
+        return lambda work, done: thread(partial(_timed, work, seconds), done)
+
+    def _threads(self, name: str, count: int) -> Blocking:
+        """Start several threads that take jobs in rotation."""
+        threads = itertools.cycle([self._thread(f"{name}-{number}") for number in range(count)])
+        return lambda work, done: next(threads)(work, done)
+
+
+def _timed(work: Callable[[], None], seconds: Histogram) -> None:
+    started = time.perf_counter()
+    work()
+    seconds.observe(time.perf_counter() - started)

@@ -1,0 +1,351 @@
+"""--auto-rejoin: a member whose data is lost asks the leader for a new ID (docs/decisions/0028).
+
+1. `Rejoiner.replace` asks until the leader has committed the replacement. It does not touch the disk.
+2. `start_anew` moves the old files aside, and creates the data of the new member.
+
+After a crash before the new log exists, the data is still lost, and both steps begin again.
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+
+from google.protobuf.message import DecodeError
+
+from raftkv.pb.log_pb2 import Lineage
+from raftkv.pb.peer_pb2 import KnownMembers, MembersRequest, RejoinRequest, RejoinResponse
+from raftkv.protocol.status import StatusError
+from raftkv.replica.requests.member_changes import PEER_MEMBERS
+from raftkv.replica.requests.replacement import listed_at
+from raftkv.replica.state.membership import Membership, stored_members
+from raftkv.server.assembly import REJOIN, replica_options
+from raftkv.server.config.settings import DEFAULT_PEER_URLS, Config, StartError
+from raftkv.server.datadir import known_peers
+from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.first_start import bootstrap, open_store
+from raftkv.server.datadir.identity import DataLost, Identity, TookPart
+from raftkv.server.datadir.quarantine import DIFFERED, LOST, Kept
+from raftkv.server.recovery import markers
+from raftkv.server.recovery.contacts import CallUrl
+from raftkv.server.recovery.join import check_level
+from raftkv.server.recovery.repair import keep_differing_store
+from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables
+from raftkv.store.wal.log import SEGMENT_BYTES
+from raftkv.system.disk import Disk
+from raftkv.system.failpoints import failpoint
+from raftkv.transport.peer.authentication import LogThrottle
+
+logger = logging.getLogger(__name__)
+
+Spell = Callable[[Sequence[str], Sequence[str]], Awaitable[Sequence[str]]]
+"""Returns the first URLs spelled like the second, where host names and addresses stand for each other."""
+
+LOG_SECONDS = 10.0
+"""Interval at which an unchanged reason for waiting is logged."""
+CALLERS_SECONDS = 2.0
+"""Time within which running members try again to open their streams to this one."""
+_CALL_ERRORS = (StatusError, OSError, DecodeError)
+_NO_MAJORITY = (
+    "Nothing has been deleted. Start the other members. If this member's data was only moved or not mounted, stop the "
+    "member, put the data back in place of its --data-dir (never an older copy), and start it again. If a majority is "
+    "lost for good, restart a member that has its data with --force-new-cluster, or restore a backup (`raftctl "
+    "snapshot restore`)"
+)
+
+
+class StaysOut(StartError):
+    """The cluster has no place for this process."""
+
+
+async def _as_given(urls: Sequence[str], known: Sequence[str]) -> Sequence[str]:
+    return urls
+
+
+def _has_successor(member: int, lineages: Iterable[Lineage]) -> bool:
+    return any(member in lineage.predecessors for lineage in lineages)
+
+
+class Rejoiner:
+    """Asks the other members on behalf of one that has no usable data."""
+
+    def __init__(
+        self, config: Config, call: CallUrl, hints: Callable[[], Iterable[str]] = tuple, spell: Spell = _as_given
+    ) -> None:
+        """Members are looked for at the URLs of --initial-cluster, at `hints`, and where any response lists them."""
+        self._config = config
+        self._call = call
+        self._hints = hints
+        self._spell = spell
+        self._options = replica_options(config)
+        self._own = {*config.initial_advertise_peer_urls, *dict(config.initial_cluster).get(config.name, ())}
+        self._urls = {url for _, urls in config.initial_cluster for url in urls}
+        self._log = LogThrottle(LOG_SECONDS)
+
+    async def check_first_start(self) -> None:
+        """Check that an empty directory is no loss, as far as the members that respond now know.
+
+        This does not rely on IDs derived from the flags. The other members may have replaced theirs, and then do not
+        answer `rejoin_check`.
+
+        Raises:
+            DataLost: a running cluster shows that this is not the first start.
+        """
+        config = self._config
+        answers = await self._ask(self._options.request_seconds)
+        for known in [known for known in answers.values() if known.leading] or answers.values():
+            own = listed_at(known.members, await self._own_urls(known))
+            started = own is not None and bool(own.name)
+            founding = own is not None and not known.lineages and any(own.ID == one.ID for one in known.founders)
+            if started or (config.initial_cluster_state == "new" and not founding):
+                problem = f"there is no data in {config.data_dir}, but cluster {known.cluster_id:x} is running"
+                raise TookPart(problem) if started else DataLost(problem)
+
+    async def wait_for_cluster(self) -> None:
+        """Before a first start, give a running cluster the chance to be found.
+
+        A member that is to join one waits for it. A member that would found one alone waits for callers: its flags may
+        be from before the cluster grew.
+        """
+        if not self._peers():
+            await asyncio.sleep(CALLERS_SECONDS)
+        joins = self._config.initial_cluster_state == "existing"
+        while joins and self._peers() and not await self._ask(self._options.request_seconds):
+            self._waiting(f"no member responds at {', '.join(self._peers())}. {_NO_MAJORITY}")
+            await asyncio.sleep(self._options.election_seconds / 2)
+
+    async def leaders_members(self, identity: Identity) -> KnownMembers | None:
+        """Return the member list of the leader of this member's cluster, or None if no leader responds."""
+        answers = await self._ask(self._options.request_seconds, identity)
+        return next((known for known in answers.values() if known.leading), None)
+
+    async def was_replaced(self, former: Identity, membership: Membership) -> bool:
+        """Return whether a member that has learned of its removal was replaced, rather than removed by an operator.
+
+        Unless its own `membership` has the change, this asks until another member knows, however long that takes.
+        """
+        member = former.member_id
+        if membership.is_removed(member):
+            return _has_successor(member, membership.lineages.values())
+        while True:
+            # This member's URLs may have been given to a new member, which may be the leader.
+            answers = (await self._ask(self._options.request_seconds, former, also=self._own)).values()
+            if any(_has_successor(member, known.lineages) for known in answers):
+                return True
+            # The list of any other member may be too old to contain this one.
+            if any(known.leading and all(member != one.ID for one in known.members) for known in answers):
+                return False
+            await asyncio.sleep(self._options.election_seconds / 2)
+
+    async def wait_until_replaced(self, former: Identity, has_leader: Callable[[], bool]) -> None:
+        """Return when a running member turns out to have been replaced.
+
+        The others usually refuse its messages for that reason. If they all have new IDs too, they only refuse them as
+        meant for somebody else.
+        """
+        while True:
+            await asyncio.sleep(self._options.request_seconds)
+            answers = {} if has_leader() else await self._ask(self._options.request_seconds, former)
+            if any(_has_successor(former.member_id, known.lineages) for known in answers.values()):
+                return
+
+    async def replace(self, lost: DataLost) -> tuple[Identity, KnownMembers]:
+        """Ask until the leader has replaced this member, however long it takes. Return the new identity, which no other
+        process has, and the members.
+
+        Raises:
+            StaysOut: this member was removed, another process runs in its place, or it knows no other member.
+            StartError: it is too old for the cluster.
+        """
+        logger.warning("%s; this member will rejoin its cluster with a new ID", lost.problem)
+        failpoint("rejoin-asking")
+        clock, patience = asyncio.get_running_loop().time, self._options.request_seconds
+        election = self._options.election_seconds
+        began = silent_at = clock()
+        while True:
+            response = await self._request(lost.former)
+            if response.outcome == RejoinResponse.REPLACED:
+                known = response.known
+                identity = Identity(
+                    cluster_id=known.cluster_id, member_id=response.member_id, cluster_token=known.cluster_token
+                )
+                return identity, known
+            if response.outcome == RejoinResponse.NOT_A_MEMBER:
+                raise self._stays_out(
+                    lost, response.reason, "correct its flags, or run `raftctl member add` and use an empty --data-dir"
+                )
+            # A member that has just died also counts as alive, but not for long.
+            if response.outcome != RejoinResponse.ALIVE:
+                silent_at = clock()
+            elif clock() - silent_at > patience:
+                raise self._stays_out(
+                    lost, response.reason, "another process has its --name and URLs; stop one of them"
+                )
+            if not self._peers() and clock() - began > patience:
+                raise self._stays_out(
+                    lost,
+                    "no other member is known",
+                    "name one in --initial-cluster, or restore a backup (`raftctl snapshot restore`)",
+                )
+            # An ordinary election is no reason for such advice.
+            stuck = response.outcome == RejoinResponse.NO_MAJORITY and clock() - began > 4 * election
+            self._waiting(f"{response.reason}. {_NO_MAJORITY}" if stuck else response.reason)
+            await asyncio.sleep(election / 2)
+
+    def _stays_out(self, lost: DataLost, reason: str, remedy: str) -> StaysOut:
+        name = self._config.name
+        return StaysOut(f"{lost.problem}. Member {name} cannot rejoin, and has deleted nothing: {reason}: {remedy}")
+
+    def _waiting(self, reason: str) -> None:
+        if self._log.allows(reason):
+            logger.warning("waiting to rejoin: %s", reason)
+
+    async def _request(self, former: Identity | None) -> RejoinResponse:
+        """Find the leader, and ask it once."""
+        config, timeout = self._config, self._options.request_seconds
+        # If this is a second process, the leader may be at its own URL.
+        answers = await self._ask(timeout, former, also=self._own)
+        url = next((url for url, known in answers.items() if known.leading), None)
+        if url is None:
+            reason = f"there is no leader at {', '.join(self._peers()) or 'any known address'}"
+            return RejoinResponse(outcome=RejoinResponse.NO_MAJORITY, reason=reason)
+        check_level(answers[url])
+        # Only a first start needs the flag.
+        omitted = former is not None and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS
+        request = RejoinRequest(
+            cluster_id=answers[url].cluster_id,
+            name=config.name,
+            peer_urls=() if omitted else await self._own_urls(answers[url]),
+            former_id=0 if former is None else former.member_id,
+        )
+        try:
+            return RejoinResponse.FromString(
+                await self._call(url, REJOIN, request.SerializeToString(), timeout=timeout)
+            )
+        except _CALL_ERRORS as error:
+            return RejoinResponse(outcome=RejoinResponse.WAIT, reason=f"the leader at {url}: {error}")
+
+    async def _own_urls(self, known: KnownMembers) -> Sequence[str]:
+        urls: Sequence[str] = self._config.initial_advertise_peer_urls
+        for member in known.members:
+            if listed_at(known.members, urls) is None and member.name in ("", self._config.name):
+                urls = await self._spell(urls, member.peerURLs)
+        return urls
+
+    def _peers(self) -> list[str]:
+        return sorted({*self._urls, *self._hints()} - self._own)
+
+    async def _ask(
+        self, timeout: float, former: Identity | None = None, also: Iterable[str] = ()
+    ) -> dict[str, KnownMembers]:
+        """Return the member lists by URL, once a leader has responded or all calls have ended. With a `former`
+        identity, other clusters are ignored."""
+        answers: dict[str, KnownMembers] = {}
+        urls = [*self._peers(), *sorted(also)]
+        ended: asyncio.Queue[bool] = asyncio.Queue()
+
+        async def ask(url: str) -> None:
+            try:
+                known = KnownMembers.FromString(
+                    await self._call(url, PEER_MEMBERS, MembersRequest().SerializeToString(), timeout=timeout)
+                )
+                if former is None or former.cluster_id == known.cluster_id:
+                    answers[url] = known
+                    self._urls.update(listed for member in known.members for listed in member.peerURLs)
+            except _CALL_ERRORS as error:
+                logger.debug("no member list from %s: %s", url, error)
+            finally:
+                ended.put_nowait(url in answers and answers[url].leading)
+
+        asking = [asyncio.ensure_future(ask(url)) for url in urls]
+        try:
+            for _ in urls:
+                if await ended.get():
+                    break
+        finally:
+            for task in asking:
+                task.cancel()
+        return answers
+
+
+def stored_urls(disk: Disk, data_dir: DataDir) -> list[str]:
+    """Return the peer URLs in a store, if it is readable. They may be newer than the flags. Blocks."""
+    try:
+        members, _ = stored_members(read_tables(disk, os.path.join(data_dir.store, MANIFEST)))
+    except (OSError, StoreDamaged, UnsupportedFormat):
+        return []
+    return [url for member in members for url in member.peerURLs]
+
+
+def check_not_interrupted(disk: Disk, data_dir: DataDir) -> None:
+    """Raise DataLost if a crash has interrupted `start_anew`. The remaining old files must not be used."""
+    kept = Kept(disk, data_dir.path)
+    if kept.unfinished(LOST) or (kept.directories(LOST) and not data_dir.has_log(disk)):
+        problem = f"{data_dir.path} has no usable log, and this member has rejoined before"
+        raise DataLost(problem, f"{problem}: remove the member and add it as a new one, with an empty --data-dir")
+
+
+def start_anew(
+    disk: Disk,
+    data_dir: DataDir,
+    lost: DataLost,
+    identity: Identity,
+    known: KnownMembers,
+    segment_bytes: int = SEGMENT_BYTES,
+) -> None:
+    """Keep the old files for inspection, and create the data of a member that `Rejoiner.replace` has returned. Blocks.
+
+    Raises:
+        StartError, OSError: the disk is full or not writable.
+    """
+    failpoint("rejoin-committed")
+    kept = Kept(disk, data_dir.path)
+    # The new log needs a segment, and the store must still be able to flush.
+    wanted_bytes = 2 * segment_bytes
+    if known.healthy_majority:
+        _make_room_to_keep(disk, data_dir, wanted_bytes)
+    if markers.DIFFERS in disk.list(data_dir.store) or kept.unfinished(DIFFERED):
+        # Among the other old files, it could be deleted for space.
+        keep_differing_store(disk, data_dir, "it differed from a majority")
+    paths = [os.path.join(part, name) for part in (data_dir.wal, data_dir.store) for name in disk.list(part)]
+    if known_peers.FILE in disk.list(data_dir.path):
+        paths.append(os.path.join(data_dir.path, known_peers.FILE))
+
+    def moving() -> Iterable[str]:
+        for path in paths:
+            yield path
+            failpoint("rejoin-moving")
+
+    if paths or kept.unfinished(LOST):
+        logger.warning("the old files are kept in %s", kept.keep(LOST, moving(), lost.problem))
+    failpoint("rejoin-moved")
+    if known.healthy_majority:
+        kept.make_room(wanted_bytes)
+    store = open_store(disk, data_dir, None)
+    try:
+        founders, members = known.founders, known.members
+        bootstrap(disk, data_dir, store, identity, founders, introduced=members, segment_bytes=segment_bytes).close()
+    finally:
+        store.backend.close()
+    failpoint("rejoin-created")
+
+
+def _make_room_to_keep(disk: Disk, data_dir: DataDir, wanted_bytes: int) -> None:
+    """Delete kept files, and then the segments of the replaced member, until this much space is free.
+
+    On a full disk, not even the directory for the old files could be created. All segments of a directory are deleted,
+    the oldest first. Votes, marks and the manifest stay, so after a crash the rest still counts as damaged or lost.
+    """
+    kept = Kept(disk, data_dir.path)
+    kept.make_room(wanted_bytes)
+    differed = markers.DIFFERS in disk.list(data_dir.store) or kept.unfinished(DIFFERED)
+    for directory in filter(None, (kept.unfinished(LOST), None if differed else data_dir.store, data_dir.wal)):
+        names = sorted(name for name in disk.list(directory) if name.endswith((".seg", ".wal")))
+        if names and disk.free_bytes(directory) < wanted_bytes:
+            logger.warning("deleting the segments in %s: their space is needed", directory)
+            for name in names:
+                disk.remove(os.path.join(directory, name))
+                if name.endswith(".wal"):
+                    # Otherwise a power failure could leave an older part of the log without its end.
+                    disk.sync_directory(directory)
+            disk.sync_directory(directory)

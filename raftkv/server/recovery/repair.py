@@ -1,0 +1,336 @@
+"""Replacing a damaged or differing store with that of another member (docs/decisions/0026).
+
+This member has no replica meanwhile, so the same steps serve a store that cannot be opened at all:
+
+1. Another member sends its store as of a new check in the log, and names the hash that a majority has there.
+2. The store is received like any snapshot, beside the old one if it fits there, and its hash is computed here.
+3. The log records it like any snapshot. Term and vote stay, unless the store is from a later term.
+4. The damaged files are kept (`raftkv.server.datadir.quarantine`), and the new manifest is renamed into place.
+
+Until step 3, it still votes (`raftkv.server.recovery.log_voter`). Nothing is removed before that step.
+After a crash, the store is still damaged or already replaced.
+"""
+
+import asyncio
+import contextlib
+import logging
+import os
+from functools import partial
+
+from google.protobuf.message import DecodeError
+
+from raftkv import errors
+from raftkv.pb import peer_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
+from raftkv.replica.integrity.consistency import CALL_SECONDS
+from raftkv.replica.integrity.repairs import PEER_SEND_STORE
+from raftkv.replica.persistence.room import Room
+from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver
+from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
+from raftkv.replica.runtime.background import Blocking, in_thread
+from raftkv.replica.runtime.failures import removal
+from raftkv.replica.runtime.protocols import Volume
+from raftkv.replica.state.changes import hash_state
+from raftkv.replica.state.membership import decode_conf_state, encode_conf_state, stored_members
+from raftkv.replica.state.state_machine import applied_position
+from raftkv.server.config import Config, StartError
+from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.identity import DataLost, Identity
+from raftkv.server.datadir.known_peers import KnownPeers
+from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, Kept
+from raftkv.server.recovery.contacts import CallUrl, Contacts
+from raftkv.server.recovery.log_voter import LogVoter
+from raftkv.server.recovery.rejoin_check import INTRODUCE
+from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables, unused_generation
+from raftkv.store.wal import Log, WalContents
+from raftkv.system.disk import Disk
+from raftkv.system.failpoints import failpoint
+from raftkv.transport.grpc import Context, Method, Requests
+from raftkv.transport.grpc.framing import decode
+from raftkv.transport.peer import MESSAGES, SNAPSHOT
+from raftkv.transport.peer.authentication import REMOVED, call_metadata
+from raftkv.transport.peer.snapshot import SILENCE_SECONDS, receive_snapshot
+
+logger = logging.getLogger(__name__)
+
+PATIENCE_SECONDS = 15.0
+"""Time after which no further member is asked. The caller may then serve the undamaged part of the old store."""
+PAUSE_SECONDS = (0.1, 2.0)
+"""Shortest and longest pause after all members have been asked."""
+_WITHOUT_MAJORITY = (
+    "if the others cannot form a majority, as in a cluster of two, stop all members and delete nothing. Salvage "
+    "each (`raftctl snapshot salvage DATA_DIR FILE --assume-committed -w json`), and restore the file with the highest "
+    "lastTerm and then lastEntry, or restore a backup. A file that ends before term %d, entry %d may lack "
+    "acknowledged writes"
+)
+
+
+def keep_differing_store(disk: Disk, data_dir: DataDir, reason: str) -> str:
+    """Move the whole store to the kept files, so that it is never served again. Return its new path. Blocks."""
+    # Without its manifest, what a crash leaves of the store cannot be opened.
+    names = sorted(disk.list(data_dir.store), key=lambda name: name != MANIFEST)
+    return Kept(disk, data_dir.path).keep(DIFFERED, (os.path.join(data_dir.store, name) for name in names), reason)
+
+
+def other_urls(disk: Disk, config: Config, data_dir: DataDir, contents: WalContents) -> list[str] | None:
+    """Return the peer URLs of other members as far as flags and files tell; None for a cluster of one. Blocks."""
+    member_id = Identity.decode(contents.identity).member_id
+    urls = [url for name, listed in config.initial_cluster if name != config.name for url in listed]
+    changed_at = max((index for _, index, kind, _ in contents.entries if kind == EntryKind.CONF_CHANGE), default=0)
+    try:
+        tables = read_tables(disk, os.path.join(data_dir.store, MANIFEST))
+    except (OSError, StoreDamaged):
+        logged = {*decode_conf_state(contents.snapshot[2]).members()} - {member_id}
+        return urls if urls or logged or changed_at else None
+    (members, _), (applied, _) = stored_members(tables), applied_position(tables)
+    stored = [url for member in members if member_id != member.ID for url in member.peerURLs]
+    return [*stored, *urls] if stored or changed_at > applied else None
+
+
+class StoreRepair:
+    """One attempt to repair the store. The peer port must serve `methods` during `run`."""
+
+    def __init__(
+        self,
+        damage: StoreDamaged,
+        disk: Disk,
+        data_dir: DataDir,
+        wal: Log,
+        contents: WalContents,
+        *,
+        heard: KnownPeers,
+        urls: list[str],
+        call: CallUrl,
+        thread: Blocking,
+        volume: Volume | None,
+    ) -> None:
+        """`wal` is open for writing, and held `contents` then. `urls` are from `other_urls`. `volume` is as in
+        `Ports`."""
+        self._damage = damage
+        self._disk = disk
+        self._data_dir = data_dir
+        self._wal = wal
+        self._contents = contents
+        self._call = call
+        self._thread = thread
+        self._identity = identity = Identity.decode(contents.identity)
+        self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
+        self._kept = Kept(disk, data_dir.path)
+        self._heard = heard
+        self._voter = LogVoter(wal, contents, call=call, remember=heard.remember_now, thread=thread)
+        self._voting: dict[tuple[str, NodeId], asyncio.Task[None]] = {}
+        self._request: _Request | None = None
+        self._confirmed = peer_pb2.StateHash()
+        """The hash that the store being received must have."""
+        self.room = Room("a repair", volume, confirm=self._contacts.confirm_majority, thread=thread)
+        """Tells whether the last store that was offered did not fit."""
+        self._incoming = IncomingSnapshots(
+            accept=self._accept, install=self._install, room=self.room, thread=thread, fail=self._refuse
+        )
+        self._replaced = False
+        self._failure: Exception | None = None
+        """An error that ends the member: a conflict, a store that is too new, a vote that cannot be written, or
+        one after the log may have recorded the new store."""
+        self.methods = {
+            INTRODUCE: Method.unary(self._answer_introduction),
+            MESSAGES: Method.client_stream(self._refuse_messages, limited=False),
+            SNAPSHOT: Method.client_stream(self._receive, limited=False),
+        }
+
+    async def run(self) -> bool:
+        """Replace the store. Return False if no member has provided one for `PATIENCE_SECONDS`.
+
+        Raises:
+            DataLost: this member was removed from its cluster.
+            ConflictingHistories: it has committed entries that the others lack.
+            StartError: it has differed before, or is too old for the others.
+            OSError, WalError: the disk fails.
+        """
+        await in_thread(self._thread, self._check_history)
+        try:
+            return await self._ask_all()
+        finally:
+            for task in self._voting.values():
+                task.cancel()
+
+    async def _vote(self, url: str, candidate: NodeId) -> None:
+        try:
+            await self._voter.serve(url, candidate)
+        except Exception as error:
+            self._failure = self._failure or error
+
+    async def _ask_all(self) -> bool:
+        clock = asyncio.get_running_loop().time
+        deadline, (pause, longest) = clock() + PATIENCE_SECONDS, PAUSE_SECONDS
+        problem = "no other member responds"
+        while clock() < deadline:
+            sources = [(url, member.ID) for url, member in await self._contacts.find()]
+            for one in sources:
+                if one not in self._voting:
+                    self._voting[one] = asyncio.ensure_future(self._vote(*one))
+            # Only the leader can keep the entries that follow its store until this member has returned.
+            for as_leader, (url, source) in [(first, one) for first in (True, False) for one in sources]:
+                problem = await self._fetch(url, source, as_leader=as_leader) or problem
+                if self._failure is not None:
+                    raise self._failure
+                if self._replaced:
+                    return True
+            await asyncio.sleep(pause)
+            if self._failure is not None:
+                raise self._failure
+            pause = min(2 * pause, longest)
+        logger.error(
+            "cannot repair the store yet, and nothing was deleted: %s. A repair needs room for a second store, and a "
+            "running majority of the voters without this member. Free space, or start those that are down. If the "
+            "others have a majority, you can also %s",
+            *(self.room.problem or problem, removal(self._identity.member_id)),
+        )
+        if not self.room.problem:
+            log = self._contents
+            term, index = log.entries[-1][:2] if log.entries else (log.snapshot[1], log.compacted())
+            logger.error(_WITHOUT_MAJORITY, term, index)
+        return False
+
+    async def close(self) -> None:
+        """Wait until nothing changes the log or the store any more. The peer port must have been stopped."""
+        await self._incoming.close()
+        await in_thread(self._thread, lambda: None)
+
+    def _check_history(self) -> None:
+        if self._kept.unfinished(DIFFERED):
+            keep_differing_store(self._disk, self._data_dir, "it differed from a majority")
+        self._kept.check_differences()
+
+    async def _fetch(self, url: str, source: NodeId, *, as_leader: bool) -> str | None:
+        """Ask one member for its store, and wait for the end of the transfer. Return what went wrong, if anything."""
+        metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, source)
+        encoded = peer_pb2.StoreRequest(only_as_leader=as_leader).SerializeToString()
+        request = self._request = _Request(source)
+        try:
+            answer = await self._call(url, PEER_SEND_STORE, encoded, metadata, timeout=2 * CALL_SECONDS)
+            request.confirmed = peer_pb2.ConfirmedStore.FromString(answer)
+            request.answered.set()
+            logger.info("repairing the store from member %x, at index %d", source, request.confirmed.index)
+            async with asyncio.timeout(SILENCE_SECONDS):
+                await request.began.wait()
+            await self._incoming.close()
+        except StatusError as error:
+            if error.message == REMOVED:
+                # With --auto-rejoin, the leader decides whether it was replaced, and so may return.
+                problem = f"{self._damage.problem}, and {REMOVED.removeprefix('raftkv: ')}"
+                raise DataLost(problem, problem, self._identity) from error
+            return None if error.message == errors.NotLeader.TEXT else f"member {source:x}: {error.message}"
+        except (OSError, DecodeError) as error:
+            return f"member {source:x}: {str(error) or 'its store has not arrived'}"
+        finally:
+            self._request = None
+            request.answered.set()
+        return f"the transfer from member {source:x} has failed"
+
+    # The peer port
+
+    async def _answer_introduction(self, request: bytes, context: Context) -> bytes:
+        """Tell a member without data whether it has taken part before, or become the witness of a new member. This
+        repair may need it for a majority."""
+        sender, blank = self._contacts.called(context), self._voter.blank
+        if decode(peer_pb2.Introduction, request).has_data:
+            try:
+                recorded = await in_thread(self._thread, lambda: self._heard.remember_now(sender))
+            except OSError as error:
+                raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot record member {sender:x}: {error}") from error
+            if not recorded:
+                raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
+        # In this order, because the thread may complete the list between the two reads.
+        unsure, took_part = not self._heard.complete, sender in self._heard
+        return peer_pb2.Acquaintance(blank=blank, took_part=took_part, unsure=unsure).SerializeToString()
+
+    async def _refuse_messages(self, batches: Requests, context: Context) -> bytes:
+        self._contacts.called(context)
+        raise StatusError(Code.UNAVAILABLE, "raftkv: this member is repairing its store")
+
+    async def _receive(self, parts: Requests, context: Context) -> bytes:
+        sender, request = self._contacts.called(context), self._request
+        if request is not None and request.source == sender:
+            await request.answered.wait()
+            return await receive_snapshot(parts, sender, self._identity.member_id, self._incoming.begin)
+        raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not asked for this store")
+
+    def _accept(self, message: InstallSnapshot) -> SnapshotReceiver:
+        request = self._request
+        if request is None or request.source != message.sender or request.began.is_set():
+            raise StatusError(Code.UNAVAILABLE, "raftkv: this member has not asked for this store")
+        if request.confirmed is None or request.confirmed.index != message.metadata.index:
+            raise StatusError(Code.UNAVAILABLE, "raftkv: no majority has confirmed this store")
+        directory = self._data_dir.store
+        receiver = SnapshotReceiver(self._disk, directory, unused_generation(self._disk, directory), message)
+        # The thread does this before it measures the free space. A crash may have left files of that generation.
+        self._thread(partial(self._prepare, receiver), lambda error: None)
+        self._confirmed = request.confirmed.hash
+        request.began.set()
+        return receiver
+
+    def _refuse(self, error: UnsupportedFormat) -> None:
+        self._failure = StartError(str(error))
+
+    def _prepare(self, receiver: SnapshotReceiver) -> None:
+        self._disk.make_directory(self._data_dir.store)
+        receiver.discard()
+
+    # The new store
+
+    async def _install(self, message: InstallSnapshot, loaded: LoadedStore) -> bool:
+        if not await in_thread(self._thread, partial(self._is_usable, self._confirmed, message.metadata, loaded)):
+            return False
+        try:
+            with contextlib.closing(loaded.store.backend):
+                await in_thread(self._thread, partial(self._replace, message.metadata, loaded))
+        except Exception as error:
+            self._failure = self._failure or error
+            raise errors.Stopped from error
+        self._replaced = True
+        logger.warning("repaired the store from member %x, at index %d", message.sender, message.metadata.index)
+        return True
+
+    def _is_usable(self, confirmed: peer_pb2.StateHash, metadata: SnapshotMetadata, loaded: LoadedStore) -> bool:
+        store = loaded.store
+        while store.compacting:
+            store.compaction_step()
+        found = hash_state(store.view(), metadata.index)
+        if (found.version, found.digest) != (confirmed.version, confirmed.digest):
+            logger.error("the received store does not have the hash that a majority has confirmed")
+            return False
+        committed = max(self._contents.hard_state[2], self._contents.compacted())
+        if metadata.index <= committed:
+            self._failure = ConflictingHistories(
+                f"the others are at entry {metadata.index}, but {committed} is committed here"
+            )
+            return False
+        return True
+
+    def _replace(self, metadata: SnapshotMetadata, loaded: LoadedStore) -> None:
+        failpoint("repair-confirmed")
+        term, voted_for, _ = self._voter.retire()
+        hard_state = (term, voted_for, metadata.index) if term >= metadata.term else (metadata.term, 0, metadata.index)
+        # The check is newer than this log, so each entry is either in the new store or can never be committed.
+        snapshot = metadata.index, metadata.term, encode_conf_state(metadata.conf_state)
+        self._wal.write([self._wal.encode(hard_state, (), snapshot=snapshot, restored=True)])
+        failpoint("repair-recorded")
+        directory = self._data_dir.store
+        damaged = {MANIFEST, os.path.basename(self._damage.path)} & {*self._disk.list(directory)}
+        if damaged:
+            paths = [os.path.join(directory, name) for name in sorted(damaged)]
+            logger.info("the damaged files are kept in %s", self._kept.keep(DAMAGED, paths, self._damage.problem))
+        failpoint("repair-kept")
+        loaded.store.backend.install()
+
+
+class _Request:
+    """A store that has been asked for."""
+
+    def __init__(self, source: NodeId) -> None:
+        self.source = source
+        self.confirmed: peer_pb2.ConfirmedStore | None = None
+        self.answered = asyncio.Event()
+        """Set when `confirmed` is known, or will never be. The store may arrive earlier."""
+        self.began = asyncio.Event()

@@ -1,0 +1,125 @@
+"""Before a new member takes part, enough voters must know that it has started.
+
+`raftkv.server.recovery.rejoin_check` lets a member without data start if enough voters deny knowing it. But votes and
+acknowledgements go only to the candidate or the leader, so the rest of a majority need never hear from this member. It
+therefore asks voters to record it, as its witnesses, and accepts no Raft message until they have.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+
+from google.protobuf.message import DecodeError
+
+from raftkv.pb.peer_pb2 import Acquaintance, Introduction
+from raftkv.protocol.status import StatusError
+from raftkv.raft import NodeId
+from raftkv.replica.state.membership import Membership
+from raftkv.server.datadir.identity import Identity
+from raftkv.server.recovery.contacts import ASK_SECONDS, CallUrl
+from raftkv.server.recovery.rejoin_check import INTRODUCE, LOG_SECONDS, PAUSE_SECONDS
+from raftkv.transport.peer.authentication import call_metadata
+
+logger = logging.getLogger(__name__)
+
+
+def needs_witnesses(member: NodeId, membership: Membership) -> bool:
+    """Return whether a blank member needs witnesses. With up to two other members, a first start asks all of them."""
+    return len(_other_peers(member, membership)) > 2
+
+
+def _other_peers(member: NodeId, membership: Membership) -> dict[NodeId, Sequence[str]]:
+    # A member that has rejoined finds its former ID at its own URLs, until it has applied the replacement.
+    peers = membership.peers
+    own = set(peers.get(member, ()))
+    return {peer: urls for peer, urls in peers.items() if peer != member and own.isdisjoint(urls)}
+
+
+def are_enough(others: Collection[NodeId], witnesses: Collection[NodeId]) -> bool:
+    """Return whether a member and its witnesses are a majority of that member and the `others`. Then every set of
+    denials that `may_start` accepts would have to include a witness."""
+    return sum(voter in witnesses for voter in others) >= (len(others) + 1) // 2
+
+
+class Witnesses:
+    """The search for the witnesses of one member."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        membership: Membership,
+        call: CallUrl,
+        announced: Callable[[], Mapping[NodeId, Sequence[str]]],
+    ) -> None:
+        """`announced` returns the newer URLs that callers have announced. All other members may have moved."""
+        self._announced = announced
+        self._identity = identity
+        self._call = call
+        self._own_urls = set(membership.peers.get(identity.member_id, ()))
+        self._urls = _other_peers(identity.member_id, membership)
+        self._others = membership.latest_voters - {identity.member_id}
+        """The other voters in the newest member list so far."""
+        self._changed_at = membership.changed_at
+        self._found: set[NodeId] = set()
+        self._asking: dict[NodeId, asyncio.Task[None]] = {}
+        self._answered = asyncio.Event()
+
+    async def find(self) -> None:
+        """Ask the other members until enough voters have recorded this one, however long it takes."""
+        loop = asyncio.get_running_loop()
+        reminder = loop.create_task(self._remind())
+        try:
+            while not are_enough(self._others, self._found):
+                peers = {*self._urls, *self._announced()} - {self._identity.member_id}
+                for peer in sorted(peers - self._asking.keys()):
+                    self._asking[peer] = loop.create_task(self._ask(peer))
+                # A new announcement sets no event.
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(PAUSE_SECONDS[1]):
+                        await self._answered.wait()
+                self._answered.clear()
+        finally:
+            for task in (reminder, *self._asking.values()):
+                task.cancel()
+
+    async def _remind(self) -> None:
+        await asyncio.sleep(LOG_SECONDS[0])
+        while True:
+            missing = ", ".join(f"{voter:x}" for voter in sorted(self._others - self._found))
+            logger.warning("waiting for a majority to record this new member: no answer from %s", missing)
+            await asyncio.sleep(LOG_SECONDS[1])
+
+    async def _ask(self, peer: NodeId) -> None:
+        """Ask one member until cancelled. Even a witness is asked again, because its member list may change."""
+        pause, longest = PAUSE_SECONDS
+        while True:
+            if (answer := await self._introduce(peer)) is not None:
+                self._note(peer, answer)
+                pause = longest
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, longest)
+
+    def _note(self, peer: NodeId, answer: Acquaintance) -> None:
+        self._found.add(peer)
+        if answer.changed_at > self._changed_at:
+            self._changed_at = answer.changed_at
+            self._urls.update(
+                (one.ID, one.peerURLs) for one in answer.members if self._own_urls.isdisjoint(one.peerURLs)
+            )
+            own = self._identity.member_id
+            # A list without this member is from before its addition, and may lack other voters too.
+            if any(own == one.ID for one in answer.members):
+                self._others = {one.ID for one in answer.members if not one.isLearner} - {own}
+        self._answered.set()
+
+    async def _introduce(self, peer: NodeId) -> Acquaintance | None:
+        metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
+        request = Introduction(has_data=True).SerializeToString()
+        # In this order, because a copy of a member that has moved may still answer at its old address.
+        for url in dict.fromkeys([*self._announced().get(peer, ()), *self._urls.get(peer, ())]):
+            try:
+                return Acquaintance.FromString(await self._call(url, INTRODUCE, request, metadata, timeout=ASK_SECONDS))
+            except (StatusError, OSError, DecodeError):
+                continue
+        return None

@@ -1,0 +1,1 @@
+"""What one member stores: the write-ahead log, the keyspace with its history, leases, users and watchers."""

@@ -1,0 +1,45 @@
+"""Password hashing with bcrypt. Hashing and checking take about 0.1 s of CPU time, so run them in a thread."""
+
+import base64
+
+import bcrypt
+
+from raftkv.protocol.status import Code, StatusError
+
+DEFAULT_COST = 10
+MAX_BYTES = 72
+"""bcrypt ignores everything after this many bytes of a password."""
+_DIGEST_CHARACTERS = 31
+
+
+def hash_password(password: str, cost: int) -> str:
+    r"""Return the base64 bcrypt hash of a password, the form in which requests carry it to the log. Blocks.
+
+    Raises:
+        StatusError: the password is longer than `MAX_BYTES` (with the message of Go's bcrypt), or contains a NUL:
+            bcrypt gives "a" and "a\0a" the same hash.
+    """
+    encoded = password.encode()
+    if b"\0" in encoded:
+        raise StatusError(Code.INVALID_ARGUMENT, "raftkv: a password must not contain a NUL")
+    if len(encoded) > MAX_BYTES:
+        raise StatusError(Code.UNKNOWN, f"bcrypt: password length exceeds {MAX_BYTES} bytes")
+    return base64.b64encode(bcrypt.hashpw(encoded, bcrypt.gensalt(cost))).decode()
+
+
+def decode_hash(hashed: str) -> bytes:
+    """Return the bcrypt hash as it is stored."""
+    return base64.b64decode(hashed)
+
+
+def decoy_hash(cost: int) -> bytes:
+    """Return a hash that takes as long to check as a real one of this cost. Does not block."""
+    return bcrypt.gensalt(cost) + b"." * _DIGEST_CHARACTERS
+
+
+def matches(password: str, hashed: bytes) -> bool:
+    """Return whether a password matches a stored hash. Blocks."""
+    encoded = password.encode()
+    if len(encoded) > MAX_BYTES or b"\0" in encoded:
+        return False
+    return bcrypt.checkpw(encoded, hashed)

@@ -1,0 +1,110 @@
+"""Callers, and the permissions of one user, merged from all its roles into sets of key ranges."""
+
+from bisect import bisect_right
+from collections.abc import Iterable
+from itertools import repeat
+from operator import and_
+from typing import NamedTuple
+
+from raftkv.pb import auth_pb2
+from raftkv.store.mvcc.interval import Interval, interval
+
+ROOT = "root"
+"""Name of the user and of the role that have every permission."""
+
+READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE
+
+
+class Caller(NamedTuple):
+    """An authenticated user and the auth revision at which it was authenticated, or (`member`) a raftkv member
+    itself."""
+
+    user: str = ""
+    revision: int = 0
+    member: bool = False
+
+
+MEMBER = Caller(member=True)
+NOBODY = Caller()
+"""A caller that has not authenticated."""
+
+
+class RangeSet:
+    """A union of intervals.
+
+    Invariants:
+    1. `_bounds` holds the first key and the end of disjoint, non-adjacent intervals, in ascending order. The last
+       interval may have no end. A key is therefore covered if an odd number of bounds are at or below it.
+
+    >>> granted = RangeSet([(b"a", b"c"), (b"c", b"e"), (b"x", None)])
+    >>> granted.covers((b"b", b"d")), granted.covers((b"d", b"f")), granted.covers((b"y", None))
+    (True, False, True)
+    >>> [granted.covers_keys([b"a", key]) for key in (b"A", b"c", b"e", b"x", b"y")]
+    [False, True, False, True, True]
+    """
+
+    __slots__ = ("_bounds",)
+
+    def __init__(self, spans: Iterable[Interval]) -> None:
+        bounds: list[bytes] = []
+        for first, end in sorted(((_first(span), span[1]) for span in spans), key=lambda span: span[0]):
+            if end is not None and end <= first:
+                continue
+            if not bounds or first > bounds[-1]:
+                bounds.append(first)
+            elif end is None or end > bounds[-1]:
+                bounds.pop()
+            else:
+                continue
+            if end is None:
+                break
+            bounds.append(end)
+        self._bounds = bounds
+
+    def covers(self, span: Interval) -> bool:
+        """Return whether the union contains an entire interval.
+
+        An empty interval (its end is not after its first key) is treated as its first key. In etcd, the result for such
+        an interval depends on the shape of a tree.
+        """
+        first, end = _first(span), span[1]
+        if end is not None and end <= first:
+            end = first + b"\0"
+        bounds = self._bounds
+        place = bisect_right(bounds, first)
+        return place % 2 == 1 and (place == len(bounds) or (end is not None and end <= bounds[place]))
+
+    def covers_keys(self, keys: Iterable[bytes]) -> bool:
+        """Return whether the union contains all these keys. The loop runs in C, because a lease may have very many."""
+        return all(map(and_, map(bisect_right, repeat(self._bounds), keys), repeat(1)))
+
+
+def _first(span: Interval) -> bytes:
+    # No key is empty, so an interval that begins at the empty key begins at the smallest possible key.
+    return span[0] or b"\0"
+
+
+class Permissions:
+    """Key ranges that a user may read and write. With `root`, there are no restrictions."""
+
+    __slots__ = ("read", "root", "write")
+
+    def __init__(self, permissions: Iterable[auth_pb2.Permission], *, root: bool) -> None:
+        granted = [(one.permType, interval(one.key, one.range_end)) for one in permissions]
+        self.root = root
+        self.read = RangeSet(span for kind, span in granted if kind in (READ, READWRITE))
+        self.write = RangeSet(span for kind, span in granted if kind in (WRITE, READWRITE))
+
+    def may_read(self, span: Interval) -> bool:
+        return self.root or self.read.covers(span)
+
+    def may_write(self, span: Interval) -> bool:
+        return self.root or self.write.covers(span)
+
+
+def is_valid(permission: auth_pb2.Permission) -> bool:
+    """Return whether a permission covers at least one key. Others are refused before they are stored."""
+    if not permission.key:
+        return False
+    first, end = interval(permission.key, permission.range_end)
+    return end is None or first < end

@@ -1,0 +1,249 @@
+"""Authentication tokens, which clients send after logging in with a password.
+
+A simple token is random. Every member learns it from the log and keeps it in memory until it expires. A JSON web token
+is signed, and contains its user and the auth revision at which it was issued. The modules for signing are imported on
+first use, because importing them would make up a seventh of a member's start time.
+"""
+
+import logging
+import secrets
+import string
+from collections.abc import Callable
+from typing import Any
+
+from raftkv.protocol.duration import parse_duration
+from raftkv.store.auth.permissions import Caller
+
+logger = logging.getLogger(__name__)
+
+Clock = Callable[[], float]
+Key = Any
+"""A key object of `cryptography`, or the secret (bytes) of an HS method."""
+
+PREFIX_LETTERS = 16
+DEFAULT_JWT_TTL_SECONDS = 300.0
+METHODS = (
+    *("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
+    *("ES256", "ES384", "ES512", "EdDSA", "HS256", "HS384", "HS512"),
+)
+
+_SIGNATURE_ALONE: Any = {f"verify_{claim}": False for claim in ("aud", "exp", "iat", "iss", "jti", "nbf", "sub")}
+"""Verify only the signature. `_is_current` checks the times with an injected clock, and other claims are not
+restricted."""
+
+
+class TokenError(ValueError):
+    """The value of --auth-token is invalid."""
+
+    def __init__(self, problem: object) -> None:
+        super().__init__(f"--auth-token: auth: invalid auth options: {' '.join(str(problem).split())}")
+
+
+class SimpleTokens:
+    """The simple tokens known to one member. Times are seconds of `clock`.
+
+    Invariants:
+    1. `_tokens` is ordered by expiry, because each use moves a token to the end.
+    """
+
+    def __init__(self, ttl_seconds: float, clock: Clock) -> None:
+        """Tokens expire after `ttl_seconds` without use."""
+        self._ttl = ttl_seconds
+        self._clock = clock
+        self._tokens: dict[str, tuple[str, float]] = {}
+
+    def __len__(self) -> int:
+        return len(self._tokens)
+
+    @staticmethod
+    def new_prefix() -> str:
+        """Return random letters for a new token."""
+        return "".join(secrets.choice(string.ascii_letters) for _ in range(PREFIX_LETTERS))
+
+    @staticmethod
+    def token(prefix: str, index: int) -> str:
+        """Return the token of a login whose log entry has this index."""
+        return f"{prefix}.{index}"
+
+    @staticmethod
+    def index(token: str) -> int:
+        """Return the index of the log entry that created a token, or 0 if this is not a simple token."""
+        prefix, _, index = token.partition(".")
+        return int(index) if prefix and index.isascii() and index.isdecimal() and len(index) < 20 else 0
+
+    def assign(self, token: str, user: str) -> None:
+        """Add a new token."""
+        self._forget_expired()
+        self._tokens[token] = user, self._clock() + self._ttl
+
+    def user(self, token: str) -> str | None:
+        """Return the user of a token and extend its lifetime, or return None if the token is unknown or expired."""
+        self._forget_expired()
+        found = self._tokens.pop(token, None)
+        if found is None:
+            return None
+        self._tokens[token] = found[0], self._clock() + self._ttl
+        return found[0]
+
+    def revoke(self, user: str | None) -> None:
+        """Revoke the tokens of a user, or all tokens if `user` is None."""
+        if user is None:
+            self._tokens.clear()
+        else:
+            self._tokens = {token: one for token, one in self._tokens.items() if one[0] != user}
+
+    def _forget_expired(self) -> None:
+        now = self._clock()
+        while self._tokens:
+            token, (_, until) = next(iter(self._tokens.items()))
+            if until > now:
+                return
+            del self._tokens[token]
+
+
+class JwtTokens:
+    """Signs and verifies JSON web tokens with the claims `username`, `revision` and `exp`."""
+
+    def __init__(self, *, method: str, private: Key | None, public: Key, ttl_seconds: float, now: Clock) -> None:
+        """For HS methods, both keys are the same secret. `now` returns the Unix time in seconds."""
+        self._method = method
+        self._private = private
+        self._public = public
+        self._ttl = ttl_seconds
+        self._now = now
+
+    @property
+    def can_sign(self) -> bool:
+        """Whether a private key is configured. Without one, this member only verifies tokens issued elsewhere."""
+        return self._private is not None
+
+    def sign(self, user: str, revision: int) -> str:
+        """Return a new token. Blocks for about a millisecond."""
+        import jwt
+
+        assert self._private is not None, "check can_sign first"
+        claims = {"username": user, "revision": revision, "exp": int(self._now() + self._ttl)}
+        return jwt.encode(claims, self._private, algorithm=self._method)
+
+    def caller(self, token: str) -> Caller | None:
+        """Return the user and auth revision of a token, or None if it is invalid or expired."""
+        import jwt
+
+        try:
+            claims = jwt.decode(token, self._public, algorithms=[self._method], options=_SIGNATURE_ALONE)
+        except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
+            return None
+        if not self._is_current(claims):
+            return None
+        user, revision = claims.get("username"), claims.get("revision")
+        if not isinstance(user, str) or not user or isinstance(revision, bool):
+            return None
+        if isinstance(revision, float) and revision.is_integer():
+            revision = int(revision)
+        if not isinstance(revision, int) or not 0 < revision < 1 << 64:
+            return None
+        return Caller(user, revision)
+
+    def _is_current(self, claims: dict[str, Any]) -> bool:
+        """Return whether the claims `exp` and `nbf` allow the current time. Both are optional."""
+        now = self._now()
+        ends, begins = claims.get("exp", now + 1), claims.get("nbf", now)
+        if isinstance(ends, bool) or isinstance(begins, bool):
+            return False
+        return isinstance(ends, (int, float)) and isinstance(begins, (int, float)) and begins <= now < ends
+
+
+def parse_auth_token(setting: str, *, ttl_seconds: float, clock: Clock, now: Clock) -> SimpleTokens | JwtTokens:
+    """Parse the value of `--auth-token`: `simple`, or `jwt,pub-key=FILE,priv-key=FILE,sign-method=METHOD,ttl=10m`.
+
+    Raises:
+        TokenError: the value is invalid.
+    """
+    kind, *pairs = setting.split(",")
+    options: dict[str, str] = {}
+    for pair in pairs:
+        name, equals, value = pair.partition("=")
+        if not equals:
+            raise TokenError(f"{pair!r} is not of the form name=value")
+        if name in options:
+            raise TokenError(f"{name} is given twice")
+        options[name] = value
+    if kind == "simple":
+        return SimpleTokens(ttl_seconds, clock)
+    if kind != "jwt":
+        raise TokenError(f"{kind!r} is neither simple nor jwt")
+    return _jwt(options, now)
+
+
+def _jwt(options: dict[str, str], now: Clock) -> JwtTokens:
+    import jwt
+    from cryptography.exceptions import UnsupportedAlgorithm
+
+    unknown = set(options) - {"pub-key", "priv-key", "sign-method", "ttl"}
+    if unknown:
+        logger.warning("--auth-token: ignoring %s, which is not an option of jwt", min(unknown))
+    method = options.get("sign-method", "")
+    if method not in METHODS:
+        raise TokenError(f"auth: invalid auth signature method {method!r}; use {', '.join(METHODS)}")
+    try:
+        ttl = parse_duration(options["ttl"]) if "ttl" in options else DEFAULT_JWT_TTL_SECONDS
+    except ValueError as error:
+        raise TokenError(f"ttl: {error}") from error
+    if ttl <= 0:
+        raise TokenError("ttl must be positive")
+    private, public = (_read(options.get(name)) for name in ("priv-key", "pub-key"))
+    try:
+        signing, checking = _keys(method, private, public)
+    except (jwt.PyJWTError, UnsupportedAlgorithm, ValueError, TypeError) as error:
+        raise TokenError(error) from error
+    return JwtTokens(method=method, private=signing, public=checking, ttl_seconds=ttl, now=now)
+
+
+def _read(path: str | None) -> bytes | None:
+    if not path:
+        return None
+    try:
+        with open(path, "rb") as file:
+            return file.read()
+    except OSError as error:
+        raise TokenError(f"cannot read {path}: {error.strerror or error}") from error
+
+
+def _keys(method: str, private: bytes | None, public: bytes | None) -> tuple[Key | None, Key]:
+    """Return the keys for signing and for verifying. The public key is derived from the private one if it is not given.
+
+    Raises:
+        ValueError, TypeError, UnsupportedAlgorithm, jwt.PyJWTError: the keys are missing, damaged, of the wrong type
+            for this method, or do not match.
+    """
+    import jwt
+
+    signing: Key | None = private or None
+    derived, verifying = signing, signing
+    if not method.startswith("HS"):
+        from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+        if private:
+            signing = load_pem_private_key(private, password=None)
+            derived = signing.public_key()
+        verifying = _public_key(public) if public else derived
+    if verifying is None:
+        raise ValueError("auth: missing key data")
+    if derived is not None and derived != verifying:
+        raise ValueError("auth: public and private keys don't match")
+    try:
+        jwt.get_algorithm_by_name(method).prepare_key(verifying)
+    except TypeError as error:
+        raise ValueError(f"{method} needs a different type of key") from error
+    return signing, verifying
+
+
+def _public_key(pem: bytes) -> Key:
+    """Load a public key, or the public key of an X.509 certificate. etcd accepts both."""
+    if b"CERTIFICATE-----" in pem:
+        from cryptography.x509 import load_pem_x509_certificate
+
+        return load_pem_x509_certificate(pem).public_key()
+    from cryptography.hazmat.primitives.serialization import load_pem_public_key
+
+    return load_pem_public_key(pem)

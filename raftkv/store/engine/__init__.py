@@ -1,0 +1,44 @@
+"""The storage engine: the history of all keys in immutable files, and a few small tables (docs/decisions/0025).
+
+It does not know etcd's semantics or the event loop. Blocking work is returned to the caller, which runs it in a thread.
+
+    segment       consecutive records: their columns in memory, their values on disk
+    history       all segments; appends, finds and reads records
+    files         the directory and its open files
+    segment_file  writes and loads a segment
+    manifest      the root of a store, which names its segments and holds the tables
+    backend       flushes, rewrites and scans
+    reclaim       chooses the segments to rewrite
+    view          the store at one moment, for threads
+    packing       a store as one stream of bytes, for other members and for backups
+"""
+
+from raftkv.store.engine.backend import Backend, Flush, Journal, Rewrite
+from raftkv.store.engine.files import MANIFEST, RECEIVED, StoreDamaged
+from raftkv.store.engine.history import History
+from raftkv.store.engine.manifest import UnsupportedFormat, read_tables
+from raftkv.store.engine.packing import DamagedValue, Packer, Unpacker, unused_generation
+from raftkv.store.engine.view import AUTH, LEASES, META, Record, Tables, View
+
+__all__ = [
+    "AUTH",
+    "LEASES",
+    "MANIFEST",
+    "META",
+    "RECEIVED",
+    "Backend",
+    "DamagedValue",
+    "Flush",
+    "History",
+    "Journal",
+    "Packer",
+    "Record",
+    "Rewrite",
+    "StoreDamaged",
+    "Tables",
+    "Unpacker",
+    "UnsupportedFormat",
+    "View",
+    "read_tables",
+    "unused_generation",
+]

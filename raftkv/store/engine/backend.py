@@ -1,0 +1,424 @@
+"""The backend: the history and the tables of one store, and how they reach the disk.
+
+Changes are visible immediately. `begin_flush` freezes them between two applied entries. A thread then writes the new
+records as segments, and replaces the manifest. That rename is the only commit point: a crash leaves the state of one
+flush, in which keys, members and applied index belong together. So the store may lag behind the log, but never runs
+ahead of it.
+
+A rewrite also writes a segment in a thread. The next flush commits it, and removes the files that it replaces.
+"""
+
+import os
+from collections.abc import Iterator, Sequence
+from itertools import count
+from typing import NamedTuple
+
+from raftkv.pb import storage_pb2
+from raftkv.store.engine import reclaim
+from raftkv.store.engine.files import MANIFEST, RECEIVED, Files, StoreDamaged
+from raftkv.store.engine.history import History
+from raftkv.store.engine.manifest import decode_manifest, encode_manifest, encode_table, tables_of
+from raftkv.store.engine.segment import Segment
+from raftkv.store.engine.segment_file import (
+    Source,
+    entry_of,
+    in_pieces,
+    load_segment,
+    read_index,
+    read_values,
+    rows_of,
+    write_segment,
+)
+from raftkv.store.engine.view import META, Tables, View
+from raftkv.system.disk import Disk, OsDisk
+from raftkv.system.failpoints import failpoint, inject
+
+TableChange = tuple[bytes, bytes, bytes | None, int]
+"""Table, key, new value or None for a deletion, and the number of a journal's records that came before it."""
+
+
+class Journal(NamedTuple):
+    """The changes of a store during some time. Each record has an element in the first three lists."""
+
+    revisions: list[int]
+    keys: list[bytes]
+    values: list[bytes]
+    """Empty for a deletion."""
+    tables: list[TableChange]
+
+
+class Rewrite:
+    """Copies the live records of adjacent segments to a new file."""
+
+    def __init__(self, files: Files, serial: int, segments: Sequence[Segment]) -> None:
+        self._files = files
+        self._serial = serial
+        self.sources: list[Source] = [(segment, segment.alive()) for segment in segments]
+        self.end: int = segments[-1].number[-1] + 1
+        """Number after that of the last record."""
+        self.written: Segment | None = None
+        """The new segment; None until it is durable, or if no record is alive."""
+        self.done = False
+
+    def write(self) -> None:
+        """Write and sync the file, unless that has been done. Blocks: call it in a thread.
+
+        Raises:
+            OSError: the file cannot be written. Nothing has changed.
+            StoreDamaged: a value cannot be read, or fails its checksum. Nothing has changed.
+        """
+        if not self.done:
+            self.written = write_segment(self._files, self._serial, self.sources)
+            self.done = True
+            failpoint("segment-written")
+
+
+class Scan:
+    """Verifies the file of one segment."""
+
+    def __init__(self, disk: Disk, segment: Segment) -> None:
+        self._disk = disk
+        self.segment = segment
+        self._alive = segment.alive()
+        self.end: int = segment.number[-1] + 1
+        """Number after that of the last record."""
+
+    def pieces(self) -> Iterator[int]:
+        """Read the index and the live values, and yield the size of each piece (bytes). Blocks: use it in a thread.
+
+        Raises:
+            StoreDamaged: something cannot be read, or fails its checksum.
+            FileNotFoundError: the file has lost its name, perhaps because it was rewritten meanwhile.
+        """
+        file = self.segment.file
+        assert file is not None
+        yield len(read_index(file))
+        yield from map(len, in_pieces(read_values(self.segment, rows_of(self._alive))))
+        self._disk.open(file.path, writable=False).close()
+
+
+class Flush:
+    """Frozen changes."""
+
+    def __init__(self, files: Files, manifest: storage_pb2.Manifest | None, segments: Sequence[Segment] = ()) -> None:
+        """`manifest` lists `segments`, which have files, but no tables yet. It is None if nothing has changed."""
+        self._files = files
+        self._manifest = manifest
+        self.segments = segments
+        self.pending: list[Rewrite] = []
+        """The segments that are only in memory."""
+        self.tables: dict[bytes, dict[bytes, bytes] | storage_pb2.Table] = {}
+        """A copy of each table that has changed, and the encoded form of the others."""
+        self.obsolete: list[str] = []
+        """Paths of the files that the new manifest no longer names."""
+        self.size_bytes = 0
+        """Estimate of how much `write` writes."""
+        self.committed = b""
+        """The manifest's file, once it is durable."""
+
+    def write(self) -> None:
+        """Write the changes durably. Blocks: call it in a thread.
+
+        Raises:
+            OSError: the disk fails. If it is full (ENOSPC), `write` can be called again.
+        """
+        files = self._files
+        inject("store-flush")
+        files.close_unused()
+        if self._manifest is None:
+            files.probe()
+            return
+        manifest = storage_pb2.Manifest()
+        manifest.CopyFrom(self._manifest)
+        for pending in self.pending:
+            pending.write()
+            if pending.written is not None:
+                manifest.segments.append(entry_of(pending.written))
+        for name, table in self.tables.items():
+            encoded = self.tables[name] = encode_table(name, table) if isinstance(table, dict) else table
+            manifest.tables.append(encoded)
+        data = encode_manifest(manifest)
+        files.commit(data)
+        self.committed = data
+        failpoint("manifest-committed")
+        for path in self.obsolete:
+            files.remove(path)
+
+
+class Backend(Tables):
+    """The contents of one store. Only one thread may call its methods.
+
+    Invariants:
+    1. At most one flush and one rewrite are in progress.
+    2. A file is removed only after a manifest without it is durable.
+    3. `durable` holds the last manifest that was committed, and its segments.
+    """
+
+    def __init__(self, directory: str | None = None, disk: Disk | None = None, *, manifest: str = MANIFEST) -> None:
+        """Open the store in a directory without changing it, or begin an empty one if there is none. Blocks.
+
+        `tidy` must be called before the first flush. Without a directory, the store is in memory and never flushed.
+
+        Raises:
+            OSError: a file cannot be opened.
+            StoreDamaged: a file is missing or truncated, or the manifest or an index fails its checksum.
+            UnsupportedFormat: another version of raftkv has written the store.
+        """
+        disk = disk or OsDisk("store")
+        data, found = b"", storage_pb2.Manifest(generation=1, end=1, swept=1)
+        if directory is not None:
+            path, names = os.path.join(directory, manifest), disk.list(directory)
+            if manifest in names:
+                data = disk.read(path)
+                found = decode_manifest(path, data)
+            elif any(name.endswith(".seg") for name in names):
+                raise StoreDamaged(path, "is missing")
+        super().__init__(tables_of(found))
+        self._in_memory = directory is None
+        self._received = manifest == RECEIVED
+        self.files = Files(disk, directory or "", found.generation)
+        try:
+            segments = [load_segment(self.files, entry) for entry in found.segments]
+        except BaseException:
+            self.files.close()
+            raise
+        self.history = History(segments, end=found.end, swept=found.swept)
+        self.durable: tuple[bytes, Sequence[Segment]] = data, segments
+        self._journal: Journal | None = None
+        self._journal_first = 0
+        """Number of the journal's first record."""
+        self._serials = count(max((entry.serial for entry in found.segments), default=0) + 1)
+        self._encoded: dict[bytes, storage_pb2.Table] = {}
+        """The tables that have not changed since they were last flushed."""
+        self._touched = set(self._tables)
+        """Names of the tables that have changed since the last flush began."""
+        self._tables_bytes = sum(len(key) + len(value) for one in self._tables.values() for key, value in one.items())
+        self._flushed_progress = found.end, found.swept, self.history.live_bytes
+        self._obsolete: list[str] = []
+        self._rewrite: Rewrite | None = None
+
+    def tidy(self) -> None:
+        """Make what was opened durable, and remove the files that a crash has left behind. Blocks.
+
+        Raises:
+            OSError: the disk fails.
+        """
+        files = self.files
+        files.disk.make_directory(files.directory)
+        self.install()
+        files.remove_others([segment.file.serial for segment in self.durable[1] if segment.file is not None])
+
+    def install(self, previous: "Backend | None" = None) -> None:
+        """Make this the directory's store, durably. `previous` is the open store that a received one replaces. Blocks.
+
+        Raises:
+            OSError: the disk fails.
+        """
+        files = self.files
+        if self._received:
+            if previous is None:
+                files.disk.rename(files.path(RECEIVED), files.path(MANIFEST))
+            else:
+                previous.files.give_way()
+            self._received = False
+            failpoint("snapshot-moved")
+        # Also without a rename: the process that wrote the manifest may have died before this sync.
+        files.disk.sync_directory(files.directory)
+
+    def remove(self) -> None:
+        """Remove the files of a store that was replaced, or never installed. It must not be used afterwards. Blocks.
+
+        Raises:
+            OSError: the disk fails.
+        """
+        if self._received:
+            self.files.remove(self.files.path(RECEIVED))
+        self.history.segments.clear()
+        self.durable = b"", ()
+        self.files.remove_all()
+
+    def close(self) -> None:
+        """Close all files. No thread may be using the store."""
+        self.files.close()
+
+    # Sizes
+
+    @property
+    def pending_bytes(self) -> int:
+        """Size of the records that were appended since the last flush began."""
+        return self.history.pending_bytes
+
+    @property
+    def size_in_use_bytes(self) -> int:
+        """Size of the tables and of all records that compaction has not removed, whether or not they are flushed."""
+        return self.history.live_bytes + self._tables_bytes
+
+    @property
+    def size_bytes(self) -> int:
+        """The same with the dead records that still take space: about the size of the files after the next flush."""
+        return self.size_in_use_bytes + sum(segment.dead_bytes for segment in self.history.segments)
+
+    # Tables
+
+    def put(self, table: bytes, key: bytes, value: bytes) -> None:
+        """Set a key of a table."""
+        items = self._tables[table]
+        old = items.get(key)
+        if old != value:
+            items[key] = value
+            self._changed(table, key, value, len(value) + (len(key) if old is None else -len(old)))
+
+    def delete(self, table: bytes, key: bytes) -> None:
+        """Remove a key from a table, if it is there."""
+        old = self._tables[table].pop(key, None)
+        if old is not None:
+            self._changed(table, key, None, -len(key) - len(old))
+
+    def _changed(self, table: bytes, key: bytes, value: bytes | None, growth_bytes: int) -> None:
+        self._touched.add(table)
+        self._tables_bytes += growth_bytes
+        if self._journal is not None:
+            self._journal.tables.append((table, key, value, self.history.end - self._journal_first))
+
+    # Journals
+
+    def begin_journal(self) -> None:
+        """Record all changes until `end_journal`. No flush may begin in between."""
+        self._journal, self._journal_first = Journal([], [], [], []), self.history.end
+
+    def end_journal(self) -> Journal | None:
+        """Return the changes since `begin_journal`; None if that was not called."""
+        journal, self._journal = self._journal, None
+        position, end = self._journal_first, self.history.end
+        while journal is not None and position < end:
+            segment, row = self.history.find(position)
+            journal.revisions.extend(segment.mod_revision[row:])
+            journal.keys.extend(segment.keys[row:])
+            journal.values.extend(segment.values[row:])
+            position += len(segment.keys) - row
+        return journal
+
+    # Views
+
+    def view(self) -> View:
+        """Return the current contents, including pending changes."""
+        return View(self._copied_tables(), [(segment, segment.alive()) for segment in self.history.segments])
+
+    def copy_tables(self) -> Tables:
+        """Return the current tables, including pending changes."""
+        return Tables(self._copied_tables())
+
+    def _copied_tables(self) -> dict[bytes, dict[bytes, bytes]]:
+        return {name: dict(items) for name, items in self._tables.items()}
+
+    # Flushes
+
+    def begin_flush(self) -> Flush:
+        """Freeze the pending changes. If there are none, the flush only checks that the disk responds."""
+        assert not self._in_memory, "the store has no directory"
+        history = self.history
+        self._drop_dead_segments()
+        progress = history.end, history.swept, history.live_bytes
+        if not self._touched and not self._obsolete and progress == self._flushed_progress:
+            return Flush(self.files, None)
+        self._flushed_progress = progress
+        history.seal()
+        stored = self._stored()
+        manifest = storage_pb2.Manifest(
+            generation=self.files.generation, end=history.end, swept=history.swept, segments=map(entry_of, stored)
+        )
+        flush = Flush(self.files, manifest, stored)
+        flush.pending = [self._copy([segment]) for segment in history.segments[len(stored) : -1]]
+        for name, items in self._tables.items():
+            flush.tables[name] = dict(items) if name in self._touched else self._encoded[name]
+        flush.obsolete, self._obsolete = self._obsolete, []
+        flush.size_bytes, history.pending_bytes = history.pending_bytes + len(self.durable[0]), 0
+        self._touched.clear()
+        return flush
+
+    def end_flush(self, flush: Flush) -> None:
+        """Drop the values that are durable now from memory."""
+        if flush.committed:
+            written = [pending.written for pending in flush.pending if pending.written is not None]
+            self.durable = flush.committed, [*flush.segments, *written]
+            self._encoded = {name: table for name, table in flush.tables.items() if not isinstance(table, dict)}
+            for pending in flush.pending:
+                self.history.replace(pending.sources, pending.written)
+
+    def flush(self) -> None:
+        """Make pending changes durable, unless the store is in memory. Blocks.
+
+        Raises:
+            OSError: the disk fails.
+        """
+        if self._in_memory:
+            return
+        flush = self.begin_flush()
+        flush.write()
+        self.end_flush(flush)
+
+    def _stored(self) -> list[Segment]:
+        return [segment for segment in self.history.segments if segment.file is not None]
+
+    def _copy(self, segments: Sequence[Segment]) -> Rewrite:
+        return Rewrite(self.files, next(self._serials), segments)
+
+    def _drop_dead_segments(self) -> None:
+        """Remove segments without live records. Unlike a rewrite, this needs no space for a copy."""
+        busy = [] if self._rewrite is None else [segment for segment, _ in self._rewrite.sources]
+        for segment in self._stored():
+            if not segment.live_bytes and segment not in busy:
+                self._replace([(segment, b"")], None)
+
+    # Damage
+
+    @property
+    def damage(self) -> StoreDamaged | None:
+        """The first damage that a read has found in a file that is still in use, and has not passed a scan since."""
+        files = (segment.file for segment in self.history.segments)
+        return next((StoreDamaged(file.path, file.problem) for file in files if file and file.problem), None)
+
+    def begin_scan(self, first: int) -> Scan | None:
+        """Prepare to verify the first segment with a file, from record `first` on, if there is one."""
+        segment = next((one for one in self._stored() if one.number[-1] >= first), None)
+        return None if segment is None else Scan(self.files.disk, segment)
+
+    def begin_scan_of_damage(self) -> Scan | None:
+        """Prepare to verify the file that `damage` names, if there is one."""
+        segment = next((one for one in self.history.segments if one.file and one.file.problem), None)
+        return None if segment is None else Scan(self.files.disk, segment)
+
+    def report_missing(self, scan: Scan) -> None:
+        """Record that a scan has not found its file. That is damage, unless the segment has been replaced."""
+        if scan.segment.file is not None and scan.segment in self.history.segments:
+            scan.segment.file.damaged("is missing")
+
+    def renew_manifest(self) -> None:
+        """Let the next flush write the manifest, even if nothing has changed."""
+        self._touched.add(META)
+
+    # Rewrites
+
+    def begin_rewrite(self) -> Rewrite | None:
+        """Prepare the next rewrite that `reclaim` asks for, if any."""
+        segments = reclaim.choose(self._stored(), self.history.live_bytes)
+        self._rewrite = self._copy(segments) if segments else None
+        return self._rewrite
+
+    def begin_defragment(self, first: int) -> Rewrite | None:
+        """Prepare to rewrite the first segment with a dead record, from record `first` on, if there is one."""
+        segment = next((one for one in self._stored() if one.dead_bytes and one.number[-1] >= first), None)
+        self._rewrite = None if segment is None else self._copy([segment])
+        return self._rewrite
+
+    def end_rewrite(self, rewrite: Rewrite) -> None:
+        """Switch to the new segment, unless writing it has failed."""
+        self._rewrite = None
+        if rewrite.done:
+            self._replace(rewrite.sources, rewrite.written)
+        # The caller may keep the rewrite while it waits for the space of these files.
+        rewrite.sources = []
+
+    def _replace(self, sources: Sequence[Source], written: Segment | None) -> None:
+        self.history.replace(sources, written)
+        self._obsolete += [segment.file.path for segment, _ in sources if segment.file is not None]

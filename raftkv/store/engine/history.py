@@ -1,0 +1,281 @@
+"""The history: all records in the order of their revisions, divided into segments.
+
+Records are addressed by their number, which does not change when segments are rewritten. Compaction only marks records
+as dead. A rewrite then leaves them out (`reclaim`).
+"""
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from itertools import compress
+from typing import Final
+
+from google_crc32c import value as crc32c
+
+from raftkv.store.cooperative import BYTES_PER_UNIT, SLICE_ITEMS, Steps
+from raftkv.store.engine.files import StoreDamaged
+from raftkv.store.engine.segment import RECORD_BYTES, Segment
+
+SEGMENT_RECORDS = 1 << 15
+SEGMENT_BYTES = 32 << 20
+"""Limits of a new segment. Normally a flush ends it earlier."""
+SLICE_BYTES: Final = 1 << 20
+"""Size of values after which a step of reading ends."""
+READ_COST: Final = 4
+"""Cost of reading a small value from the kernel's cache."""
+
+
+class ColdRead:
+    """Reads values that are not cached, as a job for a thread. After an `error`, it can be run again."""
+
+    def __init__(self, values: list[bytes]) -> None:
+        """Each value that is read replaces an element of `values`."""
+        self.wanted: list[tuple[int, Segment, int]] = []
+        self.error: StoreDamaged | None = None
+        self._values = values
+
+    def __call__(self) -> None:
+        self.error = None
+        try:
+            # Each miss makes the kernel start a read, so the disk works on all of them at once.
+            missed = []
+            for at, segment, row in self.wanted:
+                value = segment.cached(row)
+                if value is None:
+                    missed.append((at, segment, row))
+                else:
+                    self._values[at] = value
+            for at, segment, row in missed:
+                # Only `read` releases the interpreter, and getting it back takes long on a busy member.
+                self._values[at] = segment.cached(row) or segment.read(row)
+        except StoreDamaged as error:
+            self.error = error
+        else:
+            self.wanted = []
+
+
+class History:
+    """The records of one store.
+
+    Invariants:
+    1. Numbers and revisions ascend through `segments`. The last one takes new records, and is the only one that may be
+       empty.
+    2. The segments with a file come first.
+    3. From `swept` on, no record is dead or missing.
+    """
+
+    def __init__(self, segments: list[Segment], *, end: int, swept: int) -> None:
+        self._last = Segment.empty(end)
+        self.segments = [*segments, self._last]
+        self._firsts = [segment.first for segment in self.segments]
+        self.end = end
+        """Number of the next record."""
+        self.swept = swept
+        """Number of the first record that compaction has not visited."""
+        self.live_bytes: int = sum([segment.live_bytes for segment in segments])
+        """Size of all records that are not dead."""
+        self.pending_bytes = 0
+        """Size of the records that were appended since the last flush began."""
+
+    # Finding records
+
+    def find(self, number: int) -> tuple[Segment, int]:
+        """Return the segment and the row of a record, which must not have been removed by a rewrite."""
+        last = self._last
+        if number >= last.first:
+            return last, number - last.first
+        segment = self.segments[bisect_right(self._firsts, number) - 1]
+        row = segment.row(number) if number >= segment.first else -1
+        if row < 0:
+            raise LookupError(f"record {number} is no longer in the history")
+        return segment, row
+
+    def first_at(self, revision: int) -> int:
+        """Return the number of the first record at or after a revision; `end` if there is none."""
+        segments = self.segments
+        count = len(segments) if self._last.keys else len(segments) - 1
+        at = bisect_left(segments, revision, 0, count, key=_last_revision)
+        if at == count:
+            return self.end
+        number: int = segments[at].number[bisect_left(segments[at].mod_revision, revision)]
+        return number
+
+    def locate(self, revision: int, sub_revision: int) -> tuple[Segment, int] | None:
+        """Return the segment and the row of a put that is not dead, by the numbers that are the same on all members."""
+        for segment in self.segments:
+            first, end = bisect_left(segment.mod_revision, revision), bisect_right(segment.mod_revision, revision)
+            row = bisect_left(segment.sub_revision, sub_revision, first, end)
+            if row < end and segment.sub_revision[row] == sub_revision:
+                return (segment, row) if segment.size[row] and not segment.dead[row] else None
+        return None
+
+    def run(self, first: int, end: int) -> tuple[Segment, int, int]:
+        """Return a segment and the rows, half-open, that hold as many records from `first` to `end` as possible.
+
+        `first` must be at least `swept`.
+        """
+        segment, row = self.find(first)
+        return segment, row, min(len(segment.keys), row + end - first)
+
+    def column(self, name: str, numbers: Sequence[int]) -> list[int]:
+        """Return one field of some records. `name` is one of `COLUMNS`."""
+        found = []
+        for number in numbers:
+            segment, row = self.find(number)
+            found.append(getattr(segment, name)[row])
+        return found
+
+    # Reading values
+
+    def read_some(self, numbers: Sequence[int], start: int = 0) -> Steps[list[bytes]]:
+        """Return the values of one slice of records, from `numbers[start]` on. None of them may be a deletion.
+
+        Values that are not cached are read by one job.
+
+        Raises:
+            StoreDamaged: a value cannot be read, or fails its checksum.
+        """
+        values: list[bytes] = []
+        cold: ColdRead | None = None
+        size = 0
+        for number in numbers[start : start + SLICE_ITEMS]:
+            segment, row = self.find(number)
+            # A miss takes much longer than a hit, and others are likely to follow.
+            value = segment.cached(row) if cold is None else None
+            if value is None:
+                if cold is None:
+                    cold = ColdRead(values)
+                cold.wanted.append((len(values), segment, row))
+            values.append(value or b"")
+            size += segment.size[row]
+            if size >= SLICE_BYTES:
+                break
+        if cold is not None:
+            yield cold
+            if cold.error is not None:
+                raise cold.error
+            assert not cold.wanted, "the job was not run"
+        yield READ_COST * len(values) + size // BYTES_PER_UNIT
+        return values
+
+    # Appending
+
+    def append(
+        self,
+        key: bytes,
+        value: bytes,
+        *,
+        revision: int,
+        sub: int,
+        create_revision: int,
+        version: int,
+        lease: int,
+        previous: int,
+    ) -> None:
+        """Append a version of a key, with the number `end`. The value must not be empty."""
+        checksum: int = crc32c(value)
+        skip = self._skip(abs(previous), checksum)
+        last = self._last
+        last.keys.append(key)
+        last.values.append(value)
+        last.number.append(self.end)
+        last.mod_revision.append(revision)
+        last.sub_revision.append(sub)
+        last.create_revision.append(create_revision)
+        last.version.append(version)
+        last.lease.append(lease)
+        last.previous.append(previous)
+        last.skip.append(skip)
+        last.growth.append(0 if previous > 0 else 1)
+        last.size.append(len(value))
+        last.checksum.append(checksum)
+        last.dead.append(0)
+        self._appended(1, len(key) + len(value) + RECORD_BYTES)
+
+    def _skip(self, number: int, checksum: int) -> int:
+        """Return the newest version of a key, from `number` backwards, whose checksum is higher than this one.
+
+        Checksums serve as the random heights of a skip list. With these links, finding an old one among n versions
+        takes about log²(n) hops.
+        """
+        while number >= self.swept:
+            segment, row = self.find(number)
+            if segment.size[row] and segment.checksum[row] > checksum:
+                break
+            number = segment.skip[row]
+        return number
+
+    def append_deletions(self, keys: list[bytes], previous: list[int], *, revision: int, first_sub: int) -> None:
+        """Append the deletions of keys, with the numbers from `end` on."""
+        last, count = self._last, len(keys)
+        zeros = array("q", [0]) * count
+        last.keys += keys
+        last.values += [b""] * count
+        last.number.extend(range(self.end, self.end + count))
+        last.mod_revision.extend(array("q", [revision]) * count)
+        last.sub_revision.extend(range(first_sub, first_sub + count))
+        for column in (last.create_revision, last.version, last.lease, last.size):
+            column.extend(zeros)
+        last.previous.extend(previous)
+        last.skip.extend(map(abs, previous))
+        last.growth.extend([-1 if number > 0 else 0 for number in previous])
+        last.checksum.extend(map(crc32c, keys))
+        last.dead += bytes(count)
+        self._appended(count, sum(map(len, keys)) + RECORD_BYTES * count)
+
+    def _appended(self, count: int, size_bytes: int) -> None:
+        last = self._last
+        self.end += count
+        last.stored_bytes += size_bytes
+        self.live_bytes += size_bytes
+        self.pending_bytes += size_bytes
+        if len(last.keys) >= SEGMENT_RECORDS or last.stored_bytes >= SEGMENT_BYTES:
+            self.seal()
+
+    def seal(self) -> None:
+        """Start a new segment, unless the last one is empty."""
+        if self._last.keys:
+            self._last = Segment.empty(self.end)
+            self.segments.append(self._last)
+            self._firsts.append(self.end)
+
+    # Removing
+
+    def _alive(self, number: int) -> tuple[Segment, int]:
+        """Like `find`, but the row is -1 if the record is dead or removed."""
+        segment = self.segments[max(0, bisect_right(self._firsts, number) - 1)]
+        row = segment.row(number) if number >= segment.first else -1
+        return segment, -1 if row < 0 or segment.dead[row] else row
+
+    def holds(self, number: int) -> bool:
+        """Return whether a record is neither dead nor removed."""
+        return self._alive(number)[1] >= 0
+
+    def discard(self, number: int) -> bool:
+        """Mark a record as dead. Return False if it was dead or removed already."""
+        segment, row = self._alive(number)
+        if row < 0:
+            return False
+        segment.dead[row] = 1
+        size_bytes: int = len(segment.keys[row]) + segment.size[row] + RECORD_BYTES
+        segment.dead_bytes += size_bytes
+        self.live_bytes -= size_bytes
+        return True
+
+    def replace(self, sources: Sequence[tuple[Segment, bytes]], written: Segment | None) -> None:
+        """Replace adjacent segments with the one that holds some of their rows, or with nothing.
+
+        Each source comes with the flags of the rows that were written. Those may have died since.
+        """
+        at = bisect_left(self._firsts, sources[0][0].first)
+        assert self.segments[at : at + len(sources)] == [segment for segment, _ in sources], "the segments have changed"
+        new = [] if written is None else [written]
+        if written is not None and written.stored_bytes != sum([segment.live_bytes for segment, _ in sources]):
+            written.set_dead(b"".join([bytes(compress(segment.dead, kept)) for segment, kept in sources]))
+        self.segments[at : at + len(sources)] = new
+        self._firsts[at : at + len(sources)] = [segment.first for segment in new]
+
+
+def _last_revision(segment: Segment) -> int:
+    revision: int = segment.mod_revision[-1]
+    return revision

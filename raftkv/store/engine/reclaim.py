@@ -1,0 +1,42 @@
+"""The policy for rewriting segments, which reclaims the space of dead records and keeps the number of files low.
+
+Only adjacent segments are merged, so the history stays in order, and watches, hashes and backups read sequentially.
+"""
+
+from collections.abc import Sequence
+
+from raftkv.store.engine.segment import Segment
+
+SMALL_BYTES = 2 << 20
+SMALL_SHARE = 512
+"""A segment is small below `SMALL_BYTES`, or below this fraction of a large store."""
+MERGED = 4
+"""Minimum number of small segments that become one."""
+
+
+def choose(segments: Sequence[Segment], live_bytes: int) -> Sequence[Segment]:
+    """Return the adjacent segments to rewrite next, if any. All have files, and `live_bytes` is the size of the store.
+
+    A segment is rewritten when half of it is dead. Each byte that is copied then frees another one, and the files are
+    less than twice as large as the data in use.
+    """
+    worst = max(filter(_rewritable, segments), key=lambda one: one.dead_bytes / one.stored_bytes, default=None)
+    if worst is not None and worst.dead_bytes >= worst.live_bytes:
+        return [worst]
+    small_bytes = max(SMALL_BYTES, live_bytes // SMALL_SHARE)
+    sizes = [segment.live_bytes if _rewritable(segment) else small_bytes for segment in segments]
+    for first in range(len(segments)):
+        largest = total = 0
+        for last in range(first, len(segments)):
+            largest, total = max(largest, sizes[last]), total + sizes[last]
+            if largest >= small_bytes:
+                break
+            # The largest one at least doubles, so a record is copied only a logarithmic number of times.
+            if last + 1 - first >= MERGED and 2 * largest <= total:
+                return segments[first : last + 1]
+    return []
+
+
+def _rewritable(segment: Segment) -> bool:
+    """Return False for a damaged segment, because the rewrite would fail again and again."""
+    return segment.file is not None and not segment.file.problem

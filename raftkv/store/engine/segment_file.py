@@ -1,0 +1,184 @@
+"""Writing, loading and scanning the file of a segment. All functions block.
+
+    file   the values, without anything between them · `raftkvpb.SegmentIndex`
+
+A file is written once and synced before a manifest names it, so a torn one is never read. This module runs in threads
+and is not compiled, because compiled loops do not yield the interpreter to the event loop.
+"""
+
+import sys
+from array import array
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, compress
+
+from google.protobuf.message import DecodeError
+from google_crc32c import value as crc32c
+
+from raftkv.pb import storage_pb2
+from raftkv.store.engine.files import Files, SegmentFile
+from raftkv.store.engine.segment import COLUMNS, Segment, narrowest, unpack_flags
+
+PIECE_BYTES = 1 << 20
+"""Size of reads and writes. Each one lets the event loop take the interpreter for a whole switch interval."""
+
+Source = tuple[Segment, bytes]
+"""A segment, and a flag for each row: whether it is wanted."""
+
+
+def write_segment(files: Files, serial: int, sources: Sequence[Source]) -> Segment | None:
+    """Write the wanted rows of adjacent segments to a new, synced file. Return its segment; None if there are no rows.
+
+    The checksums are copied, not computed again, so damage never gets a valid one.
+
+    Raises:
+        OSError: the file cannot be written. It has been removed.
+        StoreDamaged: a value cannot be read, or fails its checksum.
+    """
+    keys = list(chain.from_iterable(compress(segment.keys, wanted) for segment, wanted in sources))
+    if not keys:
+        return None
+    columns = [
+        narrowest(list(chain.from_iterable(compress(getattr(segment, name), wanted) for segment, wanted in sources)))
+        for name in COLUMNS
+    ]
+    written = Segment(keys, columns, None, first=columns[0][0])
+    index = encode_index(written)
+    values = chain.from_iterable(read_values(segment, rows_of(wanted)) for segment, wanted in sources)
+    try:
+        file = files.create_segment(serial, written.offset[-1] + len(index))
+        offset = 0
+        for piece in in_pieces(chain(values, [index])):
+            file.file.write(offset, piece)
+            offset += len(piece)
+        file.file.sync()
+    except Exception:
+        files.remove(files.segment_path(serial))
+        raise
+    file.values_bytes, file.index_bytes, file.index_checksum = written.offset[-1], len(index), crc32c(index)
+    written.file = file
+    return written
+
+
+def encode_index(segment: Segment) -> bytes:
+    """Return the index of a segment as it is in its file."""
+    columns = (_encode_column(getattr(segment, name)) for name in COLUMNS)
+    return storage_pb2.SegmentIndex(keys=segment.keys, columns=columns).SerializeToString()
+
+
+def entry_of(segment: Segment) -> storage_pb2.SegmentEntry:
+    """Return the manifest's entry for a segment that has a file."""
+    file = segment.file
+    assert file is not None
+    return storage_pb2.SegmentEntry(
+        serial=file.serial,
+        values_bytes=file.values_bytes,
+        index_bytes=file.index_bytes,
+        index_checksum=file.index_checksum,
+        dead=segment.packed_dead(),
+    )
+
+
+def load_segment(files: Files, entry: storage_pb2.SegmentEntry) -> Segment:
+    """Open a segment and read its index, but none of its values.
+
+    Raises:
+        OSError: the file cannot be opened.
+        StoreDamaged: the file is missing or truncated, or its index is damaged or does not match the entry.
+    """
+    file = files.open_segment(entry.serial)
+    file.is_loading = True
+    file.values_bytes, file.index_bytes = entry.values_bytes, entry.index_bytes
+    file.index_checksum = entry.index_checksum
+    if file.file.size() < (end := file.values_bytes + file.index_bytes):
+        raise file.damaged(f"is truncated: it ends before byte {end}")
+    try:
+        index = storage_pb2.SegmentIndex.FromString(read_index(file))
+        columns = list(map(_decode_column, index.columns))
+    except (DecodeError, TypeError, ValueError) as error:
+        raise file.damaged("has a malformed index") from error
+    rows = len(index.keys)
+    if not rows or list(map(len, columns)) != [rows] * len(COLUMNS):
+        raise file.damaged("has a malformed index")
+    segment = Segment(index.keys[:], columns, file, first=columns[0][0])
+    if segment.offset[-1] != file.values_bytes or int.from_bytes(entry.dead, "big") >> rows:
+        raise file.damaged("does not match its entry in the manifest")
+    segment.set_dead(unpack_flags(entry.dead, len(segment.keys)))
+    file.is_loading = False
+    return segment
+
+
+def read_index(file: SegmentFile) -> bytes:
+    """Return the encoded index of a segment.
+
+    Raises:
+        StoreDamaged: it cannot be read, or fails its checksum.
+    """
+    index = file.read(file.values_bytes, file.index_bytes)
+    if crc32c(index) != file.index_checksum:
+        raise file.damaged(f"fails the checksum of its index, at byte {file.values_bytes}")
+    return index
+
+
+def read_values(segment: Segment, rows: Iterable[int]) -> Iterator[bytes]:
+    """Yield the values of ascending rows, with few large reads. That of a deletion is empty.
+
+    Raises:
+        StoreDamaged: a value cannot be read, or fails its checksum.
+    """
+    file = segment.file
+    if file is None:
+        yield from map(segment.values.__getitem__, rows)
+        return
+    offsets, verified = segment.offset, segment.verified
+    piece, piece_start, piece_end = b"", 0, 0
+    for row in rows:
+        start, end = offsets[row], offsets[row + 1]
+        if start == end:
+            yield b""
+            continue
+        if end > piece_end:
+            piece_start, piece_end = start, max(end, min(start + PIECE_BYTES, file.values_bytes))
+            try:
+                piece = file.file.read(start, piece_end - start)
+            except OSError:
+                piece = b""
+        if end - piece_start > len(piece):
+            # The unreadable part may hold only dead values. Otherwise this finds out which key is affected.
+            yield segment.read(row)
+        else:
+            yield verified(row, piece[start - piece_start : end - piece_start])
+
+
+def rows_of(flags: bytes) -> Iterator[int]:
+    """Iterate over the rows whose flag is set."""
+    return compress(range(len(flags)), flags)
+
+
+def in_pieces(values: Iterable[bytes], piece_bytes: int | None = None) -> Iterator[bytes]:
+    """Join values into pieces of about `piece_bytes`, by default `PIECE_BYTES`."""
+    piece_bytes = piece_bytes or PIECE_BYTES
+    parts, size = [], 0
+    for value in values:
+        parts.append(value)
+        size += len(value)
+        if size >= piece_bytes:
+            yield b"".join(parts)
+            parts, size = [], 0
+    if size:
+        yield b"".join(parts)
+
+
+def little_endian(column: "array[int]") -> "array[int]":
+    """Convert between the byte order of this machine and that of the files."""
+    if sys.byteorder == "big":
+        column = column[:]
+        column.byteswap()
+    return column
+
+
+def _encode_column(column: "array[int]") -> storage_pb2.Column:
+    return storage_pb2.Column(type=column.typecode, data=little_endian(column).tobytes())
+
+
+def _decode_column(column: storage_pb2.Column) -> "array[int]":
+    return little_endian(array(column.type, column.data))

@@ -1,0 +1,92 @@
+"""The contents of a store at one moment, which a thread can read while the store changes."""
+
+import hashlib
+from array import array
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import compress
+from typing import Final
+
+from raftkv.store.engine.segment import Segment
+from raftkv.store.engine.segment_file import Source, little_endian, read_values
+
+META: Final = b"meta"
+LEASES: Final = b"leases"
+AUTH: Final = b"auth"
+TABLES: Final = (META, LEASES, AUTH)
+
+Record = tuple[int, int, bytes, bytes]
+"""Main revision, sub revision, key and value. The value of a deletion is empty."""
+
+_NO_END = 1 << 63
+
+
+class Tables:
+    """Small maps of bytes, which are kept in memory."""
+
+    def __init__(self, tables: Mapping[bytes, dict[bytes, bytes]]) -> None:
+        self._tables = {name: tables.get(name, {}) for name in TABLES}
+
+    def get(self, table: bytes, key: bytes) -> bytes | None:
+        """Return the value of a key; None if it is missing."""
+        return self._tables[table].get(key)
+
+    def scan(self, table: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over a whole table, by key."""
+        items = self._tables[table]
+        return ((key, items[key]) for key in sorted(items))
+
+
+class View(Tables):
+    """Tables and records. The space of its files is not freed until the view is closed or dropped.
+
+    Methods take a half-open interval of main revisions.
+    """
+
+    def __init__(self, tables: Mapping[bytes, dict[bytes, bytes]], sources: Sequence[Source]) -> None:
+        """The view has the wanted rows of `sources`."""
+        super().__init__(tables)
+        self._sources = sources
+
+    def close(self) -> None:
+        """Release the files."""
+        self._sources = ()
+
+    def records(self, first: int = 0, end: int = _NO_END) -> Iterator[Record]:
+        """Iterate over the records, in order. Blocks.
+
+        Raises:
+            StoreDamaged: a value cannot be read, or fails its checksum.
+        """
+        for segment, rows in self._rows(first, end):
+            mains, subs = map(segment.mod_revision.__getitem__, rows), map(segment.sub_revision.__getitem__, rows)
+            yield from zip(mains, subs, map(segment.keys.__getitem__, rows), read_values(segment, rows), strict=True)
+
+    def sizes(self) -> Iterator[tuple[int, int, bytes, int]]:
+        """Like `records`, with the size of each value (bytes) in its place. Nothing is read."""
+        for segment, rows in self._rows(0, _NO_END):
+            for row in rows:
+                yield segment.mod_revision[row], segment.sub_revision[row], segment.keys[row], segment.size[row]
+
+    def changes(self, first: int = 0, end: int = _NO_END) -> Iterator[tuple[int, bytes, bool]]:
+        """Iterate over main revision and key of the records, and whether each is a deletion. Nothing is read."""
+        for segment, rows in self._rows(first, end):
+            for row in rows:
+                yield segment.mod_revision[row], segment.keys[row], not segment.size[row]
+
+    def digest(self, end: int = _NO_END) -> bytes:
+        """Return a SHA-256 over the revisions and checksums of the records. Nothing is read.
+
+        It does not depend on how the records are divided into segments.
+        """
+        hashes = {name: hashlib.sha256() for name in ("mod_revision", "sub_revision", "size", "checksum")}
+        for segment, rows in self._rows(0, end):
+            for name, running in hashes.items():
+                running.update(little_endian(array("q", map(getattr(segment, name).__getitem__, rows))))
+        return hashlib.sha256(b"".join(running.digest() for running in hashes.values())).digest()
+
+    def _rows(self, first: int, end: int) -> Iterator[tuple[Segment, list[int]]]:
+        for segment, wanted in self._sources:
+            low, high = (bisect_left(segment.mod_revision, bound, 0, len(wanted)) for bound in (first, end))
+            if rows := list(compress(range(low, high), wanted[low:high])):
+                yield segment, rows

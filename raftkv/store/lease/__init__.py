@@ -1,0 +1,17 @@
+"""Leases: keys that are deleted when their client stops renewing them.
+
+`LeaseStore` is the replicated state, a function of the log. `Lessor` keeps the time on the leader.
+"""
+
+from raftkv.store.lease.lessor import Lessor, checkpoint_interval
+from raftkv.store.lease.store import MAX_TTL_SECONDS, Lease, LeaseStore, load_leases, stored_leases
+
+__all__ = [
+    "MAX_TTL_SECONDS",
+    "Lease",
+    "LeaseStore",
+    "Lessor",
+    "checkpoint_interval",
+    "load_leases",
+    "stored_leases",
+]

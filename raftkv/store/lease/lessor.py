@@ -1,0 +1,274 @@
+"""The leader's clock for leases.
+
+Only the primary keeps time: the leader, once it has applied an entry of its own term. By then it knows every renewal
+that earlier leaders confirmed to a client. Times are seconds of the given clock and are not replicated, except through
+checkpoints.
+
+A lease never expires early. A new primary gives every lease the time that is left according to the log, counted from
+now, plus an election timeout. A renewal counts from the moment it was requested, and is confirmed to the client only
+after leadership was confirmed later than that, so every later primary is elected after it. Expiries and checkpoints
+that a primary proposes are void in any other term.
+
+A lease does not live forever either. In etcd, without checkpoints, each election restores the full time of every lease.
+Here the primary logs the remaining time of leases that have not been renewed for a while. The first renewal after that
+resets it before it is confirmed.
+
+Both heaps are lazy: a renewal does not change them, and an entry that is due too early is put back. Each call handles
+a limited number of entries, because a hundred thousand renewed leases may become due together. Entries of revoked
+leases stay until they are due, or until they outnumber the others. A new primary starts the timers of its leases in
+slices, or when a lease is used; its time counts from then.
+"""
+
+import heapq
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from raftkv.store.cooperative import SORT_COST, Ranking, Steps, slices
+from raftkv.store.lease.store import Lease
+
+LONGEST_CHECKPOINT_SECONDS = 60.0
+SHORTEST_CHECKPOINT_SECONDS = 5.0
+LOOK_LEASES = 500
+"""Default number of heap entries handled per call, which takes a few milliseconds."""
+OUTDATED = 1000
+"""Outdated entries that a heap may hold in addition to one per lease."""
+
+Due = tuple[float, int]
+"""A time, and the lease to look at then."""
+
+
+def checkpoint_interval(remaining_seconds: int) -> float:
+    """Return the seconds after which the remaining time of a lease is logged; 0: never.
+
+    This is half of what is left. Clients renew after a third, so an active lease needs no checkpoints.
+    """
+    seconds = min(remaining_seconds / 2, LONGEST_CHECKPOINT_SECONDS)
+    return seconds if seconds >= SHORTEST_CHECKPOINT_SECONDS else 0.0
+
+
+class Lessor:
+    """Keeps the time of leases while this member is primary.
+
+    Invariants:
+    1. While `term` is 0, there are no timers. Otherwise every lease has an expiry or is in `_not_started`.
+    2. A lease with an expiry has an entry in `_expiries` at or before it, or is in `_expiring`.
+    3. `_pending_checkpoints` counts the checkpoints of a lease that were proposed and may still be applied.
+    """
+
+    def __init__(self, *, clock: Callable[[], float], slack_seconds: float) -> None:
+        """`clock` is monotonic. `slack_seconds` is the election timeout, which a new primary adds to each lease."""
+        self._leases: Mapping[int, Lease] = {}
+        """All leases by ID; empty unless this member is primary."""
+        self._clock = clock
+        self._slack = slack_seconds
+        self.term = 0
+        self._last_reading = 0.0
+        self._time = 0.0
+        self._not_started: list[int] = []
+        self._expiry: dict[int, float] = {}
+        self._expiries: list[Due] = []
+        self._expiring: set[int] = set()
+        self._checkpoints: list[Due] = []
+        self._pending_checkpoints: dict[int, int] = {}
+
+    def promote(self, term: int, leases: Mapping[int, Lease]) -> None:
+        """Become primary, as the leader of a term that has applied all earlier entries. `start_timers` must follow.
+
+        `leases` is the `LeaseStore.leases` of the store that this lessor observes.
+        """
+        self.demote()
+        self.term, self._leases = term, leases
+        self._last_reading, self._time = self._clock(), 0.0
+        self._not_started = list(leases)
+
+    def start_timers(self, limit: int) -> bool:
+        """Start the timers of up to `limit` leases, and return whether others are left."""
+        started, self._not_started = self._not_started[-limit:], self._not_started[:-limit]
+        for lease_id in started:
+            lease = self._leases.get(lease_id)
+            if lease is not None:
+                self._start_timer(lease)
+        return bool(self._not_started)
+
+    def _start_timer(self, lease: Lease) -> None:
+        if lease.id not in self._expiry:
+            self._set_expiry(lease.id, self._now() + lease.last_known_ttl + self._slack)
+            self._schedule_checkpoint(lease)
+
+    def demote(self) -> None:
+        """Stop all timers: another member is the primary now."""
+        self.term, self._leases = 0, {}
+        self._not_started, self._expiry, self._expiries, self._expiring = [], {}, [], set()
+        self._checkpoints, self._pending_checkpoints = [], {}
+
+    def _now(self) -> float:
+        """Return the time for leases. It excludes pauses of this process, during which no client could renew."""
+        reading = self._clock()
+        self._time += min(reading - self._last_reading, self._slack)
+        self._last_reading = reading
+        return self._time
+
+    # `LeaseObserver`: called by the store when an entry is applied
+
+    def granted(self, lease: Lease) -> None:
+        if self.term:
+            self._set_expiry(lease.id, self._now() + lease.ttl)
+            self._schedule_checkpoint(lease)
+
+    def revoked(self, lease_id: int) -> None:
+        self._expiry.pop(lease_id, None)
+        self._expiring.discard(lease_id)
+        self._pending_checkpoints.pop(lease_id, None)
+        self._prune()
+
+    def _prune(self) -> None:
+        """Rebuild a heap with too many outdated entries: a lease may be revoked years before its time."""
+        limit = 2 * len(self._expiry) + OUTDATED
+        if len(self._expiries) > limit:
+            self._expiries = [(expiry, lease_id) for lease_id, expiry in self._expiry.items()]
+            heapq.heapify(self._expiries)
+        if len(self._checkpoints) > limit:
+            self._checkpoints = []
+            self.checkpoints_failed(self._expiry)
+
+    def checkpointed(self, lease: Lease) -> None:
+        if not self.term or not lease.remaining_ttl:
+            return
+        pending = self._pending_checkpoints.get(lease.id, 0) - 1
+        if pending > 0:
+            self._pending_checkpoints[lease.id] = pending
+        else:
+            self._pending_checkpoints.pop(lease.id, None)
+            self._schedule_checkpoint(lease)
+
+    # Renewals
+
+    def renew(self, lease_id: int) -> bool:
+        """Extend a lease to its full time from now, unless it is expiring. This never shortens it.
+
+        Return whether the log may say that less is left. In that case a checkpoint of 0 must be applied before the
+        renewal is confirmed to the client.
+        """
+        lease = self._leases.get(lease_id)
+        if lease is None or lease_id in self._expiring:
+            return False
+        self._start_timer(lease)
+        self._expiry[lease_id] = max(self._expiry[lease_id], self._now() + lease.ttl)
+        return bool(lease.remaining_ttl or lease_id in self._pending_checkpoints)
+
+    def is_expiring(self, lease_id: int) -> bool:
+        """Return whether `take_expired` has returned the lease, so that the log decides whether it ends."""
+        return lease_id in self._expiring
+
+    def remaining(self, lease: Lease) -> float:
+        """Return the seconds left, at least 0. Only for the primary."""
+        self._start_timer(lease)
+        return max(0.0, self._expiry[lease.id] - self._now())
+
+    def soonest_first(self, lease_ids: Iterable[int]) -> Steps[Ranking[tuple[float, int]]]:
+        """Sort the leases that `lease_ids` holds at the first step by expiry, or by id if this member is not primary.
+
+        Return their expiry and id.
+        """
+        ranking = Ranking[tuple[float, int]]()
+        ids, expiry = list(lease_ids), self._expiry.copy()
+        for some in slices(ids):
+            ranking.add([(expiry.get(lease_id, math.inf), lease_id) for lease_id in some])
+            yield SORT_COST * len(some)
+        return ranking
+
+    def has_due(self) -> bool:
+        """Return whether `take_expired` or `take_checkpoints` has something to do."""
+        now = self._now() if self.term else 0.0
+        return any(heap and heap[0][0] <= now for heap in (self._expiries, self._checkpoints))
+
+    # Expiry
+
+    def take_expired(self, max_keys: int, looks: int = LOOK_LEASES) -> list[int]:
+        """Return expired leases to be revoked, with up to `max_keys` keys in total, or a single larger lease.
+
+        Examine at most `looks` heap entries.
+        """
+        if not self.term:
+            return []
+        now, size, taken = self._now(), 0, list[int]()
+        for _ in range(looks):
+            if not self._expiries or self._expiries[0][0] > now:
+                break
+            lease_id = self._expiries[0][1]
+            lease = self._leases.get(lease_id)
+            if lease is None:
+                heapq.heappop(self._expiries)
+                continue
+            expiry = self._expiry[lease_id]
+            if expiry > now:
+                heapq.heapreplace(self._expiries, (expiry, lease_id))
+                continue
+            # The revocation itself counts as one key.
+            size += 1 + len(lease.keys or ())
+            if taken and size > max_keys:
+                break
+            heapq.heappop(self._expiries)
+            self._expiring.add(lease_id)
+            taken.append(lease_id)
+        return taken
+
+    def revocations_failed(self, lease_ids: Iterable[int]) -> None:
+        """Return these leases again later: their revocations may or may not be applied. They cannot be renewed."""
+        for lease_id in lease_ids:
+            if lease_id in self._expiring:
+                heapq.heappush(self._expiries, (self._expiry[lease_id], lease_id))
+
+    # Checkpoints
+
+    def take_checkpoints(self, limit: int, looks: int = LOOK_LEASES) -> list[tuple[int, int]]:
+        """Return leases that have not been renewed for a while, with their remaining seconds, rounded up.
+
+        Examine at most `looks` heap entries.
+        """
+        if not self.term:
+            return []
+        now, taken = self._now(), list[tuple[int, int]]()
+        for _ in range(looks):
+            if not self._checkpoints or self._checkpoints[0][0] > now or len(taken) >= limit:
+                break
+            lease_id = heapq.heappop(self._checkpoints)[1]
+            lease = self._leases.get(lease_id)
+            if lease is None:
+                continue
+            remaining = math.ceil(self._expiry[lease_id] - now)
+            if remaining <= 0:
+                continue
+            if self._checkpoint_due(lease) > now:
+                self._schedule_checkpoint(lease)
+                continue
+            self._pending_checkpoints[lease_id] = self._pending_checkpoints.get(lease_id, 0) + 1
+            taken.append((lease_id, remaining))
+        return taken
+
+    def checkpoints_refused(self, lease_ids: Sequence[int]) -> None:
+        """Schedule new checkpoints for these leases. Their pending checkpoints will never be applied."""
+        for lease_id in lease_ids:
+            pending = self._pending_checkpoints.pop(lease_id, 0) - 1
+            if pending > 0:
+                self._pending_checkpoints[lease_id] = pending
+        self.checkpoints_failed(lease_ids)
+
+    def checkpoints_failed(self, lease_ids: Iterable[int]) -> None:
+        """Schedule new checkpoints for these leases. Their pending checkpoints may or may not be applied."""
+        for lease_id in lease_ids:
+            lease = self._leases.get(lease_id)
+            if lease is not None:
+                self._schedule_checkpoint(lease)
+
+    def _checkpoint_due(self, lease: Lease) -> float:
+        return self._expiry[lease.id] - lease.last_known_ttl + checkpoint_interval(lease.last_known_ttl)
+
+    def _schedule_checkpoint(self, lease: Lease) -> None:
+        # A lease without a timer is scheduled when its timer starts.
+        if lease.id in self._expiry and checkpoint_interval(lease.last_known_ttl):
+            heapq.heappush(self._checkpoints, (self._checkpoint_due(lease), lease.id))
+
+    def _set_expiry(self, lease_id: int, expiry: float) -> None:
+        self._expiry[lease_id] = expiry
+        heapq.heappush(self._expiries, (expiry, lease_id))

@@ -1,0 +1,61 @@
+"""Encoded KeyValues, which are stored and sent without being encoded again.
+
+An encoded KeyValue includes its tag and length as field 2 of a message: `kvs` of RangeResponse, `prev_kv` of
+PutResponse and `kv` of Event. For field 3 (`prev_kvs` of DeleteRangeResponse, `prev_kv` of Event), only the first byte
+differs.
+"""
+
+from typing import Final
+
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.wire import bytes_field, field_tag, varint
+
+RESPONSE_HEADER: Final = field_tag(rpc_pb2.RangeResponse, "header")
+"""The tag of the header, which is the same in all responses."""
+HEADER_REVISION: Final = field_tag(rpc_pb2.ResponseHeader, "revision")
+
+KV: Final = field_tag(rpc_pb2.RangeResponse, "kvs")
+"""The tag with which an encoded KeyValue starts."""
+KV_KEY: Final = field_tag(kv_pb2.KeyValue, "key")
+_KV_CREATE_REVISION: Final = field_tag(kv_pb2.KeyValue, "create_revision")
+_KV_MOD_REVISION: Final = field_tag(kv_pb2.KeyValue, "mod_revision")
+_KV_VERSION: Final = field_tag(kv_pb2.KeyValue, "version")
+_KV_VALUE: Final = field_tag(kv_pb2.KeyValue, "value")
+_KV_LEASE: Final = field_tag(kv_pb2.KeyValue, "lease")
+
+
+def encode_kv(key: bytes, create: int, mod: int, version: int, value: bytes, lease: int) -> bytes:
+    """Encode a KeyValue."""
+    parts = [
+        KV_KEY, varint(len(key)), key,
+        _KV_CREATE_REVISION, varint(create),
+        _KV_MOD_REVISION, varint(mod),
+        _KV_VERSION, varint(version),
+    ]  # fmt: skip
+    if value:
+        parts += (_KV_VALUE, varint(len(value)), value)
+    if lease:
+        parts += (_KV_LEASE, varint(lease))
+    body = b"".join(parts)
+    return b"".join((KV, varint(len(body)), body))
+
+
+def encode_tombstone(key: bytes, mod: int) -> bytes:
+    """Encode the KeyValue of a deletion, which has only the key and the revision."""
+    return bytes_field(KV, b"".join((KV_KEY, varint(len(key)), key, _KV_MOD_REVISION, varint(mod))))
+
+
+def decode_kv(encoded_kv: bytes) -> kv_pb2.KeyValue:
+    """Decode a KeyValue."""
+    return kv_pb2.KeyValue.FromString(encoded_kv[_after_varint(encoded_kv, 1) :])
+
+
+def decode_kvs(encoded_kvs: list[bytes]) -> list[kv_pb2.KeyValue]:
+    """Decode KeyValues together, which is several times faster than one by one."""
+    return rpc_pb2.RangeResponse.FromString(b"".join(encoded_kvs)).kvs[:]
+
+
+def _after_varint(data: bytes, offset: int) -> int:
+    while data[offset] > 127:
+        offset += 1
+    return offset + 1

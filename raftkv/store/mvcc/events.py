@@ -1,0 +1,92 @@
+"""The changes of the history as watch events. A change is known by the number of its record."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv.pb import kv_pb2, rpc_pb2
+from raftkv.protocol.wire import field_tag, varint
+from raftkv.store.cooperative import SLICE_ITEMS, Steps
+from raftkv.store.mvcc import encoding as enc
+from raftkv.store.mvcc.keyspace import Keyspace
+from raftkv.store.mvcc.view import ReadView
+
+_WATCH_EVENTS: Final = field_tag(rpc_pb2.WatchResponse, "events")
+_EVENT_DELETE: Final = field_tag(kv_pb2.Event, "type") + varint(kv_pb2.Event.DELETE)
+_EVENT_PREV_KV: Final = field_tag(kv_pb2.Event, "prev_kv")
+
+SHARED_BYTES: Final = 4 << 20
+"""Maximum size of the encoded events that are kept for other watchers."""
+
+
+class Events:
+    """Reads the changes from a position up to the current revision. It must be closed.
+
+    All reads raise StoreReplacedError.
+    """
+
+    def __init__(self, keyspace: Keyspace, first: int) -> None:
+        """Compaction must not have visited the change at position `first`."""
+        self._view = ReadView(keyspace, first)
+        self.end = self._view.now
+        """The position after the last change."""
+        self._encoded: dict[int, bytes] = {}
+        """Events by their number, which is negative for the form with the previous value."""
+        self._encoded_bytes = 0
+
+    def close(self) -> None:
+        """Let compaction continue."""
+        self._view.close()
+
+    def keys(self, first: int, end: int) -> list[bytes]:
+        """Return the keys of one slice of the changes from `first` to `end`: at least one."""
+        segment, low, high = self._view.history.run(first, min(end, first + 4 * SLICE_ITEMS))
+        return segment.keys[low:high]
+
+    def describe(self, number: int, with_previous: bool) -> tuple[int, bool, int]:
+        """Return the revision of a change, whether it is a deletion, and about the size of its event (bytes)."""
+        history = self._view.history
+        segment, row = history.find(number)
+        revision: int = segment.mod_revision[row]
+        value_bytes: int = segment.size[row]
+        size = value_bytes or len(segment.keys[row])
+        if with_previous and (previous := self._view.keyspace.replaced_by(number, segment.previous[row])):
+            segment, row = history.find(previous)
+            size += segment.size[row]
+        return revision, not value_bytes, size
+
+    def encode(self, numbers: Sequence[int], with_previous: bool) -> Steps[list[bytes]]:
+        """Return a slice of changes as elements of `WatchResponse.events`.
+
+        Raises:
+            StoreDamaged: a version cannot be read, or fails its checksum.
+        """
+        if self._encoded_bytes > SHARED_BYTES:
+            self._encoded, self._encoded_bytes = {}, 0
+        known, sign, history = self._encoded, -1 if with_previous else 1, self._view.history
+        # Number, body of a deletion, and whether a previous version follows.
+        missing: list[tuple[int, bytes, bool]] = []
+        wanted: list[int] = []
+        for number in numbers:
+            if sign * number not in known:
+                segment, row = history.find(number)
+                deletion = b""
+                if segment.size[row]:
+                    wanted.append(number)
+                else:
+                    deletion = _EVENT_DELETE + enc.encode_tombstone(segment.keys[row], segment.mod_revision[row])
+                previous = self._view.keyspace.replaced_by(number, segment.previous[row]) if with_previous else 0
+                if previous > 0:
+                    wanted.append(previous)
+                missing.append((number, deletion, previous > 0))
+        versions = yield from self._view.read(wanted)
+        versions.reverse()
+        for number, deletion, has_previous in missing:
+            body = deletion or versions.pop()
+            if has_previous:
+                before = versions.pop()
+                event = b"".join((_WATCH_EVENTS, varint(len(body) + len(before)), body, _EVENT_PREV_KV, before[1:]))
+            else:
+                event = b"".join((_WATCH_EVENTS, varint(len(body)), body))
+            known[sign * number] = event
+            self._encoded_bytes += len(event) + 100
+        return [known[sign * number] for number in numbers]

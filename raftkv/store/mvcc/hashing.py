@@ -1,0 +1,148 @@
+"""Hashes of the history, equal on all members with the same revision and compacted revision.
+
+`hash_as_etcd` is the hash of the HashKV RPC, and reads every value. Members compare `hash_history` with each other,
+which reads none, because it hashes their checksums. Neither depends on flushes or on the layout of the files. Both need
+a view in which no compaction is in progress, because the records that it has yet to remove would be included.
+"""
+
+import struct
+from collections.abc import Iterable, Iterator, Sized
+from heapq import merge
+from itertools import chain
+from typing import NamedTuple
+
+import google_crc32c
+
+from raftkv import errors
+from raftkv.protocol.wire import bytes_field, varint
+from raftkv.store.engine import Record, View
+from raftkv.store.mvcc.encoding import KV, KV_KEY
+from raftkv.store.mvcc.records import stored_bump, stored_compaction, stored_revision
+
+_ETCD_KEY = struct.Struct(">QcQ")
+
+
+def etcd_history(view: View) -> Iterator[tuple[bytes, bytes]]:
+    """Iterate over the keys and values that etcd's bucket `key` would have for this store. Blocks.
+
+    Raises:
+        StoreDamaged: a value cannot be read, or fails its checksum.
+    """
+    return _etcd_items(_with_bump(view, view.records()))
+
+
+def etcd_history_sizes(view: View) -> Iterator[tuple[bytes, Sized]]:
+    """Like `etcd_history`, with something of the same length in place of each value. Nothing is read."""
+    bump = [(main, sub, key, len(value)) for main, sub, key, value in _with_bump(view, iter(()))]
+    for main, sub, key, size in merge(view.sizes(), bump):
+        if size:
+            # The tag and the length are skipped, and the size of the length depends on the rest.
+            body = size - 2
+            while 1 + len(varint(body)) + body > size:
+                body -= 1
+            yield _ETCD_KEY.pack(main, b"_", sub), range(body)
+        else:
+            yield from _etcd_items([(main, sub, key, b"")])
+
+
+def _with_bump(view: View, records: Iterator[Record]) -> Iterator[Record]:
+    """Add the record of an empty KeyValue, if a restore has raised the revision.
+
+    `etcdutl snapshot restore --bump-revision` writes one at the new revision. etcd treats it as the current version of
+    the empty key, so it outlives compactions until the next bump. Here it is not in the history, where reads and
+    watches would have to skip it. It is never above the compacted revision.
+    """
+    revision = stored_bump(view)
+    return merge(records, [(revision, 0, b"", bytes_field(KV, b""))]) if revision else records
+
+
+def _etcd_items(records: Iterable[Record]) -> Iterator[tuple[bytes, bytes]]:
+    """Convert records to keys and values of etcd's bucket `key`."""
+    for main, sub, key, value in records:
+        revision = _ETCD_KEY.pack(main, b"_", sub)
+        if value:
+            # Skip the tag and the length.
+            start = 2
+            while value[start - 1] > 127:
+                start += 1
+            yield revision, value[start:]
+        else:
+            yield revision + b"t", bytes_field(KV_KEY, key)
+
+
+class EtcdHash(NamedTuple):
+    """A HashKV response."""
+
+    crc: int
+    revision: int
+    compacted_revision: int
+
+
+def hash_as_etcd(view: View, revision: int = 0) -> EtcdHash:
+    """Hash the history up to a revision (0: the newest, negative: none) as etcd 3.4 to 3.7 do for HashKV. Blocks.
+
+    This is the CRC-32C of the bucket's name and its keys and values. Of the versions up to the compacted revision, it
+    includes only those that are still current at `revision`, or all if no key exists then. It never includes a deletion
+    at the compacted revision.
+
+    Raises:
+        Compacted: the revision has been compacted.
+        StoreDamaged: a value cannot be read, or fails its checksum.
+    """
+    compacted = stored_compaction(view)
+    if 0 < revision < compacted:
+        raise errors.Compacted
+    last = revision or stored_revision(view)
+    records: Iterator[Record] = iter(())
+    if last >= 0:
+        records = view.records(compacted + 1, last + 1)
+        if compacted > 0:
+            records = chain(_compacted_versions(view, compacted, last), records)
+    crc, extend = google_crc32c.value(b"key"), google_crc32c.extend
+    for key, value in _etcd_items(records):
+        crc = extend(extend(crc, key), value)
+    return EtcdHash(crc, last, compacted)
+
+
+def _compacted_versions(view: View, compacted: int, last: int) -> Iterator[Record]:
+    """Return the versions up to the compacted revision that etcd's hash at revision `last` includes."""
+    # Unlike etcd, this store keeps the version that a change at the compacted revision replaced.
+    changed_then = {key: deleted for _, key, deleted in view.changes(compacted, compacted + 1)}
+
+    def is_current_then(main: int, key: bytes) -> bool:
+        return not changed_then[key] if main == compacted else key not in changed_then
+
+    exists = {key: not deleted for _, key, deleted in view.changes(compacted + 1, last + 1)}
+    """Whether a key exists at `last`, for each key that has changed since the compacted revision."""
+    current_then = (
+        key for main, key, deleted in view.changes(0, compacted + 1) if not deleted and is_current_then(main, key)
+    )
+    if not stored_bump(view) and not any(exists.values()) and all(key in exists for key in current_then):
+        exists.clear()
+    kept = (
+        record
+        for record in view.records(0, compacted + 1)
+        if record[3] and record[2] not in exists and is_current_then(record[0], record[2])
+    )
+    return _with_bump(view, kept)
+
+
+class HistoryHash(NamedTuple):
+    """A hash of the history from the compacted revision up to `revision`, in 32 bits."""
+
+    hash: int
+    revision: int
+    compacted_revision: int
+
+
+def hash_history(view: View, revision: int = 0) -> HistoryHash:
+    """Hash the history up to a revision (0 or less: the newest), which must not be in the future. Blocks.
+
+    Raises:
+        Compacted: the revision has been compacted.
+    """
+    compacted = stored_compaction(view)
+    if 0 < revision < compacted:
+        raise errors.Compacted
+    last = revision if revision > 0 else stored_revision(view)
+    return HistoryHash(int.from_bytes(view.digest(last + 1)[:4], "big"), last, compacted)

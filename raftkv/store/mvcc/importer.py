@@ -1,0 +1,34 @@
+"""Filling a backend with the history of another store."""
+
+from raftkv.pb import kv_pb2
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import encoding as enc
+from raftkv.store.mvcc.index import KeyIndex
+
+
+class Importer:
+    """Appends versions and deletions, which must come in order of revision."""
+
+    def __init__(self, backend: Backend, index: KeyIndex | None = None) -> None:
+        """`index` is that of the `Keyspace` which is open on the backend. Without one, the backend must be empty."""
+        self._history = backend.history
+        self._index = KeyIndex([]) if index is None else index
+
+    def version(self, main: int, sub: int, kv: kv_pb2.KeyValue) -> None:
+        """Store a version of a key."""
+        key, previous = self._index.set(kv.key, self._history.end)
+        self._history.append(
+            key,
+            enc.encode_kv(key, kv.create_revision, kv.mod_revision, kv.version, kv.value, kv.lease),
+            revision=main,
+            sub=sub,
+            create_revision=kv.create_revision,
+            version=kv.version,
+            lease=kv.lease,
+            previous=previous,
+        )
+
+    def deletion(self, main: int, sub: int, key: bytes) -> None:
+        """Store the deletion of a key."""
+        key, previous = self._index.set(key, -self._history.end)
+        self._history.append_deletions([key], [previous], revision=main, first_sub=sub)

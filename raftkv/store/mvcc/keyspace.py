@@ -1,0 +1,342 @@
+"""The multi-version keyspace: an index of the keys in memory, over the history of their versions.
+
+A revision is (main, sub): every request that writes takes the next main revision, and numbers its changes from sub 0.
+Each change is a record of the history, whose value is the encoded KeyValue, so a range response is a join of stored
+bytes. The index leads to a key's newest record, and each record to the one before it.
+
+A *position* is the number of a record. A read before a position sees all earlier records, and no others. Readers never
+go beyond `Keyspace.position`, so a large write can append its records over many event loop iterations.
+"""
+
+from dataclasses import dataclass
+from itertools import compress
+from typing import Final
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.store.cooperative import OPERATION_COST, SLICE_ITEMS
+from raftkv.store.engine import META, Backend, Flush, Tables, View
+from raftkv.store.mvcc.attachments import LeaseAttachments
+from raftkv.store.mvcc.interval import Interval
+from raftkv.store.mvcc.loading import load_index
+from raftkv.store.mvcc.records import COMPACTED, CURRENT, NUMBER, stored_compaction, stored_revision
+
+HOP_COST: Final = 2
+"""Cost of following a link from one record to an earlier one."""
+_SCANNED_PER_UNIT: Final = 16
+"""Number of records that cost one unit to scan."""
+KEPT_PREVIOUS_BYTES = 256 << 10
+KEPT_PREVIOUS_CHANGES: Final = 2048
+"""Limits of a revision with several changes whose previous values survive a compaction at it (docs/decisions/0013)."""
+
+Slice = tuple[list[int], Interval | None, int]
+"""Numbers of records, the rest of their interval (None if nothing is left), and the cost of finding them."""
+
+
+class RevisionRegression(Exception):
+    """A store that has applied more of the log has a lower revision, so the two did not start from the same data."""
+
+
+@dataclass(slots=True)
+class StoreCounters:
+    """Operations since the store was opened, including those in transactions and deletions by expired leases."""
+
+    puts: int = 0
+    put_bytes: int = 0
+    deletes: int = 0
+    """Deleted keys."""
+    delete_ranges: int = 0
+    """Delete operations, including those that found no key. An ended lease counts as one for each of its keys."""
+    ranges: int = 0
+    """Reads, including compares and those of previous values."""
+    txns: int = 0
+    """Transactions with several operations. As in etcd, the compares of one that writes are a transaction of their
+    own."""
+    compacted: int = 0
+    """Versions removed by compaction."""
+
+    @property
+    def operations(self) -> int:
+        return self.puts + self.delete_ranges + self.ranges
+
+
+class Keyspace:
+    """All retained versions of all keys of one member.
+
+    Invariants:
+    1. `revision` never decreases, not even after a crash or a compaction.
+    2. The records from `position` on belong to the write in progress, whose revision is `revision + 1`.
+    3. Reads at or above `compacted_revision` return the same before, during and after physical compaction.
+    4. Physical compaction removes nothing that a read in progress may need.
+    """
+
+    def __init__(self, backend: Backend, *, slice_keys: int = SLICE_ITEMS) -> None:
+        """Build the index from the backend."""
+        self.backend = backend
+        self.history = backend.history
+        self.index = load_index(self.history)
+        self.counts = StoreCounters()
+        self.leases = LeaseAttachments()
+        self.slice_keys = slice_keys
+        """Maximum number of keys per slice."""
+        self.generation = 0
+        """Number of times that another store has replaced this one."""
+        self.revision = stored_revision(backend)
+        self.position = self.history.end
+        """The position after `revision`."""
+        self.compacted_revision = stored_compaction(backend)
+        self._floor = self._after = self._trimmed = 0
+        """The positions before and after `compacted_revision`, and that of its first change whose previous value is yet
+        to be removed."""
+        self._locate_compaction()
+        self._readers: dict[int, int] = {}
+        """Number of reads in progress, by the oldest position that they may read."""
+
+    def replace(self, other: "Keyspace") -> None:
+        """Take over the state of a newer store of the same cluster, which must not be used afterwards.
+
+        A write in progress must not continue. The caller removes the previous backend.
+
+        Raises:
+            RevisionRegression: the other store is at a lower revision.
+        """
+        if other.revision < self.revision:
+            raise RevisionRegression(f"a store at revision {other.revision} replaces one at {self.revision}")
+        self.backend, self.history, self.index, self.leases = other.backend, other.history, other.index, other.leases
+        self.revision, self.position = other.revision, other.position
+        self.compacted_revision = other.compacted_revision
+        self._locate_compaction()
+        self._readers = {}
+        self.generation += 1
+
+    # New revisions
+
+    @property
+    def writing(self) -> bool:
+        """Whether a write has appended records that are not visible yet."""
+        return self.position < self.history.end
+
+    def commit(self) -> None:
+        """Make the appended records visible, as the next revision. Without any, the revision stays the same."""
+        if self.writing:
+            self.revision += 1
+            self.position = self.history.end
+
+    def skip_revisions(self, count: int) -> None:
+        """Advance the revision without a change, as a restore does with `--bump-revision`."""
+        self.revision += count
+
+    # Metadata and flushes
+
+    def get_meta(self, name: bytes) -> bytes | None:
+        """Return a value stored next to the keys."""
+        return self.backend.get(META, name)
+
+    def set_meta(self, name: bytes, value: bytes) -> None:
+        """Store a value, which is flushed together with the current state of the keys."""
+        self.backend.put(META, name, value)
+
+    def save_revision(self) -> None:
+        """Store the current revision in the metadata. No write may be in progress."""
+        assert not self.writing, "a revision is incomplete"
+        self.set_meta(CURRENT, NUMBER.pack(self.revision))
+
+    def begin_flush(self) -> Flush:
+        """Freeze all pending changes together with the current revision. No write may be in progress."""
+        self.save_revision()
+        return self.backend.begin_flush()
+
+    def flush(self) -> None:
+        """Make all pending changes durable. Blocks.
+
+        Raises:
+            OSError: the disk fails.
+        """
+        self.save_revision()
+        self.backend.flush()
+
+    def view(self) -> View:
+        """Return the current contents, for a thread. No write may be in progress."""
+        self.save_revision()
+        return self.backend.view()
+
+    def tables(self) -> Tables:
+        """Return a copy of the current tables. No write may be in progress."""
+        self.save_revision()
+        return self.backend.copy_tables()
+
+    # Checks
+
+    def check_put(self, request: rpc_pb2.PutRequest) -> None:
+        """Check that a put can be applied, in the same order as etcd.
+
+        Raises:
+            LeaseNotFound: the lease does not exist.
+            KeyNotFound: `ignore_value` or `ignore_lease` is set, and the key does not exist.
+        """
+        if request.lease and not self.leases.exists(request.lease):
+            raise errors.LeaseNotFound
+        needs_key = request.ignore_value or request.ignore_lease
+        self.counts.ranges += needs_key or request.prev_kv
+        if needs_key and self.index.get(request.key) <= 0:
+            raise errors.KeyNotFound
+
+    def check_revision(self, revision: int) -> None:
+        """Check that a revision can be read. A revision of 0 or less means the newest.
+
+        Raises:
+            FutureRev: the revision is in the future.
+            Compacted: the revision has been compacted.
+        """
+        if revision > self.revision:
+            raise errors.FutureRev
+        if 0 < revision < self.compacted_revision:
+            raise errors.Compacted
+
+    # Finding versions. None of this reads the disk.
+
+    def count(self, span: Interval) -> int:
+        """Return the number of keys in an interval, with the changes of a write in progress."""
+        return self.index.count(span)
+
+    def newest(self, key: bytes) -> int:
+        """Return the number of a key's current version; 0 if the key does not exist."""
+        return self.version_at(key, self.position)[0]
+
+    def version_at(self, key: bytes, position: int) -> tuple[int, int]:
+        """Return the number of a key's version before a position, or 0, and the cost of finding it."""
+        return self._follow(self.index.get(key), position)
+
+    def _follow(self, head: int, position: int) -> tuple[int, int]:
+        cost = 1
+        while abs(head) >= position:
+            segment, row = self.history.find(abs(head))
+            skip: int = segment.skip[row]
+            head = skip if skip >= position else segment.previous[row]
+            cost += HOP_COST
+        return max(head, 0), cost
+
+    def slice_at(self, span: Interval, position: int, max_keys: int, reverse: bool) -> Slice:
+        """Return up to `max_keys` versions from the start of an interval, or from its end, before a position.
+
+        The work is bounded, so the slice may have fewer versions, or none, although more follow.
+        """
+        keys, heads, rest = self.index.slice(span, self.slice_keys, since=position, reverse=reverse)
+        numbers: list[int] = []
+        cost = OPERATION_COST
+        for at, head in enumerate(heads):
+            if len(numbers) == max_keys or cost > 4 * SLICE_ITEMS:
+                return numbers, (span[0], keys[at - 1]) if reverse else (keys[at], span[1]), cost
+            number, hops = self._follow(head, position)
+            cost += hops
+            if number:
+                numbers.append(number)
+        return numbers, rest, cost
+
+    def growth(self, span: Interval, first: int, end: int) -> tuple[int, int, int]:
+        """Return by how many keys an interval grew through one slice of the records from `first` to `end`, the
+        position after that slice, and its cost."""
+        segment, low, high = self.history.run(first, min(end, first + 8 * SLICE_ITEMS))
+        changes = segment.growth[low:high]
+        lowest, limit = span
+        growth = counted = 0
+        for key, change in compress(zip(segment.keys[low:high], changes, strict=True), changes):
+            counted += 1
+            if lowest <= key and (limit is None or key < limit):
+                growth += change
+        return growth, first + high - low, 1 + (high - low) // _SCANNED_PER_UNIT + counted // 8
+
+    # Compaction
+
+    def retain(self, position: int) -> int:
+        """Keep everything that can be read now, and all from `position` on. Return the argument for `release`."""
+        oldest = min(position, self._after)
+        self._readers[oldest] = self._readers.get(oldest, 0) + 1
+        return oldest
+
+    def release(self, oldest: int) -> None:
+        """Undo one call of `retain`."""
+        self._readers[oldest] -= 1
+        if not self._readers[oldest]:
+            del self._readers[oldest]
+
+    def compact(self, revision: int) -> None:
+        """Make history below `revision` unreadable. `compaction_step` removes it.
+
+        Raises:
+            Compacted: the history is already compacted to this revision or a later one.
+            FutureRev: the revision is in the future.
+        """
+        if revision <= self.compacted_revision:
+            raise errors.Compacted
+        if revision > self.revision:
+            raise errors.FutureRev
+        self.compacted_revision = revision
+        self._locate_compaction()
+        self.set_meta(COMPACTED, NUMBER.pack(revision))
+
+    def _locate_compaction(self) -> None:
+        self._floor = self.history.first_at(self.compacted_revision)
+        self._after = self.history.first_at(self.compacted_revision + 1)
+        self._trimmed = self._after if self._keeps_previous_values() else self._floor
+
+    def _keeps_previous_values(self) -> bool:
+        """Return whether the versions that the compacted revision replaced are small enough to stay.
+
+        Otherwise, deleting all keys and compacting at that revision would free nothing.
+        """
+        history, changes = self.history, self._after - self._floor
+        if not 1 < changes <= KEPT_PREVIOUS_CHANGES:
+            return changes <= 1
+        replaced = self._replaced_versions(self._floor, self._after)
+        return all(map(history.holds, replaced)) and sum(history.column("size", replaced)) <= KEPT_PREVIOUS_BYTES
+
+    def _replaced_versions(self, first: int, end: int) -> list[int]:
+        """Return the versions of earlier revisions that some changes of the compacted revision replaced.
+
+        A transaction can also delete a key that it has put. That version is a change itself, so it must stay.
+        """
+        return [number for number in self.history.column("previous", range(first, end)) if 0 < number < self._floor]
+
+    def replaced_by(self, number: int, previous: int) -> int:
+        """Return the number of the version that a change replaced, given its link; 0 if there is none, or if compaction
+        has removed it."""
+        return previous if previous > 0 and (number >= self._after or self.history.holds(previous)) else 0
+
+    @property
+    def compacting(self) -> bool:
+        """Whether compacted history remains to be removed."""
+        return self.history.swept < self._floor or self._trimmed < self._after
+
+    @property
+    def compaction_blocked(self) -> bool:
+        """Whether a read in progress keeps `compaction_step` from removing anything."""
+        swept = self.history.swept
+        return bool(self._readers) and min(self._readers) <= (swept if swept < self._floor else self._trimmed)
+
+    def compaction_step(self, max_records: int = SLICE_ITEMS) -> bool:
+        """Visit up to `max_records` changes below the compacted revision. Return whether any are left.
+
+        Each removes the version that it replaced, and a deletion also removes itself. All changes at or above the
+        compacted revision remain, and so does the version before the first of them: reads at that revision may return
+        it, and watchers that start there receive it as `prev_kv`. Only a large revision loses these versions.
+        """
+        history = self.history
+        if history.swept >= self._floor:
+            end = min([self._trimmed + max_records, self._after, *self._readers])
+            for previous in self._replaced_versions(self._trimmed, end):
+                self.counts.compacted += history.discard(previous)
+            self._trimmed = max(self._trimmed, end)
+            return self.compacting
+        end = min([history.swept + max_records, self._floor, *self._readers])
+        while history.swept < end:
+            segment, low, high = history.run(history.swept, end)
+            for row in range(low, high):
+                previous = segment.previous[row]
+                if previous > 0:
+                    self.counts.compacted += history.discard(previous)
+                if not segment.size[row]:
+                    self.counts.compacted += history.discard(history.swept)
+                    self.index.forget(segment.keys[row], history.swept)
+                history.swept += 1
+        return self.compacting

@@ -1,0 +1,209 @@
+"""Range responses: selection, filters, order and limit, as in etcd's KV API, encoded without the header.
+
+Ranges are read in steps (`raftkv.store.cooperative`), whatever their size. Keys are selected, filtered and sorted in
+memory. Only the values of the response are read, and those by which it is sorted.
+"""
+
+import itertools
+from array import array
+from dataclasses import dataclass
+from typing import Any, Final
+
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.chunked import ChunkedMessage
+from raftkv.protocol.wire import field_tag, int_field, true_field
+from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Steps
+from raftkv.store.engine import History
+from raftkv.store.mvcc import encoding as enc
+from raftkv.store.mvcc.interval import Interval, interval
+from raftkv.store.mvcc.keyspace import Keyspace
+from raftkv.store.mvcc.responses import append_versions, collect
+from raftkv.store.mvcc.validate import has_revision_filter
+from raftkv.store.mvcc.view import ReadView
+
+_SORT_FIELDS: Final[dict[int, str]] = {
+    rpc_pb2.RangeRequest.VERSION: "version",
+    rpc_pb2.RangeRequest.CREATE: "create_revision",
+    rpc_pb2.RangeRequest.MOD: "mod_revision",
+    rpc_pb2.RangeRequest.VALUE: "value",
+}
+_DESCEND: Final = rpc_pb2.RangeRequest.DESCEND
+_NO_MAXIMUM: Final = (1 << 62) - 1
+_RANGE_HAS_MORE: Final = true_field(rpc_pb2.RangeResponse, "more")
+_RANGE_COUNT: Final = field_tag(rpc_pb2.RangeResponse, "count")
+COUNT_OF_ONE: Final = int_field(_RANGE_COUNT, 1)
+
+FIRST_PART_KEYS: Final = 16
+MAX_PART_KEYS: Final = 4096
+_KEY_ONLY_BYTES: Final = 56
+"""Maximum size of an encoded version without a value, besides its key."""
+
+
+def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, response: ChunkedMessage) -> Steps[None]:
+    """Append the body of the RangeResponse to `response`.
+
+    A request without a revision sees the keyspace before `position`.
+
+    Raises:
+        FutureRev: the revision is in the future.
+        Compacted: the revision has been compacted.
+    """
+    if request.revision > 0:
+        view.check_revision(request.revision)
+        position = view.history.first_at(request.revision + 1)
+    span = interval(request.key, request.range_end)
+    count = yield from view.count(span, position)
+    limit, filtered = request.limit, has_revision_filter(request)
+    field, descending = _SORT_FIELDS.get(request.sort_target), request.sort_order == _DESCEND
+    unread = 0 if request.count_only else count
+    if 0 < limit < unread and not filtered and (field is None or not request.sort_order):
+        # Without an order or filters, etcd sorts only as many keys as it needs to set `more`.
+        unread = limit + 1
+    ranking: Ranking[tuple[Any, int, int]] | None = None
+    if field is not None:
+        ranking = Ranking(limit=max(limit, 0), descending=descending)
+    selected = array("q")
+    found = 0
+    rest: Interval | None = span
+    while unread and not (field is None and 0 < limit < found):
+        if rest is None:
+            raise RuntimeError(f"{unread} of {count} keys are missing before position {position}")
+        numbers, rest, cost = view.keyspace.slice_at(rest, position, unread, descending and field is None)
+        unread -= len(numbers)
+        if filtered:
+            cost += len(numbers)
+            numbers = _filter(view.history, numbers, request)
+        before, found = found, found + len(numbers)
+        kept = len(numbers)
+        if ranking is not None and field is not None:
+            values = yield from read_field(view, numbers, field)
+            cost += SORT_COST * len(numbers)
+            # Ties keep key order, in both directions.
+            sign = -1 if descending else 1
+            kept = ranking.add(list(zip(values, itertools.count(sign * before, sign), numbers, strict=False)))
+            if field == "value":
+                kept += kept * sum(map(len, values)) // max(1, len(values)) // BYTES_PER_UNIT
+        else:
+            selected.extend(numbers)
+        yield cost
+        yield from collect(view, kept)
+    while ranking is not None and (items := ranking.take(view.keyspace.slice_keys)):
+        selected.extend([item[2] for item in items])
+        yield len(items)
+    if limit > 0:
+        del selected[limit:]
+    yield from append_versions(view, selected, response, keys_only=request.keys_only)
+    tail = _tail(count, more=0 < limit < found)
+    response.add([tail], len(tail))
+
+
+def read_field(view: ReadView, numbers: list[int], field: str) -> Steps[list[Any]]:
+    """Return a field of `mvccpb.KeyValue` for a slice of versions. Only `value` is read from the disk.
+
+    Raises:
+        StoreDamaged: a value cannot be read, or fails its checksum.
+    """
+    if field != "value":
+        return view.history.column(field, numbers)
+    values: list[Any] = []
+    while len(values) < len(numbers):
+        some = yield from view.history.read_some(numbers, len(values))
+        values += [kv.value for kv in enc.decode_kvs(some)]
+    return values
+
+
+@dataclass(slots=True)
+class RangePart:
+    """Part of a streamed range: the body of a RangeResponse. Only the last part has `count` and `more`."""
+
+    body: bytes
+    last: bool
+
+
+class RangeStream:
+    """Reads a range without sorting or filters in parts: disjoint, in key order and at one revision.
+
+    The first parts are small, so that the client can start early. Later parts grow up to `max_bytes`, or to a single
+    larger key-value pair. The client sets the pace, so compaction only waits while a part is being read.
+    """
+
+    def __init__(self, keyspace: Keyspace, request: rpc_pb2.RangeRequest, max_bytes: int) -> None:
+        """Prepare to read a range.
+
+        Raises:
+            FutureRev: the revision is in the future.
+            Compacted: the revision has been compacted.
+        """
+        keyspace.counts.ranges += 1
+        keyspace.check_revision(request.revision)
+        self._keyspace = keyspace
+        self._request = request
+        self._max_bytes = max_bytes
+        self._revision = request.revision if request.revision > 0 else keyspace.revision
+        self._rest: Interval | None = interval(request.key, request.range_end)
+        self._count: int | None = None
+        self._sent = 0
+        self._part_keys = FIRST_PART_KEYS
+
+    def next_part(self) -> Steps[RangePart]:
+        """Return the next part. Steps that do not reach their end leave the stream where it was.
+
+        Raises:
+            Compacted: the revision of the stream has been compacted since the previous part.
+        """
+        view = ReadView(self._keyspace)
+        try:
+            view.check_revision(self._revision)
+            yield OPERATION_COST
+            return (yield from self._read(view))
+        finally:
+            view.close()
+
+    def _read(self, view: ReadView) -> Steps[RangePart]:
+        request, rest, count = self._request, self._rest, self._count
+        position = view.history.first_at(self._revision + 1)
+        if count is None:
+            count = yield from view.count(interval(request.key, request.range_end), position)
+            self._count = count
+        total = 0 if request.count_only else min(count, request.limit) if request.limit > 0 else count
+        wanted = min(total - self._sent, self._part_keys)
+        selected: list[int] = []
+        size = 0
+        while len(selected) < wanted:
+            if rest is None:
+                raise RuntimeError(f"some of {count} keys are missing at revision {self._revision}")
+            end = rest[1]
+            numbers, rest, cost = view.keyspace.slice_at(rest, position, wanted - len(selected), False)
+            for number in numbers:
+                segment, row = view.history.find(number)
+                size += len(segment.keys[row]) + _KEY_ONLY_BYTES if request.keys_only else segment.size[row]
+                if selected and size > self._max_bytes:
+                    rest, wanted = (segment.keys[row], end), len(selected)
+                    break
+                selected.append(number)
+            yield cost + len(numbers)
+        response = ChunkedMessage()
+        yield from append_versions(view, selected, response, keys_only=request.keys_only)
+        body = list(response)
+        self._rest, self._sent = rest, self._sent + len(body)
+        self._part_keys = len(body) if size > self._max_bytes // 2 else min(2 * len(body), MAX_PART_KEYS)
+        last = self._sent == total
+        if last:
+            body.append(_tail(count, more=total < count and not request.count_only))
+        return RangePart(b"".join(body), last)
+
+
+def _tail(count: int, *, more: bool) -> bytes:
+    return (_RANGE_HAS_MORE if more else b"") + int_field(_RANGE_COUNT, count)
+
+
+def _filter(history: History, numbers: list[int], request: rpc_pb2.RangeRequest) -> list[int]:
+    """Return the versions that pass the revision filters."""
+    min_mod, max_mod = request.min_mod_revision, request.max_mod_revision or _NO_MAXIMUM
+    min_create, max_create = request.min_create_revision, request.max_create_revision or _NO_MAXIMUM
+    passed = []
+    for number in numbers:
+        segment, row = history.find(number)
+        if min_mod <= segment.mod_revision[row] <= max_mod and min_create <= segment.create_revision[row] <= max_create:
+            passed.append(number)
+    return passed

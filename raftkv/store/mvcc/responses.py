@@ -1,0 +1,101 @@
+"""The parts of responses that consist of stored versions, read in steps."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.chunked import ChunkedMessage
+from raftkv.protocol.status import Code, StatusError
+from raftkv.protocol.wire import field_tag, int_field
+from raftkv.store.cooperative import BYTES_PER_UNIT, LARGE, SLICE_ITEMS, Steps
+from raftkv.store.engine import History
+from raftkv.store.mvcc import encoding as enc
+from raftkv.store.mvcc.view import ReadView
+
+_DELETE_DELETED: Final = field_tag(rpc_pb2.DeleteRangeResponse, "deleted")
+_DELETE_PREV_KVS: Final = field_tag(rpc_pb2.DeleteRangeResponse, "prev_kvs")
+
+LARGE_KEYS: Final = 2_000
+"""Number of small keys above which a response is large."""
+MAX_RESPONSE_BYTES = (1 << 31) - 1
+"""Size of the largest message that gRPC and protobuf allow."""
+
+
+def collect(view: ReadView, cost: int) -> Steps[None]:
+    """Count what a request keeps for its response, and wait if that makes it large."""
+    if view.collected <= LARGE_KEYS:
+        view.collected += cost
+        if view.collected > LARGE_KEYS:
+            yield LARGE
+
+
+def append_versions(
+    view: ReadView, numbers: Sequence[int], response: ChunkedMessage, *, keys_only: bool = False, tag: bytes = enc.KV
+) -> Steps[None]:
+    """Append the versions with these numbers, as the field with this tag.
+
+    Raises:
+        StatusError: RESOURCE_EXHAUSTED if no message can hold them. Nothing was read then.
+        StoreDamaged: a version cannot be read, or fails its checksum.
+    """
+    if keys_only:
+        for start in range(0, len(numbers), SLICE_ITEMS):
+            keys = [without_value(view.history, number) for number in numbers[start : start + SLICE_ITEMS]]
+            response.add(keys)
+            yield 2 * len(keys)
+        return
+    size = 0
+    for start in range(0, len(numbers), SLICE_ITEMS):
+        sizes = view.history.column("size", numbers[start : start + SLICE_ITEMS])
+        size += sum(sizes)
+        yield len(sizes)
+    view.response_bytes += size
+    if view.response_bytes > MAX_RESPONSE_BYTES:
+        raise StatusError(
+            Code.RESOURCE_EXHAUSTED,
+            f"raftkv: the response would have {view.response_bytes} bytes, more than a gRPC message can hold: "
+            "read the keys in pages, with a limit",
+        )
+    yield from collect(view, size // BYTES_PER_UNIT)
+    done = 0
+    while done < len(numbers):
+        some = yield from view.history.read_some(numbers, done)
+        done += len(some)
+        response.add(some if tag == enc.KV else [tag + encoded_kv[1:] for encoded_kv in some])
+
+
+def without_value(history: History, number: int) -> bytes:
+    """Return an encoded version with an empty value. This does not read the disk."""
+    segment, row = history.find(number)
+    create, mod, version = segment.create_revision[row], segment.mod_revision[row], segment.version[row]
+    return enc.encode_kv(segment.keys[row], create, mod, version, b"", segment.lease[row])
+
+
+def append_put(view: ReadView, request: rpc_pb2.PutRequest, number: int, response: ChunkedMessage) -> Steps[None]:
+    """Append the body of the PutResponse for the record with this number. Errors are those of `append_versions`."""
+    if request.prev_kv and (previous := view.history.column("previous", [number])[0]) > 0:
+        yield from append_versions(view, [previous], response)
+
+
+def deleted_field(count: int) -> bytes:
+    """Return the body of a DeleteRangeResponse without previous values."""
+    return int_field(_DELETE_DELETED, count)
+
+
+def append_deletion(
+    view: ReadView, request: rpc_pb2.DeleteRangeRequest, first: int, end: int, response: ChunkedMessage
+) -> Steps[None]:
+    """Append the body of the DeleteRangeResponse for the records from `first` to `end`.
+
+    Errors are those of `append_versions`.
+    """
+    response.add([deleted_field(end - first)])
+    if request.prev_kv:
+        yield from collect(view, end - first)
+        previous: list[int] = []
+        while first < end:
+            segment, low, high = view.history.run(first, min(end, first + 8 * SLICE_ITEMS))
+            previous += segment.previous[low:high]
+            first += high - low
+            yield 1 + (high - low) // 8
+        yield from append_versions(view, previous, response, tag=_DELETE_PREV_KVS)

@@ -1,0 +1,94 @@
+"""Consistent reads that take many event loop iterations, while the keyspace changes between them.
+
+The keyspace has all versions, so a read only has to remember its position. While a view is open, compaction does not
+remove what was readable when it was opened.
+"""
+
+from collections.abc import Sequence
+
+from raftkv import errors
+from raftkv.store.cooperative import OPERATION_COST, Steps
+from raftkv.store.engine import History
+from raftkv.store.mvcc.interval import Interval
+from raftkv.store.mvcc.keyspace import Keyspace
+
+
+class StoreReplacedError(Exception):
+    """A snapshot has replaced the store during a read. Its history may be compacted further, so the read must start
+    again."""
+
+
+class ReadView:
+    """The keyspace and its history as they were when the view was opened. It must be closed.
+
+    All reads raise StoreReplacedError.
+    """
+
+    __slots__ = ("_compacted", "_generation", "_keyspace", "_oldest", "collected", "now", "response_bytes", "revision")
+
+    def __init__(self, keyspace: Keyspace, since: int = 0) -> None:
+        """With `since`, the changes from that position on stay readable too. Compaction must not have visited them."""
+        self._keyspace = keyspace
+        self.revision = keyspace.revision
+        self.now = keyspace.position
+        """The position after `revision`."""
+        self.collected = 0
+        """Cost of the keys that the request has kept for its response."""
+        self.response_bytes = 0
+        """Size of the values in that response."""
+        self._generation = keyspace.generation
+        self._compacted = keyspace.compacted_revision
+        self._oldest = keyspace.retain(since or self.now)
+
+    def close(self) -> None:
+        """Let compaction continue."""
+        if self._keyspace.generation == self._generation:
+            self._keyspace.release(self._oldest)
+
+    @property
+    def keyspace(self) -> Keyspace:
+        """The keyspace. It must be fetched again after each step."""
+        if self._keyspace.generation != self._generation:
+            raise StoreReplacedError
+        return self._keyspace
+
+    @property
+    def history(self) -> History:
+        """Its history, which must also be fetched again."""
+        return self.keyspace.history
+
+    def check_revision(self, revision: int) -> None:
+        """Check that a revision can be read. A revision of 0 or less means the newest.
+
+        Raises:
+            FutureRev: the revision is in the future.
+            Compacted: the revision has been compacted.
+        """
+        if revision > self.revision:
+            raise errors.FutureRev
+        if 0 < revision < self._compacted:
+            raise errors.Compacted
+
+    def count(self, span: Interval, position: int) -> Steps[int]:
+        """Return the number of keys in an interval before a position: the current number minus its growth since."""
+        yield OPERATION_COST
+        if span[1] == span[0] + b"\0":
+            return 1 if self.keyspace.version_at(span[0], position)[0] else 0
+        count, end = self.keyspace.count(span), self.history.end
+        while position < end:
+            growth, position, cost = self.keyspace.growth(span, position, end)
+            count -= growth
+            yield cost
+        return count
+
+    def read(self, numbers: Sequence[int]) -> Steps[list[bytes]]:
+        """Return the encoded versions with these numbers.
+
+        Raises:
+            StoreDamaged: one cannot be read, or fails its checksum.
+        """
+        encoded_kvs: list[bytes] = []
+        while len(encoded_kvs) < len(numbers):
+            some = yield from self.history.read_some(numbers, len(encoded_kvs))
+            encoded_kvs += some
+        return encoded_kvs

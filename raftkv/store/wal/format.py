@@ -1,0 +1,240 @@
+"""Encoding and verification of the log's records, markers and segment headers.
+
+    record   length u32 · type u8 · 3 zero bytes · crc u32 · payload · zeros up to a multiple of 8   (little endian)
+
+`crc` is CRC-32C over length, type and payload, seeded with the crc of the previous record. So a misplaced record, or a
+stale one from an earlier use of the file, does not verify. The header, which is the first record of a segment, is
+seeded with 0 and contains the chain value for the next record, so a segment can be read alone.
+
+A group of records is written and synced together and ends with a marker. A marker contains the start of its group and a
+checksum of its own payload, so it can be found and verified after damaged records. Markers do not change the chain,
+because groups are encoded before their offsets are known. A marker's checksum is seeded with the segment's random salt
+and covers the marker's offset, so a copy of a marker inside a value does not verify.
+"""
+
+import struct
+from collections.abc import Iterator
+from enum import IntEnum
+from typing import NamedTuple
+
+import google_crc32c
+
+from raftkv.store.wal.reader import Reader
+
+SECTOR_BYTES = 512
+"""The largest unit that a disk writes atomically."""
+
+FORMAT_VERSION = 2
+
+_HEADER = struct.Struct("<IB3xI")
+_CHECKED = struct.Struct("<IB")
+_VERSION = struct.Struct("<I")
+_SEGMENT = struct.Struct("<QII QQQ QQI")
+_MARKER = struct.Struct("<8sQI")
+STATE = struct.Struct("<QQQ")
+ENTRY = struct.Struct("<QQB")
+"""Term, index and kind, which are followed by the data."""
+SNAPSHOT = struct.Struct("<QQ")
+"""Index and term, which are followed by the conf state."""
+_MAGIC = b"rkvmark\x01"
+HEADER_BYTES = _HEADER.size
+MARKER_BYTES = HEADER_BYTES + _MARKER.size
+
+
+class WalError(Exception):
+    """The log can no longer be written, and the process must stop: a failed fsync is never retried."""
+
+
+class RefusedLog(Exception):
+    """The log cannot be used, and has not been changed. The message names the file and the remedy."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message)
+        # A default in the class would be missing in compiled subclasses.
+        self.problem = ""
+        """What has been lost, without the remedy; empty if nothing has."""
+
+
+class UnsupportedLog(RefusedLog):
+    """Another version of raftkv wrote the log."""
+
+    def __init__(self, path: str, found: str) -> None:
+        super().__init__(
+            f"{path} has {found}, so another version of raftkv wrote it. Nothing was changed. Start that version and "
+            "run `raftctl snapshot save`, then create a new data directory with this version's "
+            "`raftctl snapshot restore`"
+        )
+
+
+class LostVote(RefusedLog):
+    """The member's term and vote are not known for certain, or have no log."""
+
+    def __init__(self, problem: str, remedy: str = "Remove") -> None:
+        super().__init__(
+            f"{problem}, so this member could break the promises of its votes. Nothing was changed. {remedy} the "
+            "member (`raftctl member remove`), delete its data and add it as a new one; a cluster of one member is "
+            "restored with `raftctl snapshot restore`"
+        )
+        self.problem = problem
+
+
+class CorruptLog(RefusedLog):
+    """Acknowledged records are damaged."""
+
+    def __init__(self, path: str, offset: int, problem: str) -> None:
+        super().__init__(
+            f"{path}: {problem} at byte {offset}, in records that were acknowledged. Nothing was changed. "
+            "Do not delete only this file. Remove the member (`raftctl member remove`), delete its data and add it as "
+            "a new one. In a cluster of one, save what is intact (`raftctl snapshot salvage DATA_DIR FILE`), and "
+            "restore that file"
+        )
+        self.path = path
+        self.offset = offset
+        self.problem = f"{path}: {problem} at byte {offset}"
+
+
+class RecordType(IntEnum):
+    """Types of records; docs/reference/formats.md describes their payloads."""
+
+    SEGMENT = 1
+    STATE = 2
+    ENTRY = 3
+    MARKER = 4
+    SNAPSHOT = 5
+    RESTORE = 6
+
+
+class LogRecord(NamedTuple):
+    """A verified record. Offsets are in bytes from the start of its segment.
+
+    The payload is `fields`, whose size depends only on the type, followed by `data`.
+    """
+
+    offset: int
+    end: int
+    type: RecordType
+    fields: bytes
+    data: bytes
+    crc: int
+
+
+class SegmentHeader(NamedTuple):
+    """State at the start of a segment, so that it can be read without earlier segments."""
+
+    sequence: int
+    chain: int
+    salt: int
+    hard_state: tuple[int, int, int]
+    snapshot: tuple[int, int, bytes]
+    identity: bytes
+
+
+_FIELD_BYTES: dict[int, int] = {
+    RecordType.SEGMENT: _VERSION.size,
+    RecordType.STATE: STATE.size,
+    RecordType.ENTRY: ENTRY.size,
+    RecordType.MARKER: _MARKER.size,
+    RecordType.SNAPSHOT: SNAPSHOT.size,
+    RecordType.RESTORE: SNAPSHOT.size,
+}
+_HEAD_BYTES = HEADER_BYTES + max(_FIELD_BYTES.values())
+_TYPES = {int(kind): kind for kind in RecordType}
+
+
+def checksum(chain: int, data: bytes) -> int:
+    """Return the CRC-32C of `data`, continued from `chain`."""
+    return int(google_crc32c.extend(chain, data))
+
+
+def encode_record(kind: RecordType, payload: bytes, chain: int) -> tuple[bytes, int]:
+    """Encode a record, and return it with the next chain value."""
+    length = len(payload)
+    crc = checksum(chain, _CHECKED.pack(length, kind) + payload)
+    return b"".join((_HEADER.pack(length, kind, crc), payload, bytes(-(HEADER_BYTES + length) % 8))), crc
+
+
+def decode_entry(record: LogRecord) -> tuple[int, int, int, bytes]:
+    """Return the term, index, kind and data of an entry."""
+    term, index, kind = ENTRY.unpack(record.fields)
+    return term, index, kind, record.data
+
+
+def decode_snapshot(record: LogRecord) -> tuple[int, int, bytes]:
+    """Return the index, term and conf state of a snapshot."""
+    index, term = SNAPSHOT.unpack(record.fields)
+    return index, term, record.data
+
+
+def encode_marker(offset: int, group_start: int, chain: int, salt: int) -> bytes:
+    """Encode the marker at `offset` of a segment, for the group that starts at `group_start`."""
+    return encode_record(RecordType.MARKER, _marker_payload(offset, group_start, salt), chain)[0]
+
+
+def _marker_payload(offset: int, group_start: int, salt: int) -> bytes:
+    return _MARKER.pack(_MAGIC, group_start, checksum(salt, struct.pack("<QQ", group_start, offset)))
+
+
+def encode_header(header: SegmentHeader) -> bytes:
+    """Encode the first record of a segment."""
+    sequence, chain, salt, hard_state, (index, term, conf_state), identity = header
+    fields = _SEGMENT.pack(sequence, chain, salt, *hard_state, index, term, len(conf_state))
+    return encode_record(RecordType.SEGMENT, _VERSION.pack(FORMAT_VERSION) + fields + conf_state + identity, 0)[0]
+
+
+def decode_header(path: str, reader: Reader) -> tuple[SegmentHeader, int]:
+    """Decode the first record of a segment, and return it with the offset of the next.
+
+    Raises:
+        CorruptLog: the record does not verify.
+        UnsupportedLog: it has another format version.
+    """
+    record = read_record(reader, 0, 0)
+    if record is None or record.type is not RecordType.SEGMENT:
+        raise CorruptLog(path, 0, "the segment header is damaged")
+    (version,) = _VERSION.unpack(record.fields)
+    if version != FORMAT_VERSION:
+        raise UnsupportedLog(path, f"format version {version} (expected {FORMAT_VERSION})")
+    if len(record.data) < _SEGMENT.size:
+        raise CorruptLog(path, 0, "the segment header is damaged")
+    sequence, chain, salt, term, vote, commit, index, snapshot_term, size = _SEGMENT.unpack_from(record.data)
+    rest = record.data[_SEGMENT.size :]
+    snapshot = index, snapshot_term, rest[:size]
+    return SegmentHeader(sequence, chain, salt, (term, vote, commit), snapshot, rest[size:]), record.end
+
+
+def read_records(reader: Reader, offset: int, chain: int) -> Iterator[LogRecord]:
+    """Read and verify records, starting at `offset`, up to the first one that is not valid."""
+    while (record := read_record(reader, offset, chain)) is not None:
+        yield record
+        offset = record.end
+        if record.type is not RecordType.MARKER:
+            chain = record.crc
+
+
+def read_record(reader: Reader, offset: int, chain: int) -> LogRecord | None:
+    """Read and verify the record at `offset`; None if there is no valid record."""
+    head = reader.read(offset, _HEAD_BYTES)
+    if len(head) < HEADER_BYTES:
+        return None
+    length, kind, crc = _HEADER.unpack_from(head)
+    start = offset + HEADER_BYTES
+    field_bytes = _FIELD_BYTES.get(kind)
+    if field_bytes is None or length < field_bytes or start + length > reader.size:
+        return None
+    fields = head[HEADER_BYTES : HEADER_BYTES + field_bytes]
+    data = reader.read(start + field_bytes, length - field_bytes)
+    if checksum(checksum(chain, head[: _CHECKED.size] + fields), data) != crc:
+        return None
+    return LogRecord(offset, start + length + -(HEADER_BYTES + length) % 8, _TYPES[kind], fields, data, crc)
+
+
+def find_markers(data: bytes, base: int, salt: int) -> Iterator[tuple[int, int]]:
+    """Yield the offset of each valid marker and the start of its group. `data` is a segment from offset `base` on."""
+    position = data.find(_MAGIC)
+    while position >= 0:
+        payload = data[position : position + _MARKER.size]
+        if len(payload) == _MARKER.size:
+            offset, group_start = base + position - HEADER_BYTES, _MARKER.unpack(payload)[1]
+            if group_start <= offset and payload == _marker_payload(offset, group_start, salt):
+                yield offset, group_start
+        position = data.find(_MAGIC, position + 1)

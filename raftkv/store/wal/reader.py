@@ -1,0 +1,37 @@
+"""Reads a segment piece by piece, so that it is never in memory as a whole."""
+
+from raftkv.system.disk import File
+
+WINDOW_BYTES = 64 << 10
+"""Minimum size of a read from the file."""
+_ZEROS = bytes(WINDOW_BYTES)
+
+
+class Reader:
+    """Buffered reads of an open file that does not change. All methods raise OSError."""
+
+    def __init__(self, file: File) -> None:
+        self._file = file
+        self.size = file.size()
+        self._start = 0
+        self._window = b""
+
+    def read(self, offset: int, length: int) -> bytes:
+        """Return `length` bytes at `offset`, or fewer at the end of the file."""
+        at = offset - self._start
+        if at >= 0 and at + length <= len(self._window):
+            return self._window[at : at + length]
+        if length >= WINDOW_BYTES:
+            return self._file.read(offset, length)
+        self._start, self._window = offset, self._file.read(offset, WINDOW_BYTES)
+        return self._window[:length]
+
+    def used_end(self, start: int) -> int:
+        """Return the offset after the last byte that is not zero; `start` if there is none from there on."""
+        end, last = start, b""
+        # Forwards, because the system reads ahead only in that direction.
+        for offset in range(start, self.size, WINDOW_BYTES):
+            piece = self._file.read(offset, WINDOW_BYTES)
+            if not _ZEROS.startswith(piece):
+                end, last = offset, piece
+        return end + len(last.rstrip(b"\0"))

@@ -1,0 +1,10 @@
+"""Watches: the hub finds the watchers of each change and queues the responses of each client's stream.
+
+The package does not depend on an event loop or on gRPC. The replica passes committed changes to the hub and asks it to
+sync watchers with history; `api` sends the queued responses.
+"""
+
+from raftkv.store.watch.hub import Hub, WatchStream, watched_interval
+from raftkv.store.watch.queue import SEND_BYTES
+
+__all__ = ["SEND_BYTES", "Hub", "WatchStream", "watched_interval"]

@@ -1,0 +1,144 @@
+"""Watch responses. Each event is encoded once and shared by all watchers that want the same form.
+
+A response is a head followed by encoded events (`mvcc.Events.encode`), in a length-prefixed gRPC message.
+"""
+
+import struct
+from collections.abc import Sequence
+from typing import Final
+
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.protocol.wire import bytes_field, field_tag, int_field, true_field
+from raftkv.store.cooperative import BYTES_PER_UNIT, SLICE_ITEMS, Steps
+from raftkv.store.mvcc import Events, responses
+
+PREV_KV: Final = 1
+NO_PUT: Final = 2
+NO_DELETE: Final = 4
+"""Options of a watcher, as bits: send previous values, filter out puts, filter out deletions."""
+
+NO_ID = -1
+"""Watch ID of responses that concern no watcher, or all watchers of a stream."""
+MAX_HEAD_BYTES = 128
+MERGE_BYTES = 256 << 10
+"""Size above which no further revision is added to a response. The events of one revision always share a response."""
+ENCODE_BYTES: Final = 1 << 20
+"""Size of the events that are encoded in one step."""
+_EVENT_BYTES: Final = 32
+"""Upper bound of an event's size without its keys and values."""
+
+CREATED: Final = true_field(rpc_pb2.WatchResponse, "created")
+_CANCELED: Final = true_field(rpc_pb2.WatchResponse, "canceled")
+_FRAGMENT: Final = true_field(rpc_pb2.WatchResponse, "fragment")
+_WATCH_ID: Final = field_tag(rpc_pb2.WatchResponse, "watch_id")
+_WATCH_COMPACT_REVISION: Final = field_tag(rpc_pb2.WatchResponse, "compact_revision")
+_WATCH_CANCEL_REASON: Final = field_tag(rpc_pb2.WatchResponse, "cancel_reason")
+_PREFIX = struct.Struct(">BI")
+
+
+class EventBatch:
+    """The events of one response: whole revisions from `first` to `last`, shared by all watchers that receive them."""
+
+    __slots__ = ("_heads", "count", "first", "header", "last", "pieces", "size", "used")
+
+    def __init__(self) -> None:
+        self.first = self.last = 0
+        self.count = 0
+        """Number of events. It is 0 if the options have filtered out all changes."""
+        self.used = 0
+        """Index of the first change that is left for the next response."""
+        self.pieces: list[bytes] = []
+        """The events, joined into pieces that each fit into a fragment, or are a single larger event."""
+        self.size = 0
+        self.header = b""
+        """Encoded response header."""
+        self._heads: dict[int, bytes] = {}
+        """Heads by watch ID. Watchers of different streams mostly have the same few IDs."""
+
+    def head(self, watch_id: int) -> bytes:
+        """Return the part of the response before the events, of at most `MAX_HEAD_BYTES`."""
+        head = self._heads.get(watch_id)
+        if head is None:
+            fields = self.header + int_field(_WATCH_ID, watch_id)
+            head = self._heads[watch_id] = _PREFIX.pack(0, len(fields) + self.size) + fields
+        return head
+
+    def fragment_head(self, watch_id: int, piece: int) -> bytes:
+        """Return the head of a response with only one of the pieces."""
+        more = _FRAGMENT if piece < len(self.pieces) - 1 else b""
+        fields = self.header + int_field(_WATCH_ID, watch_id) + more
+        return _PREFIX.pack(0, len(fields) + len(self.pieces[piece])) + fields
+
+
+def next_batch(
+    events: Events, changes: Sequence[int], start: int, options: int, fragment_bytes: int
+) -> Steps[EventBatch]:
+    """Return the next response, without its header, for a watcher that continues at `changes[start]`.
+
+    `changes` are the numbers of the changes to its keys, in order.
+
+    Raises:
+        StatusError: RESOURCE_EXHAUSTED if no message can hold the events of a revision. Nothing was read then.
+        StoreDamaged: a version cannot be read, or fails its checksum.
+    """
+    batch, with_previous = EventBatch(), bool(options & PREV_KV)
+    slices: list[list[int]] = [[]]
+    at, size, sliced = start, 0, 0
+    while at < len(changes):
+        revision, deleted, event_bytes = events.describe(changes[at], with_previous)
+        if not options & (NO_DELETE if deleted else NO_PUT):
+            if revision != batch.last and size >= MERGE_BYTES:
+                break
+            if len(slices[-1]) == SLICE_ITEMS or size - sliced >= ENCODE_BYTES:
+                slices.append([])
+                sliced = size
+            slices[-1].append(changes[at])
+            batch.first, batch.last = batch.first or revision, revision
+            batch.count += 1
+            size += event_bytes + _EVENT_BYTES
+        at += 1
+        if not (at - start) % SLICE_ITEMS:
+            yield SLICE_ITEMS
+    batch.used = at
+    if size + MAX_HEAD_BYTES > responses.MAX_RESPONSE_BYTES:
+        raise StatusError(
+            Code.RESOURCE_EXHAUSTED,
+            f"raftkv: the events of revision {batch.last} have about {size} bytes, more than a gRPC message can hold: "
+            "read the keys again, and watch from there",
+        )
+    piece: list[bytes] = []
+    size = 0
+    for numbers in slices:
+        encoded = yield from events.encode(numbers, with_previous)
+        before = batch.size
+        for event in encoded:
+            if piece and size + len(event) + MAX_HEAD_BYTES > fragment_bytes:
+                batch.pieces.append(b"".join(piece))
+                piece, size = [], 0
+            piece.append(event)
+            size += len(event)
+            batch.size += len(event)
+        yield 1 + 2 * len(encoded) + (batch.size - before) // BYTES_PER_UNIT
+    # `join` does not copy a single event.
+    batch.pieces.append(b"".join(piece))
+    return batch
+
+
+def encode_response(header: bytes, watch_id: int, fields: bytes = b"") -> bytes:
+    """Encode a WatchResponse. Without further fields, it reports progress."""
+    message = header + int_field(_WATCH_ID, watch_id) + fields
+    return _PREFIX.pack(0, len(message)) + message
+
+
+def encode_canceled(
+    header: bytes, watch_id: int, *, created: bool = False, compact_revision: int = 0, reason: str = ""
+) -> bytes:
+    """Encode the last response of a watcher, or with `created`, the response to a rejected creation.
+
+    `compact_revision` is set if the watcher needs history that was compacted.
+    """
+    fields = (CREATED if created else b"") + _CANCELED + int_field(_WATCH_COMPACT_REVISION, compact_revision)
+    if reason:
+        fields += bytes_field(_WATCH_CANCEL_REASON, reason.encode())
+    return encode_response(header, watch_id, fields)

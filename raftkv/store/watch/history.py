@@ -1,0 +1,131 @@
+"""Slices of history, for watchers that have not caught up with the store."""
+
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable
+
+from raftkv.store.cooperative import SLICE_ITEMS, SORT_COST, Steps
+from raftkv.store.mvcc import Events, Store
+from raftkv.store.mvcc.interval import Interval
+from raftkv.store.watch.event import EventBatch, next_batch
+
+SLICE_BYTES = 32 << 10
+SLICE_REVISIONS = 1000
+"""Limits of one slice on a member without writes. Reading and sending it takes a few milliseconds."""
+SLICE_SECONDS = 0.1
+"""Time after which a slice ends early. The cost of a previous value varies a hundredfold, so sizes cannot bound it."""
+EVENT_BYTES = 2 << 10
+"""Fixed cost of an event. Work is measured in bytes: those of keys and values, plus this for each event."""
+SHARE_FACTOR = 3
+"""Work that a slice may do for each unit of work in puts. It also covers the deletion that may follow each put."""
+SAVED_BYTES = 2 << 20
+"""Share above which no more is saved up while all unsynced watchers wait for their clients."""
+
+
+class CatchUpShare:
+    """The work that catching up has earned. It grows with the writes, so that history is read faster than it grows.
+
+    Deletions earn nothing: one request may delete a million keys, and the next slice must not be as large.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._written = _written(store)
+        self._earned = 0
+
+    def update(self, store: Store, *, wanted: bool) -> None:
+        """Account for the puts since the last call. Unless a share is `wanted`, nothing is kept."""
+        before, self._written = self._written, _written(store)
+        if not wanted:
+            self._earned = 0
+        elif self._earned < SAVED_BYTES:
+            self._earned += SHARE_FACTOR * max(0, self._written - before)
+
+    def take(self) -> int:
+        """Return the work (bytes) earned since the last call."""
+        earned, self._earned = self._earned, 0
+        return earned
+
+
+def _written(store: Store) -> int:
+    return store.counts.puts * EVENT_BYTES + store.counts.put_bytes
+
+
+class HistorySlice:
+    """All changes of the revisions from `first` to `last`. It must be loaded, and closed."""
+
+    def __init__(
+        self, store: Store, first: int, header: Callable[[int], bytes], fragment_bytes: int, clock: Callable[[], float]
+    ) -> None:
+        """`first` must not be below the compacted revision. `clock` returns seconds."""
+        self.first, self.last = first, store.revision
+        self._store = store
+        self._header = header
+        self._fragment_bytes = fragment_bytes
+        self._clock = clock
+        self._deadline = clock() + SLICE_SECONDS
+        self._start = min(store.history.first_at(first), store.position)
+        self._events = Events(store, self._start)
+        self._runs: list[tuple[list[bytes], array[int]]] = []
+        """Keys and numbers of consecutive changes, each run sorted by key."""
+        self._selected: dict[Interval, list[int]] = {}
+        self._batches: dict[tuple[Interval, int, int], EventBatch] = {}
+
+    def close(self) -> None:
+        """Let compaction continue."""
+        self._events.close()
+
+    def load(self, share: int) -> Steps[None]:
+        """Take whole revisions until a limit is reached and the work of `share` (bytes) is done. No value is read."""
+        events = self._events
+        end, size, last = self._start, 0, 0
+        while end < events.end:
+            revision, _, event_bytes = events.describe(end, False)
+            if last and revision != last:
+                full = size >= SLICE_BYTES or revision - self.first >= SLICE_REVISIONS
+                if full and size + (end - self._start) * EVENT_BYTES >= share:
+                    self.last = last
+                    break
+            end, size, last = end + 1, size + event_bytes, revision
+            if not end % SLICE_ITEMS:
+                yield SLICE_ITEMS
+        first = self._start
+        while first < end:
+            keys = events.keys(first, end)
+            order = sorted(range(len(keys)), key=keys.__getitem__)
+            self._runs.append(([keys[at] for at in order], array("q", [first + at for at in order])))
+            first += len(keys)
+            yield SORT_COST * len(keys) // 4
+
+    def overdue(self) -> bool:
+        """Return whether the slice has used up its time."""
+        return self._clock() > self._deadline
+
+    def batch(self, span: Interval, options: int, min_revision: int) -> Steps[tuple[EventBatch, bool]]:
+        """Return the next response for a watcher, and whether more may follow in this slice. Watchers that want the
+        same share the result. Errors are those of `next_batch`.
+
+        Responses are encoded on demand, because a slow client takes only the first ones.
+        """
+        if span not in self._selected:
+            selected = yield from self._select(span)
+            self._selected[span] = selected
+        changes, wanted = self._selected[span], (span, options, min_revision)
+        batch = self._batches.get(wanted)
+        if batch is None:
+            start = bisect_left(changes, self._store.history.first_at(min_revision))
+            batch = yield from next_batch(self._events, changes, start, options, self._fragment_bytes)
+            # As in etcd, the header of the response that completes the history has the store's current revision.
+            complete = batch.used == len(changes) and self.last >= self._store.revision
+            batch.header = self._header(self._store.revision if complete else batch.last)
+            self._batches[wanted] = batch
+        return batch, batch.used < len(changes)
+
+    def _select(self, span: Interval) -> Steps[list[int]]:
+        """Return the changes of an interval, in order of revision, without examining all others."""
+        first, end = span
+        changes: list[int] = []
+        for keys, numbers in self._runs:
+            found = numbers[bisect_left(keys, first) : len(keys) if end is None else bisect_left(keys, end)]
+            changes += sorted(found)
+            yield 2 + len(found) // 4
+        return changes

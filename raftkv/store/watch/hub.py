@@ -1,0 +1,595 @@
+"""The hub sends each committed change once to every watcher that wants it.
+
+As in etcd, a watcher is *synced* or *unsynced*. Synced watchers are in the index and receive each change when it is
+applied. A watcher that starts in the past, or whose stream has a full queue, is unsynced: it receives slices of history
+until it has caught up with the store. Watchers change between the two states only between two changes of the store, so
+no event is lost or repeated.
+
+`notify` and `sync` take steps (`raftkv.store.cooperative`), because a revision may be large and values may be on a cold
+disk. While `notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of
+`sync`, the store may change and `notify` may run. Clients come and go between any two steps.
+
+Unsynced watchers share slices. Streams are served in rotation: a slice starts where the first unsynced watcher of the
+next stream continues, and also serves all others that continue within it. A watcher that is far behind therefore does
+not delay one that has nearly caught up.
+
+While writes continue, rotation among many positions would let all of them fall behind. Two slices are then sent, whose
+size grows with the writes. One starts at the watcher that is closest to the store's revision, which soon becomes
+synced. If its client is too slow to accept the slice, or it needs only a part, the next closest one gets a slice too.
+The other starts at the farthest watcher, and takes the others along as it reaches their positions.
+"""
+
+import random
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, count, filterfalse, islice
+from typing import NamedTuple
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2
+from raftkv.protocol.status import GO_NAMES, Code, StatusError
+from raftkv.store.cooperative import OPERATION_COST, Steps
+from raftkv.store.mvcc import Events, Store
+from raftkv.store.mvcc.interval import EVERYTHING, Interval, interval
+from raftkv.store.watch import event as wire
+from raftkv.store.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch, next_batch
+from raftkv.store.watch.history import SLICE_SECONDS, CatchUpShare, HistorySlice
+from raftkv.store.watch.index import WatcherGroup, WatcherIndex
+from raftkv.store.watch.queue import ResponseQueue, WatchMemory
+
+SLICE_WATCHERS = 500
+"""Maximum number of watchers per slice of history."""
+CLOSEST_SLICES = 8
+"""Maximum number of watchers that are offered the share of the closest one in one event loop iteration."""
+FAN_OUT = 5000
+"""Maximum number of watchers notified while changes are applied. All others become unsynced."""
+MATCH_COST = 1024
+"""Cost after which a step of finding the watchers of changes ends. A key may have thousands of groups."""
+WATCHER_BYTES = 1 << 10
+"""Memory of a watcher without its keys. Measured with many watchers on one stream: 0.9 KiB."""
+
+_FILTERS: dict[int, int] = {
+    rpc_pb2.WatchCreateRequest.NOPUT: NO_PUT,
+    rpc_pb2.WatchCreateRequest.NODELETE: NO_DELETE,
+}
+
+EMPTY_RANGE = "mvcc: watcher range is empty"
+DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
+
+
+def _reason(code: Code, message: str) -> str:
+    """Return a status as the reason for which a watcher is cancelled, in the words of Go's gRPC."""
+    return f"rpc error: code = {GO_NAMES[code]} desc = {message}"
+
+
+TOO_MANY = _reason(Code.RESOURCE_EXHAUSTED, "raftkv: watchers use all the memory that --max-watch-bytes allows")
+
+
+class Watcher:
+    """One watcher of a stream."""
+
+    __slots__ = (
+        "fragment",
+        "id",
+        "next_revision",
+        "options",
+        "progress_notify",
+        "quiet",
+        "span",
+        "start_revision",
+        "stream",
+    )
+
+    def __init__(self, stream: "WatchStream", watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
+        self.stream = stream
+        self.id = watch_id
+        self.span = watched_interval(request)
+        self.options = PREV_KV if request.prev_kv else 0
+        for unwanted in request.filters:
+            self.options |= _FILTERS.get(unwanted, 0)
+        self.fragment = request.fragment
+        self.progress_notify = request.progress_notify
+        self.quiet = True
+        """Whether it has received nothing since the last periodic progress notification."""
+        self.next_revision = 0
+        """First revision whose events it still needs. For a synced watcher, only a lower bound."""
+        self.start_revision = request.start_revision
+
+    @property
+    def held_bytes(self) -> int:
+        first, end = self.span
+        return WATCHER_BYTES + len(first) + len(end or b"")
+
+
+class WatchStream:
+    """The watchers of one client, and the queue of its responses.
+
+    Invariants:
+    1. A watcher is either in `unsynced` or in the hub's index.
+    """
+
+    __slots__ = ("_hub", "_ids", "_send_now", "events_sent", "queue", "unsynced", "watchers")
+
+    def __init__(
+        self, hub: "Hub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
+    ) -> None:
+        self._hub = hub
+        self._ids = count()
+        self._send_now = send_now
+        self.queue = ResponseQueue(hub.memory, on_ready, deep=deep)
+        self.watchers: dict[int, Watcher] = {}
+        self.unsynced: dict[Watcher, None] = {}
+        self.events_sent = 0
+
+    # Requests of the client
+
+    def create(self, request: rpc_pb2.WatchCreateRequest, *, bounded: bool = True) -> Code:
+        """Create a watcher and return the status. If it is rejected, queue a response with the reason.
+
+        With `bounded`, watchers are rejected while all of them together use their maximum of memory.
+        """
+        code, reason = self._check(request, bounded)
+        if code is not Code.OK:
+            self.reject(reason)
+            return code
+        watch_id = request.watch_id or next(filterfalse(self.watchers.__contains__, self._ids))
+        watcher = Watcher(self, watch_id, request)
+        self.watchers[watcher.id] = watcher
+        self._hub.memory.add_watcher(watcher.held_bytes)
+        self.queue.add(wire.encode_response(self._hub.header(), watcher.id, wire.CREATED))
+        self._hub.join(watcher, request.start_revision)
+        return Code.OK
+
+    def reject(self, reason: str) -> None:
+        """Tell the client why a watcher was not created."""
+        self.queue.add(wire.encode_canceled(self._hub.header(), wire.NO_ID, created=True, reason=reason))
+
+    def _check(self, request: rpc_pb2.WatchCreateRequest, bounded: bool) -> tuple[Code, str]:
+        if request.start_revision < 0:
+            return errors.Compacted.CODE, errors.Compacted.TEXT
+        first, end = watched_interval(request)
+        if end is not None and end <= first:
+            return Code.INVALID_ARGUMENT, EMPTY_RANGE
+        if request.watch_id in self.watchers and request.watch_id:
+            return Code.INVALID_ARGUMENT, DUPLICATE_ID
+        if bounded and not self._hub.admit_watcher():
+            return Code.RESOURCE_EXHAUSTED, TOO_MANY
+        return Code.OK, ""
+
+    def cancel(self, watch_id: int, reason: str = "", compact_revision: int = 0) -> None:
+        """Cancel a watcher, and ignore an unknown ID. `reason` is empty if the client asked for it."""
+        watcher = self.watchers.get(watch_id)
+        if watcher is not None:
+            self._remove(watcher)
+            # When history is compacted, etcd omits the revision from the header.
+            header = self._hub.header(0 if compact_revision else None)
+            self.queue.add(wire.encode_canceled(header, watch_id, compact_revision=compact_revision, reason=reason))
+
+    def request_progress(self) -> None:
+        """Report the store's revision as soon as all watchers are synced."""
+        self._hub.request_progress(self)
+
+    def periodic_progress(self) -> None:
+        """Send progress notifications to watchers that asked for them and have received nothing since the last call."""
+        if self._hub.postpones(self):
+            return
+        for watcher in self.watchers.values():
+            if not watcher.progress_notify:
+                continue
+            if watcher.quiet and not self.queue.full and self._hub.is_synced(watcher):
+                self.queue.add(wire.encode_response(self._hub.header(), watcher.id))
+            watcher.quiet = True
+
+    def close(self) -> None:
+        """Remove all watchers and drop all responses."""
+        self.queue.close()
+        self._send_now = None
+        for watcher in list(self.watchers.values()):
+            self._remove(watcher)
+        self._hub.closed(self)
+
+    def _remove(self, watcher: Watcher) -> None:
+        del self.watchers[watcher.id]
+        self._hub.memory.remove_watcher(watcher.held_bytes)
+        self._hub.leave(watcher)
+
+    # Responses
+
+    def send(self, watcher: Watcher, batch: EventBatch) -> None:
+        """Queue events for a watcher. The queue must not be full."""
+        watcher.quiet = False
+        self.events_sent += batch.count
+        if watcher.fragment and len(batch.pieces) > 1:
+            for number, piece in enumerate(batch.pieces):
+                self.queue.add(piece, batch.fragment_head(watcher.id, number))
+        else:
+            self.queue.add(batch.pieces[0], batch.head(watcher.id))
+            for piece in batch.pieces[1:]:
+                self.queue.extend(piece)
+        if self._send_now is not None and not self.queue.has_room:
+            self._send_now()
+
+    def take(self, max_bytes: int = 0) -> bytes:
+        """Remove and return the next messages to send, as `ResponseQueue.take` does. Unsynced watchers may then
+        continue."""
+        data = self.queue.take(max_bytes)
+        if self.unsynced:
+            self._hub.resume(self)
+        self._hub.answer_progress(self)
+        return data
+
+
+class WatchCounters(NamedTuple):
+    """Current numbers of streams, watchers and unsynced watchers, and the number of events sent since the start."""
+
+    streams: int
+    watchers: int
+    unsynced: int
+    events: int
+
+
+class Hub:
+    """All watchers of one member.
+
+    Invariants:
+    1. The queue of a synced watcher has received all events up to `revision` that the watcher wants.
+    2. The queue of an unsynced watcher has received all events below its `next_revision`.
+    3. `_resumable` holds the streams with unsynced watchers whose queue has room.
+    4. `_unsynced` is the number of unsynced watchers.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        header: Callable[[int], bytes],
+        *,
+        rng: random.Random,
+        fragment_bytes: int = 2 << 20,
+        max_bytes: int = 1 << 62,
+        on_unsynced: Callable[[], None] = lambda: None,
+        clock: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        """`header` encodes the response header of a revision. `on_unsynced` is called when `sync` has work.
+
+        `rng` balances the index; clients must not know its seed. `max_bytes` limits the memory of all watchers, and
+        separately that of all queues. `clock` returns seconds, and limits the duration of a slice.
+        """
+        self._store = store
+        self._header = header
+        self._on_unsynced = on_unsynced
+        self._clock = clock
+        self._share = CatchUpShare(store)
+        self._unsynced = 0
+        self.fragment_bytes = fragment_bytes
+        self.memory = WatchMemory(max_bytes)
+        self.revision = store.revision
+        self._position = store.position
+        """The position after `revision`."""
+        self._closed_events = 0
+        """Number of events sent to streams that are closed."""
+        self.rejected = 0
+        """Number of watchers rejected because of `max_bytes`."""
+        self._fan_out = FAN_OUT
+        self._index: WatcherIndex[Watcher] = WatcherIndex(rng)
+        self._streams: dict[WatchStream, None] = {}
+        self._resumable: dict[WatchStream, None] = {}
+        self._progress_requests: dict[WatchStream, None] = {}
+        self._postponed: dict[WatchStream, None] = {}
+        """Streams whose periodic progress notifications wait for the end of `notify`."""
+
+    @property
+    def _notifying(self) -> bool:
+        """Whether synced watchers may have received only some of their events."""
+        return self.revision < self._store.revision
+
+    def open(
+        self, on_ready: Callable[[], None], send_now: Callable[[], None] | None = None, *, deep: bool = False
+    ) -> WatchStream:
+        """Open a stream. `on_ready` is called when its queue is no longer empty.
+
+        One event loop iteration may produce more events than a queue holds. `send_now` is called while the queue fills
+        up, and takes as much as the client accepts. A stream that cannot send at that moment needs a `deep` queue.
+        """
+        stream = WatchStream(self, on_ready, send_now, deep)
+        self._streams[stream] = None
+        return stream
+
+    def closed(self, stream: WatchStream) -> None:
+        """Forget a stream, which has no watchers left."""
+        if stream in self._streams:
+            del self._streams[stream]
+            self._closed_events += stream.events_sent
+        self._resumable.pop(stream, None)
+        self._progress_requests.pop(stream, None)
+        self._postponed.pop(stream, None)
+
+    def count(self) -> WatchCounters:
+        streams = self._streams
+        watchers = sum(len(stream.watchers) for stream in streams)
+        events = self._closed_events + sum(stream.events_sent for stream in streams)
+        return WatchCounters(len(streams), watchers, self._unsynced, events)
+
+    def admit_watcher(self) -> bool:
+        """Return whether there is memory for another watcher, and count the rejection otherwise."""
+        full = self.memory.watchers_full
+        self.rejected += full
+        return not full
+
+    def header(self, revision: int | None = None) -> bytes:
+        """Return an encoded response header, by default with the store's revision."""
+        return self._header(self._store.revision if revision is None else revision)
+
+    def join(self, watcher: Watcher, start_revision: int) -> None:
+        """Start a new watcher at a revision; 0: with the next change."""
+        if 0 < start_revision <= self.revision or self._notifying:
+            self._unsync(watcher, start_revision or self._store.revision + 1)
+        else:
+            watcher.next_revision = start_revision or self.revision + 1
+            self._index.add(watcher.span, watcher.options, watcher)
+
+    def leave(self, watcher: Watcher) -> None:
+        """Stop a watcher."""
+        unsynced = watcher.stream.unsynced
+        if watcher not in unsynced:
+            self._index.remove(watcher.span, watcher.options, watcher)
+            return
+        del unsynced[watcher]
+        self._unsynced -= 1
+        if not unsynced:
+            self._resumable.pop(watcher.stream, None)
+
+    def store_replaced(self) -> None:
+        """Continue after a snapshot has replaced the store. Steps that were in progress must have been closed.
+
+        The changes between the two are read from the new store's history. Watchers that need compacted history are
+        canceled, as after any compaction.
+        """
+        for watcher in self._index.all_watchers():
+            self._index.remove(watcher.span, watcher.options, watcher)
+            self._unsync(watcher, max(watcher.next_revision, self.revision + 1))
+        self.revision, self._position = self._store.revision, self._store.position
+
+    # Synced watchers
+
+    def notify(self, *, overloaded: bool = False) -> Steps[None]:
+        """Send all revisions since the last call to the synced watchers. The first step must precede any compaction
+        step. The slices of unsynced watchers grow with the writes, unless the member is `overloaded`."""
+        store = self._store
+        if self._index and self._position < store.position:
+            events = Events(store, self._position)
+            try:
+                yield from self._notify(events)
+            finally:
+                events.close()
+        self.revision, self._position = store.revision, store.position
+        self._share.update(store, wanted=self._unsynced > 0 and not overloaded)
+        self._answer_all_progress()
+        while self._postponed:
+            self._postponed.popitem()[0].periodic_progress()
+
+    def _notify(self, events: Events) -> Steps[None]:
+        by_group: defaultdict[WatcherGroup[Watcher], list[int]] = defaultdict(list)
+        number = self._position
+        while number < events.end:
+            cost = 0
+            for key in events.keys(number, events.end):
+                for group in self._index.match(key):
+                    by_group[group].append(number)
+                    cost += 1
+                number += 1
+                cost += 1
+                if cost >= MATCH_COST:
+                    break
+            yield cost
+        self._fan_out = FAN_OUT
+        for group, changes in by_group.items():
+            for options in tuple(group.watchers):
+                start = 0
+                while start < len(changes) and options in group.watchers:
+                    try:
+                        batch = yield from next_batch(events, changes, start, options, self.fragment_bytes)
+                    except StatusError as error:
+                        revision = events.describe(changes[start], False)[0]
+                        self._failed(tuple(group.watchers.get(options, ())), revision, error)
+                        break
+                    start = batch.used
+                    if batch.count:
+                        batch.header = self._header(batch.last)
+                        for watcher in tuple(group.watchers.get(options, ())):
+                            self._send(watcher, batch)
+
+    def _failed(self, watchers: Iterable[Watcher], revision: int, error: StatusError) -> None:
+        """Cancel the watchers of a response that begins at `revision`. Those that start later may not need it."""
+        for watcher in watchers:
+            if watcher.next_revision <= revision:
+                _cancel(watcher, error)
+            else:
+                self._index.remove(watcher.span, watcher.options, watcher)
+                self._unsync(watcher, watcher.next_revision)
+
+    def _send(self, watcher: Watcher, batch: EventBatch) -> None:
+        if batch.last < watcher.next_revision:
+            # The watcher starts at a future revision.
+            return
+        self._fan_out -= 1
+        if watcher.stream.queue.full or self._fan_out < 0 or batch.first < watcher.next_revision:
+            self._index.remove(watcher.span, watcher.options, watcher)
+            self._unsync(watcher, max(batch.first, watcher.next_revision))
+        else:
+            # If a snapshot interrupts the notification, the watcher continues after these events.
+            watcher.next_revision = batch.last + 1
+            watcher.stream.send(watcher, batch)
+
+    def is_synced(self, watcher: Watcher) -> bool:
+        """Return whether the watcher has started and its queue has received all its events."""
+        started = watcher.start_revision <= self.revision
+        return started and not self._notifying and watcher not in watcher.stream.unsynced
+
+    # Progress requests
+
+    def request_progress(self, stream: WatchStream) -> None:
+        """Record a stream's progress request, and answer it now if possible."""
+        self._progress_requests[stream] = None
+        self.answer_progress(stream)
+
+    def answer_progress(self, stream: WatchStream) -> None:
+        """Answer the stream's progress request, if it has one and is synced."""
+        if stream not in self._progress_requests:
+            return
+        if stream.watchers:
+            if stream.queue.full or not all(map(self.is_synced, stream.watchers.values())):
+                return
+            stream.queue.add(wire.encode_response(self.header(), wire.NO_ID))
+        del self._progress_requests[stream]
+
+    def postpones(self, stream: WatchStream) -> bool:
+        """Return whether a stream's periodic progress notifications must wait. `notify` then sends them."""
+        if self._notifying:
+            self._postponed[stream] = None
+        return self._notifying
+
+    def _answer_all_progress(self) -> None:
+        for stream in tuple(self._progress_requests):
+            self.answer_progress(stream)
+
+    # Unsynced watchers
+
+    def _unsync(self, watcher: Watcher, next_revision: int) -> None:
+        watcher.next_revision = next_revision
+        watcher.stream.unsynced[watcher] = None
+        self._unsynced += 1
+        self.resume(watcher.stream)
+
+    def resume(self, stream: WatchStream) -> None:
+        """Let the unsynced watchers of a stream continue, if its queue has room."""
+        if stream.queue.has_room and stream not in self._resumable:
+            self._resumable[stream] = None
+            self._on_unsynced()
+
+    @property
+    def can_sync(self) -> bool:
+        """Whether `sync` has work."""
+        return bool(self._resumable)
+
+    def sync(self) -> Steps[None]:
+        """Send one round of history to unsynced watchers. On a warm disk, this takes a few milliseconds."""
+        leader = next(iter(self._resumable), None)
+        if leader is None:
+            return
+        share = self._share.take()
+        if not share:
+            yield from self._send_slice(next(iter(leader.unsynced)), 0)
+        else:
+            served = yield from self._serve_closest(share)
+            farthest = min(self._waiting(), key=_position, default=None)
+            if farthest is not None and farthest not in served:
+                yield from self._send_slice(farthest, share)
+        if leader in self._resumable:
+            # The next slice starts with another stream.
+            del self._resumable[leader]
+            self._resumable[leader] = None
+        self._answer_all_progress()
+
+    def _serve_closest(self, share: int) -> Steps[set[Watcher]]:
+        """Send slices to the watchers closest to the store's revision until one has used the share. Return them."""
+        served: set[Watcher] = set()
+        deadline = self._clock() + SLICE_SECONDS / 4
+        for _ in range(CLOSEST_SLICES):
+            closest = max(filterfalse(served.__contains__, self._waiting()), key=_position, default=None)
+            if closest is None:
+                break
+            some = yield from self._send_slice(closest, share)
+            served.update(some)
+            stream = closest.stream
+            if (closest in stream.unsynced and stream.queue.has_room) or self._clock() > deadline:
+                break
+        return served
+
+    def _send_slice(self, first: Watcher, share: int) -> Steps[list[Watcher]]:
+        """Send the slice at which a watcher continues to all watchers that continue within it, as long as its time
+        lasts. Return these watchers."""
+        served: list[Watcher] = []
+        if first.next_revision < self._store.compacted_revision:
+            self._cancel_compacted(first.stream)
+        else:
+            history = HistorySlice(self._store, first.next_revision, self._header, self.fragment_bytes, self._clock)
+            try:
+                yield from history.load(share)
+                for watcher in self._watchers_within(history, first):
+                    yield from self._send_history(watcher, history)
+                    served.append(watcher)
+                    if history.overdue():
+                        break
+            finally:
+                history.close()
+        for stream in [stream for stream in self._resumable if not stream.unsynced or not stream.queue.has_room]:
+            del self._resumable[stream]
+        return served
+
+    def _cancel_compacted(self, stream: WatchStream) -> None:
+        compacted = self._store.compacted_revision
+        for watcher in [watcher for watcher in stream.unsynced if watcher.next_revision < compacted]:
+            stream.cancel(watcher.id, compact_revision=compacted)
+
+    def _waiting(self) -> Iterator[Watcher]:
+        """Iterate over the first unsynced watchers whose queues have room."""
+        return islice(chain.from_iterable(stream.unsynced for stream in self._resumable), 8 * SLICE_WATCHERS)
+
+    def _watchers_within(self, history: HistorySlice, first: Watcher) -> list[Watcher]:
+        """Return the watcher that the slice was read for, and others that continue within it or need no history."""
+        # The store may have been compacted while the slice was loaded.
+        lowest = max(history.first, self._store.compacted_revision)
+        others = [
+            watcher
+            for watcher in self._waiting()
+            if watcher is not first
+            and (lowest <= watcher.next_revision <= history.last or watcher.next_revision > self.revision)
+        ]
+        return [first, *others[: SLICE_WATCHERS - 1]]
+
+    def _send_history(self, watcher: Watcher, history: HistorySlice) -> Steps[None]:
+        stream = watcher.stream
+        if watcher in stream.unsynced:
+            # The next slice of this stream starts with another watcher.
+            del stream.unsynced[watcher]
+            stream.unsynced[watcher] = None
+        while watcher in stream.unsynced and not stream.queue.full:
+            try:
+                batch, more = yield from history.batch(watcher.span, watcher.options, watcher.next_revision)
+            except StatusError as error:
+                _cancel(watcher, error)
+                return
+            if watcher not in stream.unsynced or stream.queue.full:
+                return
+            if batch.count:
+                stream.send(watcher, batch)
+            if not more:
+                self._slice_done(watcher, history)
+                return
+            watcher.next_revision = batch.last + 1
+            if history.overdue():
+                return
+            yield OPERATION_COST
+
+    def _slice_done(self, watcher: Watcher, history: HistorySlice) -> None:
+        if history.last < self.revision:
+            watcher.next_revision = max(watcher.next_revision, history.last + 1)
+        else:
+            self.leave(watcher)
+            watcher.next_revision = max(watcher.next_revision, self.revision + 1)
+            self._index.add(watcher.span, watcher.options, watcher)
+
+
+def _cancel(watcher: Watcher, error: StatusError) -> None:
+    """Cancel a watcher whose next events cannot be sent, unless its client has done so."""
+    if watcher.stream.watchers.get(watcher.id) is watcher:
+        watcher.stream.cancel(watcher.id, _reason(error.code, error.message))
+
+
+def _position(watcher: Watcher) -> int:
+    return watcher.next_revision
+
+
+def watched_interval(request: rpc_pb2.WatchCreateRequest) -> Interval:
+    """Return the interval that a request asks to watch."""
+    return interval(request.key or EVERYTHING, request.range_end)

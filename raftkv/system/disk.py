@@ -1,0 +1,254 @@
+"""File access of the log and the store, behind an interface that the simulation replaces with a simulated disk.
+
+No method here caches, retries or hides an error.
+"""
+
+import errno
+import os
+import shutil
+import time
+from collections.abc import Callable
+from typing import Protocol, TypeVar
+
+from raftkv import system
+from raftkv.system import failpoints
+from raftkv.system.histogram import Histogram
+
+T = TypeVar("T")
+
+MORE_FILES = "raise the limit on open files (`ulimit -n`, or LimitNOFILE in a systemd unit)"
+"""The remedy for EMFILE and ENFILE, which are not the fault of the disk."""
+RETRY_SECONDS = (0.1, 0.3, 0.9)
+"""Pauses before a start repeats a read that has failed."""
+_PAGE_BYTES = 4096
+
+
+class File(Protocol):
+    """An open file. Offsets and sizes are in bytes. All methods raise OSError."""
+
+    def read(self, offset: int, length: int) -> bytes:
+        """Read `length` bytes, or fewer at the end of the file. Several threads may read at once."""
+
+    def read_cached(self, offset: int, length: int) -> bytes | None:
+        """Read `length` bytes if that is possible without waiting for the disk; otherwise None. Never raises."""
+
+    def size(self) -> int: ...
+
+    def write(self, offset: int, data: bytes) -> None:
+        """Write all of `data`. It is durable after `sync`."""
+
+    def sync(self) -> None:
+        """Make all writes durable, including the file size needed to read them back (fdatasync)."""
+
+    def close(self) -> None: ...
+
+
+class Disk(Protocol):
+    """Files by path. Creations, renames and removals are durable after `sync_directory`."""
+
+    def create(self, path: str, size: int) -> File:
+        """Create or overwrite a file of `size` zero bytes, with its space allocated if the file system can."""
+
+    def open(self, path: str, *, writable: bool = True) -> File: ...
+
+    def read(self, path: str) -> bytes: ...
+
+    def rename(self, source: str, target: str) -> None: ...
+
+    def remove(self, path: str) -> None: ...
+
+    def list(self, directory: str) -> list[str]:
+        """Return the sorted names in a directory; empty if it does not exist."""
+
+    def make_directory(self, path: str) -> None:
+        """Durably create a directory and its parents, if they are missing."""
+
+    def remove_directory(self, path: str) -> None:
+        """Remove an empty directory."""
+
+    def sync_directory(self, path: str) -> None: ...
+
+    def free_bytes(self, directory: str) -> int:
+        """Return the free space of the file system that contains a directory."""
+
+    def salt(self) -> int:
+        """Return 32 random bits for the checksums of a new file. A simulated disk derives them from its seed."""
+
+    def boot_id(self) -> bytes | None:
+        """Return 16 bytes that identify the page cache in front of this disk; None if they are unknown.
+
+        While they stay the same, reads return every completed write, even one that a dead process has not synced.
+        """
+
+    def pause(self, seconds: float) -> None:
+        """Block before a failed operation is repeated. A simulated disk returns at once."""
+
+
+class OsFile:
+    """A file of the operating system."""
+
+    __slots__ = ("_fd", "_purpose", "_times")
+
+    def __init__(self, fd: int, times: "DiskTimes", purpose: str) -> None:
+        self._fd = fd
+        self._times = times
+        self._purpose = purpose
+
+    def read(self, offset: int, length: int) -> bytes:
+        if failpoints.SETTING:
+            failpoints.inject(f"{self._purpose}-read")
+        data = system.read_at(self._fd, length, offset)
+        # A short read must not be taken for the end of the file.
+        while len(data) < length and (more := system.read_at(self._fd, length - len(data), offset + len(data))):
+            data += more
+        return data
+
+    def read_cached(self, offset: int, length: int) -> bytes | None:
+        if failpoints.SETTING and failpoints.is_armed(f"{self._purpose}-read"):
+            return None
+        return system.read_cached(self._fd, length, offset)
+
+    def size(self) -> int:
+        return os.fstat(self._fd).st_size
+
+    def write(self, offset: int, data: bytes) -> None:
+        self._times.written_bytes += len(data)
+        started = time.perf_counter()
+        view = memoryview(data)
+        in_page = _PAGE_BYTES - offset % _PAGE_BYTES
+        if failpoints.SETTING and len(view) > in_page and failpoints.is_armed(f"{self._purpose}-mid-write"):
+            # Linux checks for a fatal signal between the pages of a write.
+            self._write(offset, view[:in_page])
+            failpoints.inject(f"{self._purpose}-mid-write")
+        self._write(offset, view)
+        self._times.writes.observe(time.perf_counter() - started)
+
+    def _write(self, offset: int, view: memoryview) -> None:
+        while view:
+            written = system.write_at(self._fd, view, offset)
+            offset += written
+            view = view[written:]
+
+    def sync(self) -> None:
+        started = time.perf_counter()
+        if failpoints.SETTING:
+            failpoints.inject(f"{self._purpose}-sync")
+        system.sync_data(self._fd)
+        self._times.syncs.observe(time.perf_counter() - started)
+
+    def close(self) -> None:
+        os.close(self._fd)
+
+
+class DiskTimes:
+    """Durations of writes and syncs, and bytes written. They are exact if only one thread at a time writes."""
+
+    def __init__(self) -> None:
+        self.syncs = Histogram()
+        self.writes = Histogram()
+        self.written_bytes = 0
+
+
+class OsDisk:
+    """The disk of the operating system."""
+
+    def __init__(self, purpose: str = "wal", *, owned_like: str | None = None, opens_read_only: bool = False) -> None:
+        """`purpose` is the first word in the names of its failpoints. New files get the owner and the mode of the file
+        `owned_like`, if there is one. With `opens_read_only`, `open` ignores `writable`."""
+        self._opens_read_only = opens_read_only
+        self._owned_like = owned_like
+        self._purpose = purpose
+        self.times = DiskTimes()
+
+    def create(self, path: str, size: int) -> File:
+        failpoints.inject(f"{self._purpose}-create")
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
+        try:
+            if size:
+                system.allocate(fd, size)
+            if self._owned_like is not None:
+                system.copy_owner(self._owned_like, path)
+        except BaseException:
+            os.close(fd)
+            raise
+        return OsFile(fd, self.times, self._purpose)
+
+    def open(self, path: str, *, writable: bool = True) -> File:
+        flags = os.O_RDWR if writable and not self._opens_read_only else system.READ_ONLY
+        return OsFile(os.open(path, flags), self.times, self._purpose)
+
+    def read(self, path: str) -> bytes:
+        with open(path, "rb") as file:
+            return file.read()
+
+    def rename(self, source: str, target: str) -> None:
+        os.replace(source, target)
+
+    def remove(self, path: str) -> None:
+        os.remove(path)
+
+    def list(self, directory: str) -> list[str]:
+        try:
+            return sorted(os.listdir(directory))
+        except FileNotFoundError:
+            return []
+
+    def make_directory(self, path: str) -> None:
+        parent = os.path.dirname(os.path.abspath(path))
+        if not os.path.isdir(parent):
+            self.make_directory(parent)
+        if not os.path.isdir(path):
+            os.mkdir(path, 0o700)
+        # Also for an existing directory: the process that created it may have crashed before the sync.
+        self.sync_directory(parent)
+
+    def remove_directory(self, path: str) -> None:
+        os.rmdir(path)
+
+    def sync_directory(self, path: str) -> None:
+        fsync(path)
+
+    def free_bytes(self, directory: str) -> int:
+        return free_bytes(directory)
+
+    def salt(self) -> int:
+        return int.from_bytes(os.urandom(4), "little")
+
+    def boot_id(self) -> bytes | None:
+        return system.boot_id()
+
+    def pause(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+
+def with_retries(disk: Disk, read: Callable[[], T]) -> T:
+    """Return the result of `read`, which is repeated after each of `RETRY_SECONDS` while it fails with EIO. Blocks.
+
+    A start gives up the files that it cannot read, and a brief outage of the disk must not cause that.
+    """
+    for seconds in RETRY_SECONDS:
+        try:
+            return read()
+        except Exception as error:
+            if not any(isinstance(one, OSError) and one.errno == errno.EIO for one in (error, error.__cause__)):
+                raise
+        disk.pause(seconds)
+    return read()
+
+
+def free_bytes(path: str) -> int:
+    """Return the free space of the file system that contains `path`."""
+    try:
+        failpoints.inject("free-space")
+    except OSError:
+        return 0
+    return shutil.disk_usage(path).free
+
+
+def fsync(path: str) -> None:
+    """Make a file, or the names in a directory, durable."""
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        system.sync(fd)
+    finally:
+        os.close(fd)

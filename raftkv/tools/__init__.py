@@ -1,0 +1,1 @@
+"""Programs for people who study or operate a cluster."""

@@ -1,0 +1,115 @@
+"""The calls that browse, compare, edit and watch keys. Keys are in the form of `values.key_text`."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+from raftkv import errors
+from raftkv.client import AsyncClient, ClientError, Conflict, Event, Item
+from raftkv.tools.console.site import Json, SiteError
+from raftkv.tools.console.tree import TreePage, list_children
+from raftkv.tools.console.values import ObjectFormat, diff, key_bytes, key_text, parse, show
+
+HISTORY_PAGE = 12
+"""Number of versions that one call returns."""
+BATCH_SECONDS = 0.1
+"""Minimum time between two batches of changes."""
+BATCH_CHANGES = 10_000
+"""Number of changes at which a batch ends. Later ones wait in the watch, or in the cluster's history."""
+
+
+class KeyBrowser:
+    """Methods raise `SiteError` or the client's errors. Revision 0 is the current one."""
+
+    def __init__(self, client: AsyncClient, objects: ObjectFormat | None) -> None:
+        self._client = client
+        self._objects = objects
+
+    async def children(self, prefix: str, start: str = "") -> Json:
+        """Return a page of the folders and keys directly below a prefix."""
+        return _page(await list_children(self._client, key_bytes(prefix), key_bytes(start)))
+
+    async def value(self, key: str, revision: int = 0) -> Json | None:
+        """Return a key with its value as text, or None if it does not exist."""
+        item = await self._client.get(key_bytes(key), revision=revision)
+        if item is None:
+            return None
+        form, text = await asyncio.to_thread(show, item.value, self._objects)
+        lease = f"{item.lease:x}" if item.lease else ""
+        return _version(item) | {"created": item.create_revision, "lease": lease, "form": form, "text": text}
+
+    async def history(self, key: str, revision: int = 0) -> Json:
+        """Return the versions of a key up to `revision`, newest first, and why they end: created, compacted or more."""
+        versions: list[Json] = []
+        while len(versions) < HISTORY_PAGE:
+            try:
+                # The past does not change, so only the first read needs a quorum.
+                found = await self._client.range(key_bytes(key), revision=revision, serializable=bool(versions))
+            except errors.Compacted:
+                return {"versions": versions, "end": "compacted"}
+            if not found.items:
+                return {"versions": versions, "end": "created"}
+            # The mod revision itself may be compacted, so the page must ask for this version as it was found.
+            versions.append(_version(found.items[0]) | {"readAt": found.revision})
+            revision = found.items[0].revision - 1
+        return {"versions": versions, "end": "more"}
+
+    async def diff(self, key: str, before: int, after: int) -> list[str]:
+        """Return the lines of a unified diff between the values at two revisions."""
+        items = [await self._client.get(key_bytes(key), revision=revision) for revision in (before, after)]
+        old, new = (item.value if item else None for item in items)
+        return await asyncio.to_thread(diff, old, new, self._objects)
+
+    async def save(self, key: str, text: str, revision: int) -> None:
+        """Write a key if its mod revision is still `revision`; 0: if it does not exist. It keeps its lease."""
+        stored = await self._client.get(key_bytes(key))
+        if (stored.revision if stored else 0) != revision:
+            raise _conflict(revision)
+        value = parse(text, stored.value if stored else b"", self._objects)
+        try:
+            await self._client.put(key_bytes(key), value, lease=stored.lease if stored else None, if_revision=revision)
+        except Conflict:
+            raise _conflict(revision) from None
+
+    async def delete(self, key: str, revision: int) -> None:
+        """Delete a key if its mod revision is still `revision`."""
+        try:
+            await self._client.delete(key_bytes(key), if_revision=revision)
+        except Conflict:
+            raise _conflict(revision) from None
+
+    async def changes(self, prefix: str) -> AsyncIterator[Json]:
+        """Yield an empty batch once the prefix is watched, and then all its changes. Version 0 marks a deletion."""
+        async with self._client.watch(prefix=key_bytes(prefix)) as watch:
+            yield {"changes": []}
+            while True:
+                events = (await watch.next_batch()).events
+                await asyncio.sleep(BATCH_SECONDS)
+                # An error stays with the watch, and is raised after these changes have been sent.
+                with contextlib.suppress(ClientError):
+                    while len(events) < BATCH_CHANGES and await watch.wait(0):
+                        events += (await watch.next_batch()).events
+                yield {"changes": list(map(_change, events))}
+
+
+def _page(page: TreePage) -> Json:
+    return {
+        "children": [(key_text(name), count) for name, count in page.children.items()],
+        "next": key_text(page.next),
+        "revision": page.revision,
+        "inner": page.inner and _page(page.inner),
+    }
+
+
+def _version(item: Item[bytes]) -> Json:
+    return {"revision": item.revision, "version": item.version, "size": len(item.value)}
+
+
+def _change(event: Event[bytes]) -> Json:
+    version = _version(event.item) if event.item else {"revision": event.revision, "version": 0, "size": 0}
+    return version | {"key": key_text(event.key)}
+
+
+def _conflict(revision: int) -> SiteError:
+    reason = f"was changed after revision {revision}" if revision else "already exists"
+    return SiteError(f"The key {reason}, so nothing was written.", 409)

@@ -1,0 +1,79 @@
+"""The members of a cluster: their health, alarms, size and request counters."""
+
+import asyncio
+import re
+import time
+from collections import Counter
+
+from raftkv.client import AsyncClient, ClientError, ClientTls, Member, Status
+from raftkv.tools.console.site import Json
+from raftkv.tools.doctor import pages
+
+PROBE_SECONDS = 2.0
+"""Time limit for each question to a member, so that a dead one does not hide the others."""
+_ALARM = re.compile(r"alarm:\s*(\w+)")
+
+
+class Overview:
+    """Asks every member, at one of `endpoints` if possible: advertised URLs often do not work through a tunnel."""
+
+    def __init__(self, client: AsyncClient, endpoints: list[str], tls: ClientTls | None) -> None:
+        self._client = client
+        self._endpoints = endpoints
+        self._tls = tls
+
+    async def overview(self) -> list[Json]:
+        """Return the members by name.
+
+        Raises:
+            ClientError: no member responds.
+        """
+        listed = await self._client.admin.members()
+        probes = await asyncio.gather(*map(self._probe, self._endpoints))
+        by_id = {probe.get("id"): probe for probe in probes}
+
+        async def describe(member: Member) -> Json:
+            identity = {"id": f"{member.id:x}", "name": member.name, "learner": member.is_learner}
+            if not member.client_urls:
+                return identity | {"problem": "not started", "endpoint": ""}
+            probe = by_id.get(identity["id"]) or await self._probe(member.client_urls[0])
+            if probe.get("id") not in (None, identity["id"]):
+                probe = {"endpoint": probe["endpoint"], "problem": "another member responds at this URL"}
+            return probe | identity
+
+        return await asyncio.gather(*map(describe, sorted(listed, key=lambda member: member.name)))
+
+    async def _probe(self, endpoint: str) -> Json:
+        found: Json = {"endpoint": endpoint}
+        try:
+            status = await self._client.admin.status(endpoint, timeout=PROBE_SECONDS)
+            found |= _status(status) | {"requests": await self._requests(endpoint), "time": time.monotonic()}
+            if not status.is_learner:
+                found["readSeconds"] = await self._client.admin.health(endpoint, timeout=PROBE_SECONDS)
+        except (ClientError, ValueError) as error:
+            found["problem"] = str(error)
+        return found
+
+    async def _requests(self, endpoint: str) -> dict[str, int] | None:
+        """Return the number of calls by method since the member started; None if it does not serve /metrics."""
+        metrics = pages.Metrics(await pages.get(endpoint, "/metrics", self._tls, PROBE_SECONDS) or "")
+        counts: Counter[str] = Counter()
+        for labels, count in metrics.samples("grpc_server_started_total"):
+            counts[labels["grpc_method"]] += int(count)
+        return +counts or None
+
+
+def _status(status: Status) -> Json:
+    return {
+        "id": f"{status.member_id:x}",
+        "leader": status.is_leader,
+        "version": status.version,
+        "term": status.raft_term,
+        "commit": status.raft_index,
+        "revision": status.revision,
+        "size": status.db_size,
+        "inUse": status.db_size_in_use,
+        "quota": status.db_size_quota,
+        # The Alarm RPC would append an entry to the log each time.
+        "alarms": _ALARM.findall(" ".join(status.errors)),
+    }

@@ -1,0 +1,250 @@
+"""The web server of the console and the lab: static files, JSON calls and streams, all behind a token.
+
+The token is the first segment of every path, so relative URLs carry it. A cookie would also be sent to every other
+server on this machine, because cookies ignore ports.
+
+Streams are WebSockets. A browser opens at most six HTTP/1.1 connections to a host, for all its tabs together, so six
+endless responses would block every other request. WebSockets do not count towards that limit.
+"""
+
+import asyncio
+import contextlib
+import inspect
+import json
+import secrets
+import signal
+import socket
+import sys
+import threading
+import webbrowser
+from collections.abc import AsyncGenerator, Callable
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote
+
+from raftkv import system
+from raftkv.client import ClientError, OutcomeUnknown
+from raftkv.transport.http import HttpServer, listen
+from raftkv.transport.http.asgi import Receive, Scope, Send, respond
+
+Json = dict[str, Any]
+
+MAX_BODY_BYTES = 32 << 20
+_TYPES = {".html": b"text/html", ".css": b"text/css", ".js": b"text/javascript", ".svg": b"image/svg+xml"}
+# With Trusted Types and no policy, the browser refuses to parse any string as HTML.
+_POLICY = (
+    b"default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    b"require-trusted-types-for 'script'; trusted-types 'none'"
+)
+_HEADERS = (
+    (b"content-security-policy", _POLICY),
+    (b"cross-origin-resource-policy", b"same-origin"),
+    (b"referrer-policy", b"same-origin"),
+    (b"x-content-type-options", b"nosniff"),
+    (b"cache-control", b"no-store"),
+)
+
+
+class SiteError(Exception):
+    """A request failed. The page shows the message to the user."""
+
+    def __init__(self, message: str, status: int = 400) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class Site:
+    """An ASGI application."""
+
+    def __init__(self) -> None:
+        self.token = secrets.token_urlsafe(24)
+        self.files: dict[str, Path] = {}
+        """Static files by their path after the token."""
+        self._calls: dict[str, Callable[..., Any]] = {}
+        self._ticket = ""
+
+    def add_files(self, directory: Path, prefix: str = "") -> None:
+        """Serve the files of a directory below `prefix`, and its index.html as the start page."""
+        self.files |= {prefix + path.name: path for path in directory.iterdir() if path.suffix in _TYPES}
+        self.files[""] = self.files.pop(f"{prefix}index.html")
+
+    def add_calls(self, *functions: Callable[..., Any]) -> None:
+        """Serve each function at api/NAME. Its keyword arguments are a JSON object, and its results are JSON.
+
+        A coroutine function takes them from the body of a POST. An asynchronous generator takes them from the query of
+        a WebSocket, and each result is a message. A function replaces an earlier one of the same name.
+        """
+        self._calls |= {f"api/{function.__name__}": function for function in functions}
+
+    def ticket(self) -> str:
+        """Return a path segment that redirects to the token once. Other users can read a browser's command line."""
+        self._ticket = secrets.token_urlsafe(24)
+        return self._ticket
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "websocket":
+            await self._handle_websocket(scope, receive, send)
+            return
+        try:
+            await self._handle(scope, receive, send)
+        except (SiteError, ClientError) as error:
+            status = error.status if isinstance(error, SiteError) else 502
+            await respond(send, status, _explain(error).encode(errors="replace"), _headers(b"text/plain"))
+
+    async def _handle(self, scope: Scope, receive: Receive, send: Send) -> None:
+        _check_origin(scope)
+        given, slash, path = scope["path"][1:].partition("/")
+        if self._ticket and _matches(given, self._ticket):
+            self._ticket = slash = ""
+        elif not _matches(given, self.token):
+            raise SiteError("The token is missing or wrong. Open the URL that the command printed.", 403)
+        function, method = self._calls.get(path), scope["method"]
+        if not slash:
+            await respond(send, 303, b"", [*_HEADERS, (b"location", f"/{self.token}/".encode())])
+        elif method == "GET" and (file := self.files.get(path)):
+            await respond(send, 200, file.read_bytes(), _headers(_TYPES[file.suffix]))
+        elif method == "POST" and inspect.iscoroutinefunction(function):
+            result = await function(**_arguments(function, await _body(receive)))
+            await respond(send, 200, to_json(result).encode(), _headers(b"application/json"))
+        else:
+            raise SiteError(f"{method} /{path} does not exist.", 404)
+
+    async def _handle_websocket(self, scope: Scope, receive: Receive, send: Send) -> None:
+        given, _, path = scope["path"][1:].partition("/")
+        function = self._calls.get(path)
+        try:
+            _check_origin(scope)
+            if not _matches(given, self.token) or not inspect.isasyncgenfunction(function):
+                raise SiteError(f"The token is wrong, or /{path} is not a stream.")
+            results = function(**_arguments(function, unquote(scope["query_string"])))
+        except SiteError:
+            await send({"type": "websocket.close"})
+            return
+        await receive()
+        await send({"type": "websocket.accept"})
+        async with asyncio.TaskGroup() as tasks:
+            streaming = tasks.create_task(_stream(results, send))
+            # The page sends nothing, so the next event is the end of the connection.
+            await receive()
+            streaming.cancel()
+
+
+async def _stream(results: AsyncGenerator[Json, None], send: Send) -> None:
+    with contextlib.suppress(ConnectionError):
+        try:
+            async with contextlib.aclosing(results):
+                async for result in results:
+                    await send({"type": "websocket.send", "text": to_json(result)})
+        except (SiteError, ClientError) as error:
+            await send({"type": "websocket.send", "text": to_json({"error": _explain(error)})})
+        await send({"type": "websocket.close"})
+
+
+def to_json(value: object) -> str:
+    """Return compact JSON on one line."""
+    return json.dumps(value, separators=(",", ":"))
+
+
+def _headers(content_type: bytes) -> list[tuple[bytes, bytes]]:
+    return [*_HEADERS, (b"content-type", content_type + b"; charset=utf-8")]
+
+
+def _explain(error: Exception) -> str:
+    return f"{error}. The write may still take effect." if isinstance(error, OutcomeUnknown) else str(error)
+
+
+def _matches(given: str, secret: str) -> bool:
+    return given.isascii() and secrets.compare_digest(given, secret)
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host.strip("[]")).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def _check_origin(scope: Scope) -> None:
+    """Refuse requests that another site makes, even if it knows the token. It may only link to the page."""
+    headers = {name: value.decode("latin-1") for name, value in scope["headers"]}
+    host = headers.get(b"host", "")
+    # DNS rebinding: another site can point its own name at 127.0.0.1, and then has the same origin.
+    if _is_loopback(scope["server"][0]) and not (_is_loopback(host) or _is_loopback(host.rpartition(":")[0])):
+        raise SiteError(f"The host {host} is not allowed. Use localhost or 127.0.0.1.", 403)
+    foreign = headers.get(b"sec-fetch-site") in ("cross-site", "same-site")
+    embedded = foreign and headers.get(b"sec-fetch-dest") != "document"
+    if embedded or headers.get(b"origin") not in (None, f"http://{host}"):
+        raise SiteError("Requests from other origins are not allowed.", 403)
+
+
+async def _body(receive: Receive) -> bytes:
+    body = bytearray()
+    while len(body) <= MAX_BODY_BYTES:
+        event = await receive()
+        body += event.get("body", b"")
+        if not event.get("more_body"):
+            return bytes(body)
+    raise SiteError(f"The request is larger than {MAX_BODY_BYTES} bytes.", 413)
+
+
+def _arguments(function: Callable[..., Any], text: str | bytes) -> Json:
+    """Parse the arguments of a call, and check them against the function's names and types."""
+    signature = inspect.signature(function)
+    try:
+        arguments = signature.bind(**json.loads(text or "{}")).arguments
+    except (ValueError, TypeError) as error:
+        raise SiteError(f"Invalid arguments of {function.__name__}: {error}.") from error
+    for name, value in arguments.items():
+        if not isinstance(value, kind := signature.parameters[name].annotation):
+            raise SiteError(f"The argument {name} of {function.__name__} must be of type {kind.__name__}.")
+        if isinstance(value, int) and value.bit_length() > 63:
+            raise SiteError(f"The argument {name} of {function.__name__} is out of range: {value}.")
+    return arguments
+
+
+def bind(address: str) -> socket.socket:
+    """Listen on [HOST:]PORT; the default host is loopback.
+
+    Raises:
+        ValueError: it is not possible to listen there.
+    """
+    host, _, port = address.rpartition(":")
+    if not port.isdecimal() or int(port) > 65535:
+        raise ValueError(f"--listen {address}: expected PORT or HOST:PORT, such as 127.0.0.1:8080")
+    try:
+        return listen(host.strip("[]") or "127.0.0.1", int(port))
+    except OSError as error:
+        raise ValueError(f"--listen {address}: {error.strerror}; choose another address") from error
+
+
+async def serve(site: Site, listener: socket.socket, *, browser: bool) -> None:
+    """Print the site's URL, open it if `browser` is set and there is a desktop, and serve until cancelled."""
+    server = HttpServer(site, listener)
+    await server.start()
+    try:
+        address = server.address.replace("0.0.0.0:", "127.0.0.1:").replace("[::]", "[::1]")
+        if not _is_loopback(listener.getsockname()[0]):
+            print(f"Warning: other machines can reach {server.address}, without encryption", file=sys.stderr)
+        print(f"Open http://{address}/{site.token}/ in a browser. Press Ctrl-C to stop.", flush=True)
+        # Without a desktop, Python would start a text browser in this terminal.
+        if browser and system.has_desktop():
+            threading.Thread(target=webbrowser.open, args=[f"http://{address}/{site.ticket()}"], daemon=True).start()
+        await asyncio.Future()
+    finally:
+        await server.stop()
+
+
+def run_until_signal(main: Callable[[], Any]) -> None:
+    """Run a coroutine function. The first SIGINT, SIGTERM or SIGHUP cancels it, so that it can clean up."""
+
+    async def run() -> None:
+        task = asyncio.create_task(main())
+        for number in (signal.SIGINT, *system.termination_signals()):
+            system.on_signal(asyncio.get_running_loop(), number, lambda: task.cancelling() or task.cancel())
+        with contextlib.suppress(asyncio.CancelledError):
+            await task
+
+    # The default loop of Windows lacks `add_reader`, with which the server accepts connections.
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(run())

@@ -1,0 +1,88 @@
+"""Lists one level of the key space as a tree, without reading the keys below that level.
+
+The API has no folders. The listing reads a few keys, and when they end inside a folder, it counts that folder and
+continues after it. etcd counts all keys of a range even if the request has a limit, so most requests cover only the
+keys that begin like the last two children.
+"""
+
+import time
+from collections import Counter
+from os.path import commonprefix
+from typing import NamedTuple
+
+from raftkv.client import AsyncClient, rpcs
+from raftkv.client._core.scope import key_range
+from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
+from raftkv.protocol.prefix import prefix_end
+
+PAGE_KEYS = 100
+"""Limit of one request, and the number of children after which a page ends."""
+PAGE_SECONDS = 0.1
+"""Time after which a page ends, so that the browser can show it."""
+MAX_DESCENT = 8
+"""Depth up to which a page includes that of its only folder."""
+
+
+class TreePage(NamedTuple):
+    """Some children of a prefix, at one revision."""
+
+    children: dict[bytes, int]
+    """Number of keys in each child, by the text after the prefix. The name of a folder ends with a slash."""
+    next: bytes
+    """Key at which the next page starts; empty on the last page."""
+    revision: int
+    inner: "TreePage | None" = None
+    """First page of the only child, if that is a large folder."""
+
+
+async def list_children(
+    client: AsyncClient, prefix: bytes, start: bytes = b"", known: RangeResponse | None = None
+) -> TreePage:
+    """Return the children of `prefix` in key order, beginning at the key `start`.
+
+    `known` is the response to the first request, if the caller has it.
+
+    Raises:
+        ClientError: a request fails.
+    """
+
+    # `keys` and `count` of the client take a prefix, but this must skip from one folder to the next.
+    async def read(key: bytes, range_end: bytes) -> RangeResponse:
+        request = RangeRequest(key=key, range_end=range_end, limit=PAGE_KEYS, keys_only=True, revision=revision)
+        return await client.call(rpcs.RANGE, request)
+
+    async def count(key: bytes, range_end: bytes) -> int:
+        request = RangeRequest(key=key, range_end=range_end, count_only=True, revision=revision)
+        return (await client.call(rpcs.RANGE, request)).count
+
+    first, end = key_range(None, prefix=prefix)
+    cursor, window_end, revision = start or first, end, 0
+    children: Counter[bytes] = Counter()
+    deadline = time.monotonic() + PAGE_SECONDS
+    while not children or (len(children) < PAGE_KEYS and time.monotonic() < deadline):
+        found = known or await read(cursor, window_end)
+        revision, known = revision or found.header.revision, None
+        children.update(b"".join(kv.key[len(prefix) :].partition(b"/")[:2]) for kv in found.kvs)
+        if not found.more:
+            if window_end == end:
+                return TreePage(children, b"", revision)
+            cursor, window_end = window_end, end
+            continue
+        *before, last = children
+        cursor = prefix + last + b"\0"
+        if last.endswith(b"/"):
+            cursor = prefix_end(prefix + last)
+            if before:
+                children[last] = await count(prefix + last, cursor)
+            else:
+                # The first folder often holds all keys, so the rest is faster to count.
+                children[last] = found.count - await count(cursor, end)
+            if not before and children[last] == found.count:
+                # The folder has the same keys, so etcd need not count them again.
+                descend = not start and prefix.count(b"/") < MAX_DESCENT
+                inner = await list_children(client, prefix + last, known=found) if descend else None
+                return TreePage(children, b"", revision, inner)
+        if before:
+            shared = commonprefix([before[-1], last]) or b""  # noqa: RUF071 (keys are not paths)
+            window_end = prefix_end(prefix + shared)
+    return TreePage(children, cursor, revision)

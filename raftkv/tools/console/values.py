@@ -1,0 +1,106 @@
+"""Keys and values as text for the browser, without losing a byte."""
+
+import difflib
+import json
+import re
+from collections.abc import Callable
+from typing import NamedTuple
+
+from raftkv.client._core import scope
+from raftkv.tools.console.site import SiteError
+
+_NOT_EDITABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f]")
+"""Characters that a text area hides or changes. They include the carriage return."""
+_HEX_LINE_BYTES = 16
+_JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')
+_MAX_JSON_DEPTH = 64
+"""Maximum nesting of JSON that is formatted. Indentation multiplies the size of a value."""
+
+
+class ObjectFormat(NamedTuple):
+    """Converts stored objects to YAML and back."""
+
+    to_yaml: Callable[[bytes], str | None]
+    """Returns None for a value that is not an object."""
+    from_yaml: Callable[[str, bytes], bytes]
+    """Takes the edited text and the stored value.
+
+    Raises:
+        ValueError: the text is invalid.
+    """
+
+
+def key_text(key: str | bytes) -> str:
+    """Return a key of the client with one character per byte, so that JavaScript sorts keys as the store does."""
+    return scope.key_bytes(key).decode("latin-1")
+
+
+def key_bytes(text: str) -> bytes:
+    """Return the key for a result of `key_text`."""
+    try:
+        return text.encode("latin-1")
+    except UnicodeEncodeError:
+        raise SiteError(f"The key {text!r} must have one character per byte.") from None
+
+
+def show(value: bytes, objects: ObjectFormat | None) -> tuple[str, str]:
+    """Return the form in which a value is shown (yaml, text or hex), and its text."""
+    if objects and (text := objects.to_yaml(value)):
+        return "yaml", text
+    text = value.decode(errors="replace")
+    if text.encode() == value and not _NOT_EDITABLE.search(text):
+        return "text", text
+    return "hex", "\n".join(value[at : at + _HEX_LINE_BYTES].hex(" ") for at in range(0, len(value), _HEX_LINE_BYTES))
+
+
+def formatted_json(value: bytes) -> str | None:
+    """Return JSON with one field or element per line, or None for any other value.
+
+    Only the space between tokens changes. Parsing and encoding it again would round numbers and drop repeated names.
+    """
+    try:
+        json.loads(text := value.decode())
+    except (ValueError, RecursionError):
+        return None
+    pieces, depth = [], 0
+    for token in _JSON_TOKEN.findall(text):
+        depth += (token in ("{", "[")) - (token in ("}", "]"))
+        if depth > _MAX_JSON_DEPTH:
+            return None
+        if token in ("{", "[", ","):
+            pieces += [token, "\n", "  " * depth]
+        elif token in ("}", "]"):
+            pieces += ["\n", "  " * depth, token]
+        elif token[0] in "{[":
+            pieces.append(token[0] + token[-1])
+        else:
+            pieces.append(": " if token == ":" else token)
+    return "".join(pieces)
+
+
+def diff(old: bytes | None, new: bytes | None, objects: ObjectFormat | None) -> list[str]:
+    """Return the lines of a unified diff between two values. None stands for a key that does not exist."""
+    values = [value for value in (old, new) if value is not None]
+    shown = {value: show(value, objects) for value in values}
+    texts = {value: text for value, (_, text) in shown.items()}
+    formatted = {value: text for value in values if shown[value][0] != "yaml" and (text := formatted_json(value))}
+    # Formatting would hide the difference between values that differ only in their spaces.
+    if len(set(formatted.values())) == len(texts):
+        texts = formatted
+    before, after = ([] if value is None else texts[value].split("\n") for value in (old, new))
+    return list(difflib.unified_diff(before, after, lineterm=""))[2:]
+
+
+def parse(text: str, stored: bytes, objects: ObjectFormat | None) -> bytes:
+    """Return the value for an edited text of `stored`.
+
+    Raises:
+        SiteError: the text is invalid.
+    """
+    form, _ = show(stored, objects)
+    try:
+        if objects and form == "yaml":
+            return objects.from_yaml(text, stored)
+        return bytes.fromhex(text) if form == "hex" else text.encode()
+    except ValueError as error:
+        raise SiteError(f"Not saved: {error}") from error

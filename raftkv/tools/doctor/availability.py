@@ -1,0 +1,170 @@
+"""Rules about members that do not work, and about the quorum."""
+
+from collections.abc import Iterator
+
+from raftkv.client._core.causes import NO_RESPONSE
+from raftkv.tools.doctor.facts import Facts, MemberFacts
+from raftkv.tools.doctor.remedies import Remedy, advise
+from raftkv.tools.doctor.report import Finding
+from raftkv.tools.doctor.wording import listed, plural
+
+
+def voters(facts: Facts) -> list[MemberFacts]:
+    """Return the members that count towards the quorum."""
+    return [one for one in facts.members if not one.member.is_learner]
+
+
+def works(facts: Facts, one: MemberFacts) -> bool:
+    """Return whether a voter helps to commit writes."""
+    if one.seen.absent or one.seen.stalled:
+        return False
+    if one.seen.responds:
+        # The CORRUPT alarm makes members refuse reads although they have a quorum.
+        corrupt = any(kind == "CORRUPT" for _, kind in one.seen.alarms)
+        return one.seen.serves or (corrupt and one.seen.knows_leader)
+    return _only_hidden(facts, one)
+
+
+def has_quorum(facts: Facts) -> bool:
+    """Return whether the cluster has a quorum. One linearizable read proves it, even if no other member was reached."""
+    return any(one.seen.serves or works(facts, one) for one in voters(facts))
+
+
+def _only_hidden(facts: Facts, one: MemberFacts) -> bool:
+    """Return whether a member that does not respond here still talks to the others."""
+    # A member that failed during the observation has also sent messages.
+    return not one.seen.samples and not one.seen.before and bool(facts.listeners(one))
+
+
+def _remove(one: MemberFacts) -> str:
+    return f"raftctl member remove {one.member.id:x}"
+
+
+def quorum(facts: Facts) -> Iterator[Finding]:
+    """Report a cluster that cannot commit writes."""
+    if has_quorum(facts):
+        return
+    if facts.unlisted:
+        # The others may be healthy, so a restore must not be suggested.
+        summary = "No given endpoint serves writes or linearizable reads. The cluster may have lost its quorum."
+        evidence = [f"The member list is not available ({facts.unlisted}), so only the given endpoints were asked."]
+        advice = advise(Remedy.ASK_ALL)
+        yield Finding("critical", "no-quorum", [], summary, evidence, advice, ["raftctl doctor --endpoints ENDPOINTS"])
+        return
+    running, total = [one.name for one in voters(facts) if one.seen.responds], len(voters(facts))
+    evidence = [
+        "No member served a linearizable read.",
+        f"A quorum is {total // 2 + 1} of {plural(total, 'voter')}; running: {listed(running or ['none'])}.",
+    ]
+    indexes = {one.seen.endpoint: one.seen.status.raft_applied_index for one in facts.members if one.seen.status}
+    newest = max(indexes, key=indexes.__getitem__, default="ENDPOINT")
+    yield Finding(
+        "critical",
+        "no-quorum",
+        [],
+        "The cluster has no quorum: writes and linearizable reads fail.",
+        evidence,
+        advise(Remedy.BRING_BACK_QUORUM, Remedy.RESTORE_NEWEST),
+        [f"raftctl snapshot save rescue.db --endpoints {newest}", "raftctl snapshot restore --help"],
+    )
+
+
+def silent_members(facts: Facts) -> Iterator[Finding]:
+    """Report members that do not respond."""
+    for one in facts.members:
+        if one.seen.responds:
+            continue
+        name, seen = one.name, one.seen
+        if not one.member.client_urls:
+            evidence = [f"It was added with the peer URLs {','.join(one.member.peer_urls)}, and has no name yet."]
+            commands = [_remove(one)] if has_quorum(facts) else []
+            advice = advise(Remedy.START_ADDED, *([Remedy.REMOVE_ADDED] if commands else []))
+            summary = f"Member {name} was added, but has never started."
+            yield Finding("warning", "not-started", [name], summary, evidence, advice, commands)
+            continue
+        # A proxy in front of a dead member closes the connection, which the client explains with TLS.
+        evidence = [f"{seen.endpoint or name}: {seen.error.partition(': if it uses TLS')[0]}."]
+        if _only_hidden(facts, one):
+            evidence.append(f"{listed(other.name for other in facts.listeners(one))} received its Raft messages.")
+            advice = advise(Remedy.OPEN_CLIENT_URL, Remedy.NAME_ENDPOINT)
+            summary = f"{name} takes part in the cluster, but cannot be reached from here."
+            command = "raftctl member list -w table"
+            yield Finding("warning", "unreachable", [name], summary, evidence, advice, [command])
+            continue
+        leader = facts.leader
+        if leader is None and any(_only_hidden(facts, other) for other in facts.members):
+            # Followers send Raft messages only to the leader, so the members that were reached cannot tell.
+            evidence.append("The leader was not reached either, and only it knows whether a follower works.")
+            advice = advise(Remedy.ASK_LEADER)
+            summary = f"{name} cannot be reached from here, and may or may not be running."
+            command = "raftctl member list -w table"
+            yield Finding("warning", "unreachable", [name], summary, evidence, advice, [command])
+            continue
+        if leader and leader.seen.before and not facts.listeners(one):
+            evidence.append(f"The leader, {leader.name}, received nothing from it for {facts.seconds:g} s.")
+        if seen.error == NO_RESPONSE:
+            code, summary = "unresponsive", f"{name} does not respond: it is paused or hung, or its machine is gone."
+            remedy = Remedy.RESUME
+        else:
+            code, summary = "down", f"{name} is down."
+            remedy = Remedy.START_AGAIN
+        if has_quorum(facts):
+            advice = advise(remedy, Remedy.REPLACE_LOST)
+            add = f"raftctl member add {name} --learner --peer-urls {','.join(one.member.peer_urls)}"
+            yield Finding("warning", code, [name], summary, evidence, advice, [_remove(one), add])
+        else:
+            yield Finding("critical", code, [name], summary, evidence, advise(remedy))
+
+
+def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
+    """Report members that run, but serve no reads."""
+    for one in facts.members:
+        name, seen = one.name, one.seen
+        if not seen.responds or seen.absent or works(facts, one) or not has_quorum(facts):
+            continue
+        if seen.knows_leader and (one.member.is_learner or seen.joining or seen.stalled or seen.waits_for_space):
+            continue
+        failure = [f"A linearizable read failed: {read.error}." for read in seen.reads[-1:] if read.error]
+        failure += seen.sends_away
+        if not seen.knows_leader or (facts.leader and facts.leader.seen.before and not facts.listeners(one)):
+            evidence = [f"It responds at {seen.endpoint}, but has no contact with the leader.", *failure]
+            peers = seen.after.samples("etcd_network_active_peers")
+            if not all(up for _, up in peers):
+                evidence.append(f"It is connected to {sum(up for _, up in peers):.0f} of {plural(len(peers), 'peer')}.")
+            advice = advise(Remedy.RECONNECT, urls=",".join(one.member.peer_urls))
+            summary = f"{name} is cut off from the other members."
+            yield Finding("warning", "isolated", [name], summary, evidence, advice, ["raftctl member list -w table"])
+        else:
+            evidence = [*failure, *(f"/readyz: {reason}." for reason in seen.unready)]
+            advice = advise(Remedy.RESTART)
+            summary = f"{name} knows the leader, but serves no linearizable reads."
+            check = f"raftctl endpoint health --endpoints {seen.endpoint}"
+            yield Finding("warning", "not-serving", [name], summary, evidence, advice, [check])
+
+
+def membership(facts: Facts) -> Iterator[Finding]:
+    """Report learners, mixed versions, and endpoints that belong to no member."""
+    for one in facts.members:
+        follows = one.seen.knows_leader and not one.seen.waits_for_space and not one.seen.joining
+        if one.member.is_learner and one.seen.responds and not one.seen.absent and follows:
+            summary = f"{one.name} is a learner: it does not vote, and serves no linearizable reads."
+            commands = [f"raftctl member promote {one.member.id:x}"]
+            yield Finding("note", "learner", [one.name], summary, [], advise(Remedy.PROMOTE), commands)
+    # The status has the version of etcd, which is the same in all versions of raftkv.
+    published = {one.name: one.seen.published_version for one in facts.members if one.seen.published_version}
+    versions = published or {one.name: one.seen.status.version for one in facts.members if one.seen.status}
+    if len(set(versions.values())) > 1:
+        evidence = [f"{name} runs {version}." for name, version in versions.items()]
+        if level := max(one.seen.after.total("raftkv_protocol_level") for one in facts.members):
+            evidence.append(f"Protocol level {level:g} is in force.")
+        summary = "The members run different versions."
+        yield Finding("note", "versions", [], summary, evidence, advise(Remedy.FINISH_UPGRADE))
+    for seen in facts.strangers:
+        # An endpoint that is silent may be another name of a member that was reported already.
+        if seen.id or all(one.seen.responds for one in facts.members):
+            evidence = [
+                f"Member {seen.id:x} responds there, and is not in the member list." if seen.id else f"{seen.error}."
+            ]
+            summary = f"The endpoint {seen.endpoint} leads to no member of this cluster."
+            advice = advise(Remedy.CORRECT_ENDPOINTS)
+            yield Finding("warning", "endpoint", [], summary, evidence, advice, ["raftctl member list -w table"])

@@ -1,0 +1,196 @@
+"""What was observed of a cluster during a few seconds. Times are in seconds on one monotonic clock, unless stated."""
+
+import re
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from raftkv.client import Member, Status
+from raftkv.client._core.cluster import KeyHash
+from raftkv.tools.doctor.pages import Metrics
+
+MIN_READS = 5
+"""Number of reads from which the fastest one says something about a link."""
+CA_CERTIFICATE = "CA certificate"
+"""The `Certificate.use` of the authority that the client trusts."""
+NEEDS_ROOT = "only a user with the role root may request hashes"
+"""The value of `Facts.unhashed` if the members have refused the user."""
+_ALARM = re.compile(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
+
+
+class Sample(NamedTuple):
+    """A response to Status."""
+
+    time: float
+    seconds: float
+    """Duration of the call, which involves no other member."""
+    status: Status
+
+
+class Read(NamedTuple):
+    """A linearizable read."""
+
+    seconds: float
+    error: str = ""
+    """Why it failed; empty if it succeeded."""
+
+
+class Certificate(NamedTuple):
+    """The validity of a certificate, in Unix time."""
+
+    use: str
+    """What it is for, such as "peer certificate"."""
+    place: str
+    """Its URL or file."""
+    begins: float
+    ends: float
+
+
+@dataclass(slots=True)
+class Observation:
+    """What one endpoint reported."""
+
+    endpoint: str
+    error: str = ""
+    """Why the last call of Status failed; empty if it succeeded."""
+    samples: list[Sample] = field(default_factory=list)
+    reads: list[Read] = field(default_factory=list)
+    before: Metrics = field(default_factory=Metrics)
+    after: Metrics = field(default_factory=Metrics)
+    """The metrics at the end. Those at the beginning are `before`."""
+    unready: list[str] = field(default_factory=list)
+    """The reasons that /readyz gives, apart from its linearizable read."""
+    hash: KeyHash | None = None
+    certificates: list[Certificate] = field(default_factory=list)
+
+    @property
+    def status(self) -> Status | None:
+        """The last status."""
+        return self.samples[-1].status if self.samples else None
+
+    @property
+    def id(self) -> int:
+        """ID of the member; 0: unknown. The metrics have it even if no quorum is left to log in."""
+        if self.status:
+            return self.status.member_id
+        return next((int(labels["server_id"], 16) for labels, _ in self.after.samples("etcd_server_id")), 0)
+
+    @property
+    def responds(self) -> bool:
+        """Whether the process responded at the end, to anything."""
+        return bool(self.after or (self.samples and not self.error))
+
+    @property
+    def absent(self) -> bool:
+        """Whether a member of raftkv ran without its data at the end. Its metrics then lack its ID."""
+        return "raftkv_member_state" in self.after and "etcd_server_id" not in self.after
+
+    @property
+    def joining(self) -> bool:
+        """Whether a member of raftkv takes part in its cluster, but serves no data because it has never caught up."""
+        return bool(self.after.total("raftkv_member_state", state="joining"))
+
+    @property
+    def recovering(self) -> bool:
+        """Whether the member may have lost acknowledged entries, so that it does not vote normally."""
+        return bool(self.after.total("raftkv_log_recovering"))
+
+    @property
+    def stalled(self) -> bool:
+        """Whether the member has waited an election timeout for its disk."""
+        return bool(self.after.total("raftkv_disk_stalled"))
+
+    @property
+    def missing_bytes(self) -> dict[str, float]:
+        """The disk space that the member lacks, by what it is needed for."""
+        return {labels["purpose"]: size for labels, size in self.after.samples("raftkv_disk_missing_bytes") if size}
+
+    @property
+    def waits_for_space(self) -> bool:
+        """Whether a lack of disk space keeps the member from following the log. A damaged one may still follow it."""
+        return bool(self.missing_bytes) and (self.absent or set(self.missing_bytes) != {"repair"})
+
+    @property
+    def sends_away(self) -> list[str]:
+        """The evidence that the member sends its clients to the others; empty if it does not."""
+        return ["It sends its clients to the other members."] if self.after.total("raftkv_sending_clients_away") else []
+
+    @property
+    def serves(self) -> bool:
+        """Whether a read succeeded in the second half. One failure may only be an election."""
+        return self.responds and not self.absent and any(not read.error for read in self.reads[len(self.reads) // 2 :])
+
+    @property
+    def knows_leader(self) -> bool:
+        """Whether the member followed a leader at the end, or was the leader."""
+        return bool(self.status.leader_id if self.status else self.after.total("etcd_server_has_leader"))
+
+    @property
+    def published_version(self) -> str:
+        """The version of raftkv that the member has published, with its protocol level; empty if it is unknown."""
+        published = self.after.samples("raftkv_member_protocol_level")
+        for labels, level in published:
+            if labels["member_id"] == f"{self.id:x}" and labels["version"]:
+                return f"raftkv {labels['version']}, which supports protocol level {level:g}"
+        return ""
+
+    @property
+    def is_raftkv(self) -> bool:
+        """Whether the metrics are those of raftkv."""
+        return "raftkv_client_connections" in self.after
+
+    @property
+    def alarms(self) -> set[tuple[int, str]]:
+        """The member ID and the kind of each alarm. The Alarm RPC would append an entry to the log."""
+        found = _ALARM.findall(" ".join(self.status.errors)) if self.status else []
+        return {(int(member), kind) for member, kind in found}
+
+    def increase(self, name: str, **labels: str) -> float:
+        """Return by how much a counter grew during the observation. Earlier incidents therefore do not count."""
+        return max(0.0, self.after.total(name, **labels) - self.before.total(name, **labels)) if self.before else 0.0
+
+
+class MemberFacts(NamedTuple):
+    """A member, and what its endpoint reported."""
+
+    member: Member
+    seen: Observation
+
+    @property
+    def name(self) -> str:
+        """The name of the member, or its ID until it has started."""
+        return self.member.name or f"{self.member.id:x}"
+
+
+@dataclass(slots=True)
+class Facts:
+    """What was observed of the whole cluster."""
+
+    members: list[MemberFacts]
+    """Ordered by name."""
+    seconds: float
+    """Length of the observation."""
+    now: float
+    """Unix time at its end."""
+    unlisted: str = ""
+    """Why no member list was available. Each given endpoint then stands for a member."""
+    strangers: list[Observation] = field(default_factory=list)
+    """Given endpoints at which no member of this cluster responded."""
+    certificates: list[Certificate] = field(default_factory=list)
+    """Those of the client."""
+    unhashed: str = ""
+    """Why the hashes of the members were not requested, or not all were returned."""
+
+    @property
+    def leader(self) -> MemberFacts | None:
+        """The member that leads in the highest term, if it serves reads."""
+        leaders = [(one.seen.status.raft_term, one) for one in self.members if _leads(one.seen) and one.seen.status]
+        return max(leaders, key=lambda pair: pair[0])[1] if leaders else None
+
+    def listeners(self, one: MemberFacts) -> list[MemberFacts]:
+        """Return the members with a quorum that received Raft messages from `one` during the observation."""
+        name, sender = "etcd_network_peer_received_bytes_total", f"{one.member.id:x}"
+        return [other for other in self.members if other.seen.serves and other.seen.increase(name, From=sender)]
+
+
+def _leads(seen: Observation) -> bool:
+    return seen.serves and seen.status is not None and seen.status.is_leader

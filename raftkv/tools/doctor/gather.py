@@ -1,0 +1,230 @@
+"""Observes all members at the same time, so that one that hangs costs a single timeout and hides no other."""
+
+import asyncio
+import contextlib
+import math
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from cryptography import x509
+
+from raftkv import errors
+from raftkv.client import AsyncClient, ClientError, ClientTls, Member, NotConnected
+from raftkv.client._core.causes import NO_RESPONSE
+from raftkv.client._core.endpoints import HTTPS, target
+from raftkv.errors import NotSupportedForLearner
+from raftkv.protocol.status import Code
+from raftkv.tools.doctor import pages, wording
+from raftkv.tools.doctor.facts import (
+    CA_CERTIFICATE,
+    MIN_READS,
+    NEEDS_ROOT,
+    Certificate,
+    Facts,
+    MemberFacts,
+    Observation,
+    Read,
+    Sample,
+)
+
+OBSERVE_SECONDS = 3.0
+"""Default length of an observation."""
+ROUNDS = 7
+"""Number of Status calls and of reads for each member, spread over the observation."""
+HASHED_BYTES = 64 << 20
+"""Size up to which stores are hashed without being asked to. A hash reads every value."""
+_PASSING = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELED, Code.DATA_LOSS, Code.UNKNOWN)
+"""Codes of errors that come from the state of the cluster, and not from the caller's settings."""
+
+
+class Observer:
+    """Observes the cluster of a client. Each request may take the client's timeout."""
+
+    def __init__(self, client: AsyncClient, tls: ClientTls | None) -> None:
+        """`tls` is what the client was created with."""
+        self._client = client
+        self._tls = tls
+
+    async def gather(self, seconds: float = OBSERVE_SECONDS, *, hash_all: bool = False) -> Facts:
+        """Observe the members for `seconds`. With `hash_all`, compare stores of any size, without a time limit.
+
+        Raises:
+            ClientError: no endpoint responds to anything, or the cluster refuses the credentials.
+        """
+        members, refusal = await self._members()
+        given = self._client.endpoints
+        advertised = {member.id: self._endpoint_of(member) for member in members}
+        async with asyncio.TaskGroup() as group:
+            endpoints = {*given, *filter(None, advertised.values())}
+            tasks = {endpoint: group.create_task(self._observe(endpoint, seconds)) for endpoint in endpoints}
+            peers = [group.create_task(self._peer_certificates(member)) for member in members]
+            seen = [await tasks[endpoint] for endpoint in given]
+            # Given endpoints come first, because advertised URLs often do not work through a tunnel.
+            by_id = {one.id: one for one in seen if one.id}
+            found = []
+            for member, certificates in zip(members, peers, strict=True):
+                endpoint = advertised[member.id]
+                one = by_id.get(member.id) or (await tasks[endpoint] if endpoint else _without_endpoint(member))
+                if one.id not in (0, member.id):
+                    one = Observation(endpoint, f"another member, {one.id:x}, responds at this URL")
+                one.certificates += await certificates
+                found.append(MemberFacts(member, one))
+            for task in tasks.values():
+                task.cancel()
+        facts = Facts(found, seconds, time.time(), certificates=self._own_certificates())
+        if refusal is None:
+            used = {one.seen.endpoint for one in found}
+            facts.strangers = [one for one in seen if one.endpoint not in used and one.id not in advertised]
+        elif any(one.responds for one in seen):
+            facts.unlisted = _cause(refusal)
+            facts.members = [MemberFacts(Member(one.id, one.endpoint, [], [one.endpoint], False), one) for one in seen]
+        else:
+            raise refusal
+        facts.unhashed = await self._hash([one.seen for one in found if one.seen.serves], hash_all=hash_all)
+        return facts
+
+    async def _members(self) -> tuple[list[Member], ClientError | None]:
+        """Return the members, or why they are unknown. Without a quorum nobody can log in, but /metrics still works."""
+        try:
+            return sorted(await self._client.admin.members(), key=lambda member: member.name), None
+        except ClientError as error:
+            passing = error.code in _PASSING or error.message == NotSupportedForLearner.TEXT
+            if not passing or isinstance(error, errors.AuthFailed):
+                raise
+            return [], error
+
+    def _endpoint_of(self, member: Member) -> str:
+        """Return the advertised endpoint to use; empty if there is none. A token never leaves TLS."""
+        given, usable = self._client.endpoints, []
+        for url in member.client_urls:
+            with contextlib.suppress(ValueError):
+                usable.append(target(url))
+        if all(endpoint.startswith(HTTPS) for endpoint in given):
+            usable = [endpoint for endpoint in usable if endpoint.startswith(HTTPS)]
+        return min(usable, key=lambda endpoint: endpoint not in given, default="")
+
+    async def _observe(self, endpoint: str, seconds: float) -> Observation:
+        seen = Observation(endpoint)
+        url, began = _url(endpoint), time.monotonic()
+        times = [began + seconds * number / (ROUNDS - 1) for number in range(ROUNDS)]
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._sample(seen, url, times))
+            group.create_task(self._read(seen, url, times))
+            scraping = group.create_task(self._scrape(seen, url, times[-1]))
+            if url.startswith(HTTPS):
+                seen.certificates += await self._certificates("server certificate", [url], self._tls or ClientTls())
+        if not scraping.result() and not seen.samples:
+            # grpcio reports a TLS handshake that has timed out as a closed connection.
+            seen.error = NO_RESPONSE
+        return seen
+
+    async def _sample(self, seen: Observation, url: str, times: Sequence[float]) -> None:
+        for due in times:
+            started = await _sleep_until(due)
+            try:
+                status = await self._client.admin.status(url)
+            except ClientError as error:
+                seen.error = _cause(error)
+            else:
+                seen.error = ""
+                seen.samples.append(Sample(started, time.monotonic() - started, status))
+            if time.monotonic() > times[-1] and (seen.error or len(seen.samples) > 2):
+                return
+
+    async def _read(self, seen: Observation, url: str, times: Sequence[float]) -> None:
+        for due in times:
+            started = await _sleep_until(due)
+            try:
+                seen.reads.append(Read(await self._client.admin.health(url)))
+            except ClientError as error:
+                seen.reads.append(Read(time.monotonic() - started, _cause(error)))
+            if time.monotonic() > times[-1] and (seen.reads[-1].error or len(seen.reads) >= MIN_READS):
+                return
+
+    async def _scrape(self, seen: Observation, url: str, end: float) -> bool:
+        """Fetch the pages now and at `end`. Return False if the first request has timed out."""
+
+        async def get(path: str) -> str:
+            return await pages.get(url, path, self._tls, self._client.timeout) or ""
+
+        first = await pages.get(url, "/metrics", self._tls, self._client.timeout)
+        if first is None and time.monotonic() > end:
+            return False
+        seen.before = pages.Metrics(first or "")
+        await _sleep_until(end)
+        # Without a leader, the excluded check would wait for the server's own timeout.
+        metrics, ready = await asyncio.gather(get("/metrics"), get("/readyz?exclude=linearizable_read"))
+        seen.after = pages.Metrics(metrics)
+        reasons = (line.partition(" failed: ")[2] for line in ready.splitlines() if line.startswith("[-]"))
+        seen.unready = list(dict.fromkeys(reasons))
+        return first is not None or bool(seen.after)
+
+    async def _hash(self, serving: Sequence[Observation], *, hash_all: bool) -> str:
+        """Request the hashes at a revision that all have applied. Return why some are missing, if so."""
+        statuses = [one.status for one in serving if one.status]
+        if len(statuses) < 2:
+            return ""
+        if not hash_all and (largest := max(status.db_size_in_use for status in statuses)) > HASHED_BYTES:
+            return f"a hash would read {wording.size(largest)} on each member"
+        revision = min(status.revision for status in statuses)
+
+        async def ask(seen: Observation) -> str:
+            timeout = math.inf if hash_all else None
+            try:
+                seen.hash = await self._client.admin.hash_keys(_url(seen.endpoint), revision=revision, timeout=timeout)
+            except errors.PermissionDenied:
+                return NEEDS_ROOT
+            except ClientError as error:
+                return f"{seen.endpoint} returned no hash: {_cause(error)}"
+            return ""
+
+        return next(filter(None, await asyncio.gather(*map(ask, serving))), "")
+
+    async def _peer_certificates(self, member: Member) -> list[Certificate]:
+        # With TLS 1.3, a server sends its certificate before it refuses a client that has none.
+        urls = [url for url in member.peer_urls if url.startswith(HTTPS)]
+        return await self._certificates("peer certificate", urls[:1], ClientTls())
+
+    async def _certificates(self, use: str, urls: Sequence[str], tls: ClientTls) -> list[Certificate]:
+        found = []
+        for url in urls:
+            if data := await pages.certificate(url, tls, self._client.timeout):
+                with contextlib.suppress(ValueError):
+                    found.append(_validity(use, url, x509.load_der_x509_certificate(data)))
+        return found
+
+    def _own_certificates(self) -> list[Certificate]:
+        tls, found = self._tls or ClientTls(), []
+        for use, file in (("client certificate", tls.certificate), (CA_CERTIFICATE, tls.ca)):
+            with contextlib.suppress(OSError, ValueError):
+                if file:
+                    chain = x509.load_pem_x509_certificates(Path(file).read_bytes())
+                    validities = [_validity(use, str(file), one) for one in chain]
+                    # A chain needs all its certificates. A bundle may keep a CA that was replaced.
+                    found.append((max if file is tls.ca else min)(validities, key=lambda one: one.ends))
+        return found
+
+
+def _url(endpoint: str) -> str:
+    # With TLS settings, the client would take host:port for https://.
+    return endpoint if endpoint.startswith((HTTPS, "unix:")) else f"http://{endpoint}"
+
+
+def _without_endpoint(member: Member) -> Observation:
+    return Observation("", "it advertises no client URL that can be used" if member.client_urls else "")
+
+
+def _validity(use: str, place: str, found: x509.Certificate) -> Certificate:
+    return Certificate(use, place, found.not_valid_before_utc.timestamp(), found.not_valid_after_utc.timestamp())
+
+
+def _cause(error: ClientError) -> str:
+    if isinstance(error, NotConnected) and error.causes:
+        return next(iter(error.causes.values()))
+    return NO_RESPONSE if error.code is Code.DEADLINE_EXCEEDED else error.message
+
+
+async def _sleep_until(due: float) -> float:
+    await asyncio.sleep(due - time.monotonic())
+    return time.monotonic()

@@ -1,0 +1,81 @@
+"""What a member serves beside gRPC: its HTTP pages, such as /metrics, and its certificate."""
+
+import asyncio
+import contextlib
+import re
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from raftkv import system
+from raftkv.client import ClientTls
+from raftkv.client._core.endpoints import HTTPS, target
+from raftkv.transport.http.tls import DialTls
+
+_SAMPLE = re.compile(r"^(\w+)(?:\{(.*)\})? (\S+)$", re.MULTILINE)
+_LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
+
+
+class Metrics:
+    """One response to /metrics. It is empty if the member served none."""
+
+    def __init__(self, text: str = "") -> None:
+        self._samples: dict[str, list[tuple[str, str]]] = {}
+        for name, labels, value in _SAMPLE.findall(text):
+            self._samples.setdefault(name, []).append((labels, value))
+
+    def __bool__(self) -> bool:
+        return bool(self._samples)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._samples
+
+    def samples(self, name: str) -> list[tuple[dict[str, str], float]]:
+        """Return the labels and the value of each sample of a metric."""
+        return [(dict(_LABEL.findall(labels)), float(value)) for labels, value in self._samples.get(name, ())]
+
+    def total(self, name: str, **labels: str) -> float:
+        """Return the sum of the samples that have these labels; 0 if there are none."""
+        return sum(value for found, value in self.samples(name) if labels.items() <= found.items())
+
+
+async def get(endpoint: str, path: str, tls: ClientTls | None, seconds: float) -> str | None:
+    """Return the body of a page, whatever its HTTP status; empty if the connection fails, and None after `seconds`."""
+    try:
+        async with asyncio.timeout(seconds):
+            reader, writer, host = await _connect(endpoint, tls)
+            with contextlib.closing(writer):
+                # A response in HTTP/1.0 has no chunks, and ends with the connection.
+                writer.write(f"GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n".encode())
+                return (await reader.read()).partition(b"\r\n\r\n")[2].decode(errors="replace")
+    except TimeoutError:
+        return None
+    except (OSError, ValueError):
+        return ""
+
+
+async def certificate(url: str, tls: ClientTls, seconds: float) -> bytes | None:
+    """Return the certificate (DER) of an https:// URL without verifying it; None if there is none within `seconds`."""
+    with contextlib.suppress(OSError, ValueError):
+        async with asyncio.timeout(seconds):
+            _, writer, _ = await _connect(url, tls, verify=False)
+            found: bytes | None = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+            writer.transport.abort()
+            return found
+    return None
+
+
+async def _connect(
+    endpoint: str, tls: ClientTls | None, *, verify: bool = True
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, str]:
+    address = target(endpoint, tls=tls is not None)
+    if address.startswith("unix:"):
+        return *await system.open_unix_connection(address.removeprefix("unix:")), "localhost"
+    url = urlsplit("//" + address.removeprefix(HTTPS))
+    if not address.startswith(HTTPS):
+        return *await asyncio.open_connection(url.hostname, url.port), url.netloc
+    tls = tls or ClientTls()
+    own, key, ca = (Path(file) if file else None for file in (tls.certificate, tls.key, tls.ca))
+    context = DialTls(certificate=own, key=key, ca=ca, verify=verify and tls.verify).context()
+    context.set_alpn_protocols(["http/1.1"])
+    name = tls.server_name or url.hostname
+    return *await asyncio.open_connection(url.hostname, url.port, ssl=context, server_hostname=name), url.netloc

@@ -1,0 +1,137 @@
+"""Everything that `raftctl doctor` advises, as a list of remedies.
+
+A finding's advice can only be composed of these. That lets tests/unit/tools/doctor/test_remedies.py demand a test for
+each one, which provokes the finding on real members and follows the remedy.
+"""
+
+from enum import Enum, unique
+from typing import NewType
+
+Advice = NewType("Advice", str)
+"""The sentences of one or more remedies."""
+_REPLACE = "replace it: remove it, add it again, start it with an empty data directory, and promote it."
+
+
+@unique
+class Remedy(Enum):
+    """One thing that an operator can do, or wait for. Its value is a template for `str.format`."""
+
+    # Members and the quorum
+    ASK_ALL = "Delete no data. Ask all members, and bring back those that are down or cut off."
+    BRING_BACK_QUORUM = "Bring back the other members or the network between them, and delete no data."
+    RESTORE_NEWEST = (
+        "Only if a majority is lost for good, restore a new cluster from the most advanced member. Writes that it has "
+        "not received are then lost."
+    )
+    START_ADDED = "Start it with --initial-cluster-state existing."
+    REMOVE_ADDED = "If it is not wanted, remove it."
+    OPEN_CLIENT_URL = "Check its --advertise-client-urls, its certificate and the firewall."
+    NAME_ENDPOINT = "If it has another address that can be reached, add that to --endpoints."
+    ASK_LEADER = "Ask the leader, or run this command where all client URLs can be reached."
+    RESUME = "Check its machine, and resume or restart the process."
+    START_AGAIN = "Read the end of its log, and start it again."
+    REPLACE_LOST = f"If it is lost for good, {_REPLACE}"
+    RECONNECT = (
+        "Check the network, the firewall and the peer certificates between {urls} and the other peer URLs, in both "
+        "directions. It catches up by itself afterwards."
+    )
+    RESTART = "Check its log, disk and processor load. Restart it if it does not recover."
+    PROMOTE = "Promote it once it has caught up."
+    FINISH_UPGRADE = "Finish the upgrade."
+    CORRECT_ENDPOINTS = "Correct the endpoints of your clients."
+
+    # Repair, rejoin and recovery
+    WAIT_FOR_START = "Its log shows the progress."
+    WAIT_FOR_RETURN = (
+        "It returns by itself if a majority is healthy. Until then, stop no other member and delete nothing."
+    )
+    WAIT_FOR_RECOVERY = "It recovers by itself once it has caught up with a leader. Until then, stop no other member."
+    START_LEARNERS = "Start {learners}: the election also waits for a learner whose promotion had begun."
+    BRING_BACK_VOTERS = "Bring back {voters}, which loses nothing."
+    ACCEPT_LOSS = (
+        "Only if that is impossible, stop {name}, accept the loss on its machine, and start it again. Acknowledged "
+        "writes that the new leader lacks are then gone."
+    )
+    REMOVE_SILENT = "Once there is a leader, remove {silent} for good."
+    WAIT_FOR_REPAIR = "It fetches a store as soon as a majority can confirm one."
+    SALVAGE = "A sole member cannot: follow the advice in its log, or stop it and salvage what is intact."
+    MOVE_KEPT_STORE = "That store may have had the better data. Inspect it on the member's machine, then move it away."
+    DELETE_KEPT_FILES = "Check the health of its disk. The kept files may be deleted."
+
+    # Data that differs
+    RESTART_TO_REPAIR = "Restart it, so that it compares its state and is repaired."
+    REPLACE_UNREPAIRED = f"If that does not help, {_REPLACE}"
+    REPLACE_DIFFERING = f"Stop it, keep a copy of its data directory, and {_REPLACE}"
+    QUORUM_FIRST = "Keep a copy of its data directory. Bring back the quorum, and then run this command again."
+    RESTORE_CHOSEN = (
+        "Keep a copy of every data directory, and clear no alarm. Save a snapshot of each member, compare them, and "
+        "restore all members from the one that you want to keep."
+    )
+    HASH_LATER = "Compare them when the cluster can bear the load."
+    HASH_AS_ROOT = "Compare them as a user with the role root."
+
+    # Space
+    COMPACT = "Find what takes the space. If it is history, compact it."
+    DELETE_KEYS = "If it is keys, delete some, and then compact up to the revision of the deletion instead."
+    RAISE_QUOTA = "Otherwise raise --quota-backend-bytes."
+    FREE_DISK = "Free space on the file system of its data directory."
+    WAIT_FOR_DISARM = "The member then clears its alarm."
+    DISARM_BY_HAND = "If the alarm was raised by hand, clear it yourself."
+    DISARM = "It has room again. Clear the alarm."
+    MAKE_ROOM = "Make room on that member, start it, and clear the alarm."
+    REMOVE_FULL = "If it is lost for good, remove it before you clear the alarm."
+    FREE_MISSING = (
+        "Free {mib} MiB or more on the file system of its data directory, or enlarge it. The member then continues by "
+        "itself within a minute."
+    )
+    PLAN_DISK = "Plan for four times the quota plus 1 GiB, which is {size}."
+    DEFRAGMENT = "Return the space to the file system. A member of etcd serves no requests meanwhile."
+    COMPACT_REGULARLY = (
+        "Compact it now, and start the members with --auto-compaction-retention 1h unless a client compacts."
+    )
+
+    # Speed
+    HAND_OVER = "Move the leadership to another member first."
+    FASTER_DISK = (
+        "Give it an SSD of its own, where a sync takes less than 10 ms. On its machine, iostat shows the load."
+    )
+    OBSERVE_WRITES = "Look again while clients write."
+    WAIT_FOR_CATCH_UP = "After a start it catches up by itself."
+    FIND_BOTTLENECK = "Otherwise check its disk, processor and link."
+    FASTER_LINK = "Check the network between the peer URLs, and whether the members are overloaded."
+    FIT_TIMERS = (
+        "If the distance is intended, restart the members one at a time with --election-timeout {election}, and then "
+        "once more with --heartbeat-interval {heartbeat}."
+    )
+    FIND_ELECTION_CAUSE = (
+        "Unless members were restarted, look for a slow disk, a slow link or a starved processor over a longer time."
+    )
+    RAISE_ELECTION_TIMEOUT = "If there is none, raise --election-timeout on all members."
+
+    # Backups, certificates, and what could not be examined
+    OPEN_ARCHIVE = (
+        "Read the cause in the leader's log, and make --backup-url reachable and writable for every member. Archiving "
+        "then resumes by itself. A large first copy may only need more time."
+    )
+    SAVE_SNAPSHOT = "Until then, save a snapshot:"
+    SAME_BACKUP_FLAGS = "Give all members the same --backup-… flags, restarting one member at a time. Then verify:"
+    RENEW_MEMBER = (
+        "Issue a new one and replace the file. Members load their own certificates without a restart. Verify:"
+    )
+    RENEW_CLIENT = "Issue a new one and replace the file. Verify:"
+    RENEW_CA = "Renew it with the same key, so that the certificates that it has signed stay valid. Verify:"
+    BYPASS_PROXY = "If a proxy is in the way, give the members' own client URLs as --endpoints."
+    ONE_CLIENT_PORT = "If it is etcd, start it without --listen-client-http-urls, which moves /metrics to another port."
+    STATUS_AS_ROOT = "Ask as root, because etcd 3.6 reports them to no other user."
+
+
+def advise(*remedies: Remedy, **values: object) -> Advice:
+    """Return the sentences of `remedies`, with `values` in their fields.
+
+    >>> advise(Remedy.BRING_BACK_VOTERS, Remedy.PROMOTE, voters="m1")
+    'Bring back m1, which loses nothing. Promote it once it has caught up.'
+
+    Raises:
+        KeyError: the value of a field is missing.
+    """
+    return Advice(" ".join(remedy.value.format(**values) for remedy in remedies))

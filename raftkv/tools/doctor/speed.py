@@ -1,0 +1,188 @@
+"""Rules about slow members and frequent elections.
+
+A busy machine delays some requests, but a slow disk or link delays all of them. So these rules judge the fastest read
+and the majority of the syncs, and never the slowest.
+"""
+
+import math
+from collections.abc import Iterator
+from statistics import median
+
+from raftkv.tools.doctor.facts import MIN_READS, Facts, MemberFacts, Observation
+from raftkv.tools.doctor.remedies import Remedy, advise
+from raftkv.tools.doctor.report import Finding, Severity
+from raftkv.tools.doctor.wording import duration, plural
+
+SYNCS = "etcd_disk_wal_fsync_duration_seconds"
+SLOW_BUCKET = "0.064"
+"""Bound of the histogram above which a sync is slow, in seconds."""
+SLOW_SECONDS = 0.1
+"""Mean sync or round trip that is a problem: the default heartbeat interval."""
+MIN_SYNC_SECONDS = 0.5
+"""Minimum time spent in syncs before a disk is judged."""
+LAG_SECONDS = 1.0
+"""Time after its commit by which every member should have applied an entry."""
+ELECTIONS, ELECTION_SECONDS = 4, 900.0
+"""Number of leader changes that is too many for this time."""
+MAX_HEARTBEAT_MS = 5000
+"""Longest heartbeat interval that is suggested: a tenth of the longest election timeout that members accept."""
+
+
+def sync_seconds(seen: Observation) -> float | None:
+    """Return the mean duration of the syncs during the observation; None if there were none."""
+    count = seen.increase(f"{SYNCS}_count")
+    return seen.increase(f"{SYNCS}_sum") / count if count else None
+
+
+def read_seconds(seen: Observation) -> float | None:
+    """Return the duration of the fastest linearizable read; None if none succeeded."""
+    return min((read.seconds for read in seen.reads if not read.error), default=None)
+
+
+def _slow_syncs(count: float, fast: float, seconds: float) -> str:
+    """Describe the syncs if most were slow. Otherwise return an empty string."""
+    slow = count - fast
+    if slow < 2 or slow <= fast or seconds < max(MIN_SYNC_SECONDS, count * SLOW_SECONDS):
+        return ""
+    bound, mean = duration(float(SLOW_BUCKET)), duration(seconds / count)
+    return f"{slow:,.0f} of {plural(count, 'sync')} of its log took more than {bound}, and the mean was {mean}."
+
+
+def _slow_now(seen: Observation) -> str:
+    fast = seen.increase(f"{SYNCS}_bucket", le=SLOW_BUCKET)
+    return _slow_syncs(seen.increase(f"{SYNCS}_count"), fast, seen.increase(f"{SYNCS}_sum"))
+
+
+def _hand_over(facts: Facts, one: MemberFacts) -> list[str]:
+    """Return the command that moves the leadership away from a member, if it leads and another one is better."""
+    others = [other for other in facts.members if other is not one and other.seen.serves and not _slow_now(other.seen)]
+    if one is not facts.leader or not others:
+        return []
+    return [f"raftctl move-leader {others[0].member.id:x} --endpoints {one.seen.endpoint}"]
+
+
+def disks(facts: Facts) -> Iterator[Finding]:
+    """Report disks that are stalled or slow."""
+    for one in facts.members:
+        name, seen, total = one.name, one.seen, one.seen.after.total
+        hand_over = _hand_over(facts, one)
+        advice = advise(*([Remedy.HAND_OVER] if hand_over else []), Remedy.FASTER_DISK)
+        commands = [*hand_over, "iostat -x 1"]
+        if seen.stalled:
+            evidence = ["A write to its disk has taken longer than an election timeout.", *seen.sends_away]
+            yield Finding(
+                "warning", "stalled-disk", [name], f"The disk of {name} is stalled.", evidence, advice, commands
+            )
+        elif slow := _slow_now(seen):
+            evidence = [f"Within {facts.seconds:g} s, {slow}"]
+            yield Finding("warning", "slow-disk", [name], f"The disk of {name} is slow.", evidence, advice, commands)
+        elif sync_seconds(seen) is None and (
+            slow := _slow_syncs(
+                total(f"{SYNCS}_count"), total(f"{SYNCS}_bucket", le=SLOW_BUCKET), total(f"{SYNCS}_sum")
+            )
+        ):
+            summary = f"The disk of {name} has been slow, but there were no writes to show whether it still is."
+            advice = advise(Remedy.OBSERVE_WRITES)
+            evidence = [f"Since its start, {slow}"]
+            yield Finding("note", "slow-disk", [name], summary, evidence, advice, ["raftctl doctor --observe 30s"])
+
+
+def _entries_behind(seen: Observation, leader: Observation) -> int:
+    """Return how many entries a member lacks that were committed long enough ago; 0 unless it always lacked some."""
+    behind = []
+    for sample in seen.samples:
+        due = [one.status.raft_index for one in leader.samples if one.time + one.seconds <= sample.time - LAG_SECONDS]
+        if due:
+            behind.append(max(due) - sample.status.raft_applied_index)
+    return behind[-1] if len(behind) > 1 and min(behind) > 0 else 0
+
+
+def lag(facts: Facts) -> Iterator[Finding]:
+    """Report members that apply entries late. A member without a leader is reported as cut off instead."""
+    if (leader := facts.leader) is None:
+        return
+    for one in facts.members:
+        status = None if one.seen.waits_for_space else one.seen.status
+        if status and one.seen.responds and status.leader_id and (entries := _entries_behind(one.seen, leader.seen)):
+            applied = status.raft_applied_index - one.seen.samples[0].status.raft_applied_index
+            evidence = [
+                f"It lacks {entries:,} of the entries that were committed over {LAG_SECONDS:g} s before.",
+                f"Its applied index rose by {applied:,} in {facts.seconds:g} s, to {status.raft_applied_index:,}.",
+            ]
+            advice = advise(Remedy.WAIT_FOR_CATCH_UP, Remedy.FIND_BOTTLENECK)
+            commands = ["raftctl endpoint status --cluster -w table"]
+            summary = f"{one.name} lags behind: its watches and serializable reads are stale."
+            yield Finding("warning", "lagging", [one.name], summary, evidence, advice, commands)
+
+
+def _peer_seconds(seen: Observation) -> float:
+    """Return how long the fastest read waited for other members; 0 if too few reads succeeded to tell."""
+    reads = [read.seconds for read in seen.reads if not read.error]
+    if len(reads) < MIN_READS or not seen.samples:
+        return 0.0
+    return max(0.0, min(reads) - min(one.seconds for one in seen.samples))
+
+
+def _load_seconds(facts: Facts) -> float:
+    """Return how much of a round trip may be due to busy processors. They delay Status as much as a Raft message."""
+    typical = [
+        median(sample.seconds for sample in one.seen.samples)
+        for one in facts.members
+        if one.seen.serves and one.seen.samples
+    ]
+    return 2 * max(typical, default=0.0)
+
+
+def links(facts: Facts) -> Iterator[Finding]:
+    """Report slow links. A read takes a round trip from the leader to a majority, and on a follower one more."""
+    if (leader := facts.leader) is None:
+        return
+
+    def waits_for_disk(seen: Observation) -> bool:
+        return bool(seen.stalled or _slow_now(seen) or _entries_behind(seen, leader.seen))
+
+    # A round trip within the heartbeat interval is intended. etcd does not report its interval.
+    limit = max(SLOW_SECONDS, leader.seen.after.total("raftkv_heartbeat_interval_seconds")) + _load_seconds(facts)
+    for one in facts.members:
+        seconds = _peer_seconds(one.seen) - (0 if one is leader else _peer_seconds(leader.seen))
+        involved = facts.members if one is leader else [one, leader]
+        if seconds < limit or any(waits_for_disk(other.seen) for other in involved):
+            continue
+        other = "a majority" if one is leader else f"the leader, {leader.name},"
+        evidence = [f"Even its fastest linearizable read waited {duration(seconds)} for that round trip."]
+        # A quarter more, rounded up to 100 ms, so that jitter does not bring the finding back.
+        heartbeat = min(100 * math.ceil(12.5 * seconds), MAX_HEARTBEAT_MS)
+        # The timeout is raised first, because followers with the old one would not wait for the rarer heartbeats.
+        advice = advise(Remedy.FASTER_LINK, Remedy.FIT_TIMERS, election=10 * heartbeat, heartbeat=heartbeat)
+        summary = f"The link between {one.name} and {other} is slow."
+        yield Finding(
+            "warning", "slow-link", [one.name], summary, evidence, advice, ["raftctl endpoint health --cluster"]
+        )
+
+
+def elections(facts: Facts) -> Iterator[Finding]:
+    """Report frequent changes of the leader. An old series of them ceases to count as the members keep running."""
+    name = "etcd_server_leader_changes_seen_total"
+    found: list[tuple[Severity, str]] = []
+    for one in facts.members:
+        metrics = one.seen.after
+        started = metrics.total("process_start_time_seconds")
+        # The first leader that a member sees is counted too.
+        changes, uptime = metrics.total(name) - 1, max(0.0, facts.now - started)
+        if (recent := one.seen.increase(name)) >= max(2, ELECTIONS * facts.seconds / ELECTION_SECONDS):
+            found.append(("warning", f"{one.name} saw {recent:.0f} new leaders within {facts.seconds:g} s."))
+        elif started and changes >= max(ELECTIONS, uptime / 3600):
+            severity: Severity = "warning" if changes >= ELECTIONS * uptime / ELECTION_SECONDS else "note"
+            found.append(
+                (severity, f"{one.name} has seen {changes:,.0f} new leaders in its {duration(uptime)} of uptime.")
+            )
+    if found:
+        yield Finding(
+            "warning" if any(severity == "warning" for severity, _ in found) else "note",
+            "elections",
+            [],
+            "The leader has changed often. Each election interrupts writes.",
+            [text for _, text in found],
+            advise(Remedy.FIND_ELECTION_CAUSE, Remedy.RAISE_ELECTION_TIMEOUT),
+            ["raftctl doctor --observe 1m"],
+        )

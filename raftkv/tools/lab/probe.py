@@ -1,0 +1,100 @@
+"""Runs a member for the lab, and reports its Raft state to a Unix socket.
+
+The etcd API shows neither candidates nor logs, and a member that is cut off sends no messages that would reveal them.
+"""
+
+import asyncio
+import errno
+import json
+import os
+import socket
+import sys
+from pathlib import Path
+
+from raftkv import system
+from raftkv.pb.rpc_pb2 import AlarmType
+from raftkv.protocol.enum_names import enum_name
+from raftkv.raft import EntryKind, RaftNode
+from raftkv.server.config import StartError
+from raftkv.server.config.flags import parse
+from raftkv.server.member import Member
+from raftkv.server.member.states import State
+from raftkv.system.logs import set_up
+
+SOCKET_NAME = "reports"
+"""Name of the socket, which is next to the data directory."""
+SAMPLE_SECONDS = 0.02
+"""Time between two looks at the node. A role lasts longer, because it ends with a timeout or after a round trip."""
+REPORTED_ENTRIES = 32
+_WITHOUT_REPLICA = (State.REPAIRING, State.REJOINING)
+_TIMED_ROLES = ("follower", "pre-candidate", "candidate")
+
+
+def _role(node: RaftNode) -> str:
+    if node.id in node.conf_state.voters:
+        return node.role.value
+    # A new member has yet to apply the entry that adds it.
+    return "learner" if node.id in node.conf_state.learners else "non-member"
+
+
+def _state(member: Member) -> dict[str, object]:
+    if member.state in _WITHOUT_REPLICA:
+        return {"pid": os.getpid(), "role": "repairing", "damaged": True}
+    node = member.replica.node
+    log, alarms = node.log, member.replica.state.alarms.get()
+    entries = log.slice(max(log.snapshot_index, log.last_index - REPORTED_ENTRIES) + 1, log.last_index + 1)
+    return {
+        "pid": os.getpid(),
+        "id": f"{node.id:x}",
+        "role": _role(node),
+        "damaged": member.replica.state.store.backend.damage is not None,
+        "alarms": [[f"{one.memberID:x}", enum_name(AlarmType.DESCRIPTOR, one.alarm)] for one in alarms],
+        "timer": node.election_timer if _role(node) in _TIMED_ROLES else None,
+        "term": node.term,
+        "vote": f"{node.voted_for:x}",
+        "voters": len(node.conf_state.voters),
+        "commit": log.commit,
+        "snapshot": log.snapshot_index,
+        "last": log.last_index,
+        "terms": [entry.term for entry in entries],
+        "changes": [entry.index for entry in entries if entry.kind is EntryKind.CONF_CHANGE],
+    }
+
+
+async def _run() -> None:
+    config = parse(sys.argv[1:], os.environ)
+    set_up(config.log_level, config.log_format)
+    member = Member(config)
+    started = False
+
+    async def run() -> BaseException:
+        nonlocal started
+        await member.start()
+        started = True
+        return await member.wait_failed()
+
+    # The start may include a repair, which must be reported too.
+    failed = asyncio.ensure_future(run())
+    reported, target = None, str(Path(config.data_dir).with_name(SOCKET_NAME))
+    with socket.socket(system.unix_family(), socket.SOCK_DGRAM) as lab:
+        lab.setblocking(False)
+        while not failed.done():
+            if (started or member.state in _WITHOUT_REPLICA) and (state := _state(member)) != reported:
+                try:
+                    lab.sendto(json.dumps(state).encode(), target)
+                    reported = state
+                except OSError as error:
+                    # The lab's queue is full, which macOS reports as ENOBUFS.
+                    if error.errno not in (errno.EAGAIN, errno.ENOBUFS):
+                        raise
+            await asyncio.wait([failed], timeout=SAMPLE_SECONDS)
+    print(f"raftkv: stopped: {failed.result()}", file=sys.stderr, flush=True)
+    # Memory may be ahead of the disk, so nothing more may be sent or written.
+    os._exit(1)
+
+
+if __name__ == "__main__":
+    try:
+        asyncio.run(_run())
+    except StartError as error:
+        sys.exit(f"raftkv: {error}")

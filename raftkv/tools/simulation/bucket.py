@@ -1,0 +1,158 @@
+"""A simulated archive: the `Bucket` port in memory, with seeded faults, and the threads that call it."""
+
+import contextlib
+import random
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.replica.runtime.background import Done, Work
+from raftkv.tools.simulation.scheduler import ProcessLoop, Scheduler
+
+CALL_SECONDS = 0.02
+"""Mean duration of a job that calls a healthy archive."""
+OPERATIONS = ("put", "get", "list", "delete")
+
+
+class MemoryBucket:
+    """Objects in memory, without faults."""
+
+    def __init__(self, objects: dict[str, bytes]) -> None:
+        self.url = "memory://simulation"
+        self.objects = objects
+
+    def put(self, name: str, data: bytes) -> None:
+        self.objects[name] = data
+
+    def get(self, name: str) -> bytes:
+        if name not in self.objects:
+            raise ObjectMissing(f"{name} is missing")
+        return self.objects[name]
+
+    def list(self, after: str = "") -> dict[str, int]:
+        return {name: len(data) for name, data in sorted(self.objects.items()) if name > after}
+
+    def delete(self, names: Sequence[str]) -> None:
+        for name in names:
+            self.objects.pop(name, None)
+
+
+class FaultyBucket:
+    """The archive as the members see it. A call that fails may take effect in part, or later."""
+
+    def __init__(self, scheduler: Scheduler, rng: random.Random, on_delete: Callable[[dict[str, int]], None]) -> None:
+        """`on_delete` is called after each deletion, with the listing from before it."""
+        self.contents = MemoryBucket({})
+        self.url = self.contents.url
+        self.stored: set[str] = set()
+        """Names of all objects that it has ever held."""
+        self.has_failed = False
+        self._scheduler = scheduler
+        self._rng = rng
+        self._on_delete = on_delete
+        self._failing: dict[str, float] = {}
+        """Probability that a call fails, by operation."""
+        self._call_seconds = CALL_SECONDS
+        self._stale: dict[str, int] | None = None
+
+    def disturb(self, rng: random.Random) -> None:
+        """Begin a random fault, in addition to the current ones."""
+        kind = rng.randrange(5)
+        if kind == 0:
+            self._failing = dict.fromkeys(OPERATIONS, 1.0)
+        elif kind == 1:
+            self._failing = dict.fromkeys(OPERATIONS, 0.3)
+        elif kind == 2:
+            self._failing[rng.choice(OPERATIONS)] = 1.0
+        elif kind == 3:
+            self._call_seconds = rng.choice((0.5, 3.0))
+        else:
+            self._stale = self.contents.list()
+
+    def calm(self) -> None:
+        """End all faults."""
+        self._failing, self._call_seconds, self._stale = {}, CALL_SECONDS, None
+
+    def job_seconds(self) -> float:
+        """Draw the duration of a thread's next job."""
+        return self._call_seconds * (0.5 + self._rng.random())
+
+    def _fails(self, operation: str) -> bool:
+        fails = self._rng.random() < self._failing.get(operation, 0.0)
+        self.has_failed |= fails
+        return fails
+
+    def _store(self, name: str, data: bytes) -> None:
+        self._scheduler.note(len(name), len(data))
+        self.stored.add(name)
+        self.contents.put(name, data)
+
+    # The Bucket port
+
+    def put(self, name: str, data: bytes) -> None:
+        if self._fails("put"):
+            if self._rng.random() < 0.4:
+                self._scheduler.after(self._rng.choice((0.0, 0.3, 3.0)), self._store, name, data)
+            raise ArchiveError(f"the upload of {name} has timed out")
+        self._store(name, data)
+
+    def get(self, name: str) -> bytes:
+        if self._fails("get"):
+            raise ArchiveError(f"the download of {name} has timed out")
+        return self.contents.get(name)
+
+    def list(self, after: str = "") -> dict[str, int]:
+        if self._fails("list"):
+            raise ArchiveError("the listing has timed out")
+        listing = self.contents.list() if self._stale is None else self._stale
+        return {name: size for name, size in listing.items() if name > after}
+
+    def delete(self, names: Sequence[str]) -> None:
+        fails = self._fails("delete")
+        if deleted := [name for name in names if not fails or self._rng.random() < 0.5]:
+            before = self.contents.list()
+            self.contents.delete(deleted)
+            self._on_delete(before)
+        if fails:
+            raise ArchiveError("the deletion has timed out")
+
+
+class BucketThread:
+    """Runs jobs that call the archive, one after another. The last job of a process may outlive it, as a request that
+    it has sent can."""
+
+    def __init__(self, bucket: FaultyBucket, loop: ProcessLoop, rng: random.Random) -> None:
+        self._bucket = bucket
+        self._loop = loop
+        self._rng = rng
+        self._jobs: deque[tuple[Work, Done]] = deque()
+
+    def run(self, work: Work, done: Done) -> None:
+        """Run `work` after earlier jobs, and then call `done` in the event loop."""
+        self._jobs.append((work, done))
+        if len(self._jobs) == 1:
+            self._begin()
+
+    def _begin(self) -> None:
+        self._loop.scheduler.after(self._bucket.job_seconds(), self._take_effect)
+
+    def _take_effect(self) -> None:
+        work, done = self._jobs[0]
+        if self._loop.dead:
+            if self._rng.random() < 0.5:
+                with contextlib.suppress(ArchiveError):
+                    work()
+            return
+        error: Exception | None = None
+        try:
+            work()
+        except Exception as raised:
+            error = raised
+        # The response takes time too, so a listing is out of date when it arrives.
+        self._loop.call_later(self._bucket.job_seconds() / 2, self._finish, done, error)
+
+    def _finish(self, done: Done, error: Exception | None) -> None:
+        self._jobs.popleft()
+        if self._jobs:
+            self._begin()
+        done(error)

@@ -1,0 +1,38 @@
+"""Which members durably hold an entry, and the one loss of entries that elections need not survive.
+
+A member learns of a new voter only from its log. If all voters that committed a membership change lose it, they elect
+a leader without it, even if the new voter holds every entry (docs/decisions/0027).
+"""
+
+from collections.abc import Callable
+
+from raftkv.raft import EntryKind, NodeId, RaftNode
+from raftkv.store.wal import RefusedLog, Wal, WalContents
+from raftkv.tools.simulation.disk import FaultyDisk
+from raftkv.tools.simulation.invariants import Invariants
+from raftkv.tools.simulation.machine import Machine
+
+
+def read_log(disk: FaultyDisk, directory: str) -> WalContents | None:
+    """Return the contents of a log, or None if it is missing or refused. `disk` should be a copy."""
+    try:
+        return Wal.open(disk, directory)[1]
+    except (RefusedLog, FileNotFoundError):
+        return None
+
+
+def holds(machine: Machine, index: int, term: int) -> bool:
+    """Return whether the log on a machine durably holds an entry, or a snapshot of its index."""
+    directory = machine.data_dir.wal
+    found = read_log(machine.disk.copy(directory, durable=True), directory)
+    return found is not None and (index <= found.snapshot[0] or any(one[:2] == (term, index) for one in found.entries))
+
+
+def lost_change(leader: RaftNode, invariants: Invariants, machine_of: Callable[[NodeId], Machine | None]) -> int:
+    """Return the index of the first committed change that a new leader lacks, if none of the voters that committed it
+    holds it either; otherwise 0."""
+    for entry in invariants.committed[leader.log.snapshot_index :]:
+        if entry.kind is EntryKind.CONF_CHANGE and leader.log.term(entry.index) != entry.term:
+            machines = filter(None, map(machine_of, invariants.committed_by[entry.index]))
+            return 0 if any(holds(machine, entry.index, entry.term) for machine in machines) else entry.index
+    return 0

@@ -1,0 +1,39 @@
+"""Small limits, so that a few hundred operations split pages, merge segments, flush often and overlap read rounds."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import ModuleType
+
+from raftkv.replica.driver import reads
+from raftkv.replica.persistence import flush
+from raftkv.store.engine import history, reclaim, segment_file
+from raftkv.store.mvcc import index
+
+LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
+    "PAGE_KEYS": (index, (2, 5)),
+    "SEGMENT_RECORDS": (history, (2, 7)),
+    "SMALL_BYTES": (reclaim, (0, 2000)),
+    "PIECE_BYTES": (segment_file, (300,)),
+    "FLUSH_SECONDS": (flush, (0.5,)),
+    "FLUSH_BYTES": (flush, (300,)),
+    "MAX_PENDING_BYTES": (flush, (1000,)),
+    "LONG_ROUNDS": (reads, (0,)),
+    "MAX_ROUNDS": (reads, (2,)),
+}
+"""The module of each constant, and the values that a seed may choose instead of the real one.
+
+These constants must not be `Final`, or compiled modules would ignore the replacement.
+"""
+
+
+@contextmanager
+def limited(limits: dict[str, float]) -> Iterator[None]:
+    """Replace some of these constants for the whole process."""
+    real = {name: getattr(LIMITS[name][0], name) for name in limits}
+    try:
+        for name, value in limits.items():
+            setattr(LIMITS[name][0], name, value)
+        yield
+    finally:
+        for name, value in real.items():
+            setattr(LIMITS[name][0], name, value)

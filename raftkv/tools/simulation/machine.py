@@ -1,0 +1,697 @@
+"""One member in the simulation: a machine with a disk, and the processes that run on it one after another.
+
+A process runs the lifecycle of a real member (`raftkv.server.member.lifecycle`), and is its `Host`. Work that belongs
+in a thread is an event that takes some time, and the process may die in the middle of it. Opening the data takes no
+time, but a power failure may interrupt it too.
+
+The log and the store are on the simulated disk, which loses unsynced data.
+"""
+
+import asyncio
+import errno
+import os
+import random
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Protocol, TypeVar
+
+from raftkv.pb import peer_pb2
+from raftkv.raft import Config as RaftConfig
+from raftkv.raft import LostEntries, Message, NodeId
+from raftkv.replica.environment import Ports
+from raftkv.replica.integrity.vote_exchange import PEER_VOTE
+from raftkv.replica.replica import Replica
+from raftkv.replica.requests.availability import Outage
+from raftkv.replica.runtime.background import Blocking, Done, Work, in_thread
+from raftkv.replica.runtime.protocols import Volume
+from raftkv.replica.state.membership import Membership
+from raftkv.server.api.services import client_methods
+from raftkv.server.assembly import (
+    assemble,
+    known_members,
+    replica_options,
+)
+from raftkv.server.config import Config, StartError
+from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.first_start import (
+    DamagedStore,
+)
+from raftkv.server.datadir.identity import DataLost, Identity
+from raftkv.server.datadir.known_peers import KnownPeers
+from raftkv.server.datadir.quarantine import DIFFERED, Kept
+from raftkv.server.datadir.volume import DataVolume
+from raftkv.server.member.host import Listening, Remember
+from raftkv.server.member.host import Network as PeerNetwork
+from raftkv.server.member.lifecycle import MemberLifecycle
+from raftkv.server.member.resource_scope import Run
+from raftkv.server.member.states import CurrentState, State
+from raftkv.server.recovery import markers
+from raftkv.server.recovery.contacts import CallUrl
+from raftkv.server.recovery.join import JoinRefused
+from raftkv.server.recovery.rejoin import Rejoiner, StaysOut
+from raftkv.server.recovery.repair_status import RepairStatus
+from raftkv.store.cooperative import SLICE_ITEMS
+from raftkv.store.engine import StoreDamaged
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal, WalContents, WalError
+from raftkv.system import failpoints
+from raftkv.system.disk import Disk
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.calls import Caller, Port, Server
+from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
+from raftkv.tools.simulation.network import Network
+from raftkv.tools.simulation.observed_wal import ObservedWal
+from raftkv.tools.simulation.options import MEMBER_CHANGES, Options
+from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
+from raftkv.tools.simulation.repair_checks import RepairChecks, is_intact
+from raftkv.tools.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, ScheduledEvent, Scheduler
+from raftkv.tools.simulation.transport import Peers, Transport
+from raftkv.tools.simulation.trigger import Trigger
+from raftkv.transport.grpc import App
+from raftkv.transport.http.asgi import Receive, Scope, Send
+from raftkv.transport.peer.connection import Metadata
+
+T = TypeVar("T")
+
+SYNC_SECONDS = 0.0008
+HELD_SECONDS = 0.02
+"""Interval at which a held thread checks whether it may continue."""
+THREADS = {"wal": 5, "flush": 12, "background": 12, "reclaim": 5, "read": 1, "auth": 1, "repair": 25}
+"""The threads of a process, each with the number of disk operations within which a crash may interrupt its job."""
+
+
+class Supervisor(Peers, Protocol):
+    """What a machine needs of its cluster: it finds other members there, and reports what its process does."""
+
+    @property
+    def replaced(self) -> Collection[NodeId]:
+        """Members that have been replaced."""
+
+    @property
+    def repair_checks(self) -> RepairChecks:
+        """The checks of all repairs."""
+
+    def at(self, url: str) -> int | None:
+        """Return the number of the machine at a peer URL."""
+
+    def urls(self) -> list[str]:
+        """Return the peer URLs of the machines in service."""
+
+    def is_rolled_back(self, number: int) -> bool:
+        """Return whether a machine has an older copy of its volume, and its member has not noticed that."""
+
+    def flags(self, machine: "Machine") -> Config:
+        """Return the settings with which the next process of a machine starts."""
+
+    def caller(self, endpoint: int, loop: ProcessLoop) -> Caller:
+        """Return access to the network for calls from `loop`."""
+
+    def kill_and_restart(self, number: int, seconds: float) -> None:
+        """Cut the power of a machine, and start it again after a delay."""
+
+    def member_started(self, process: "Process") -> None:
+        """Begin to observe the replica of a process, which has not applied anything yet."""
+
+    def member_left(self, process: "Process", state: State, cause: BaseException) -> None:
+        """Record that a member begins to repair its store, or to rejoin."""
+
+    def member_stopped(self, number: int, reason: str, error: BaseException | None) -> None:
+        """Record that a member has stopped by itself, or has refused to start."""
+
+    def message_accepted(self, message: Message) -> None:
+        """Record that a message is about to reach the replica of its receiver."""
+
+    def after_iteration(self, process: "Process") -> None:
+        """Check a process after an iteration of its event loop."""
+
+    def fail(self, problem: str) -> None:
+        """End the run with a violation."""
+
+
+class SimulatedThread:
+    """Runs jobs one after another, each of which takes virtual time."""
+
+    def __init__(self, machine: "Machine", loop: ProcessLoop, name: str, on_job: Callable[[str], None]) -> None:
+        """`on_job` is called with `name` whenever a job begins."""
+        self._machine = machine
+        self._loop = loop
+        self.name = name
+        self._on_job = on_job
+        self.held_until = 0
+        """Time (ns) before which no job ends."""
+        self.jobs: deque[tuple[Work, Done]] = deque()
+
+    def run(self, work: Work, done: Done) -> None:
+        """Run `work` after earlier jobs, and then call `done` in the event loop."""
+        self.jobs.append((work, done))
+        if len(self.jobs) == 1:
+            self._begin()
+
+    def _begin(self) -> None:
+        if not self._loop.dead:
+            when = self._loop.scheduler.now + int(self._machine.disk_seconds() * SECOND)
+            self._loop.scheduler.plan(when, ScheduledEvent(self._loop, self._finish, ()))
+            self._on_job(self.name)
+
+    def _finish(self) -> None:
+        if self._loop.scheduler.now < self.held_until:
+            self._loop.call_later(HELD_SECONDS, self._finish)
+            return
+        work, done = self.jobs.popleft()
+        error: BaseException | None = None
+        try:
+            work()
+        except PowerCut:
+            self._machine.supervisor.kill_and_restart(self._machine.number, 0.5)
+            return
+        except Exception as raised:
+            error = raised
+        if self.jobs:
+            self._begin()
+        done(error)
+
+
+class Machine:
+    """A computer that runs at most one process of its member at a time, and what survives the processes."""
+
+    def __init__(
+        self,
+        number: int,
+        config: Config,
+        options: Options,
+        scheduler: Scheduler,
+        network: Network,
+        supervisor: Supervisor,
+    ) -> None:
+        self.number = number
+        self.config = config
+        self.data_dir = DataDir(config.data_dir)
+        self.url = config.initial_advertise_peer_urls[0]
+        """The only address at which other members reach this one."""
+        self.options = options
+        self.scheduler = scheduler
+        self.network = network
+        self.supervisor = supervisor
+        self.rng = random.Random(f"{options.seed}/machine/{number}")
+        self.disk = FaultyDisk(f"{options.seed}/{number}")
+        self.disk.cold = self.rng.choice((0.0, 0.3, 1.0))
+        self._damaged_before: set[str] = set()
+        """Paths that faults have damaged on this machine's earlier volumes."""
+        self.running: Process | None = None
+        """The process, in whatever state."""
+        self.process: Process | None = None
+        """The same process while it has a replica."""
+        self.rejoining = False
+        """Whether the member has to rejoin or has begun to, and has not run a replica since."""
+        self.rolled_back: NodeId = 0
+        """If the volume is an older copy, and the member has not noticed that: the ID in it. Its messages are lost."""
+        self.condemned: set[tuple[FaultyDisk, NodeId]] = set()
+        """The older copies that the member has noticed, each with the ID in it."""
+        self.unmounted: FaultyDisk | None = None
+        """The volume with the member's current data, while the machine has another one."""
+        self.iteration_ns = ITERATION_NS
+        self._sync_seconds = SYNC_SECONDS
+        self._stall_until = 0
+        self.lives = 0
+        """Number of processes started so far."""
+        self.starts = 0
+        """Number of replicas started so far."""
+        self.jobs: Counter[str] = Counter()
+        """Number of jobs, by the name of their thread."""
+        self.on_store_job: Trigger[Process] = Trigger()
+        """Fires when a thread begins to flush, to rewrite a segment or to transfer a snapshot."""
+        self.repairs: list[Callable[[], None]] = []
+        """Undo the current damage to the store."""
+        self.needs_repair = False
+        """Whether the store may have damage that the simulation does not undo."""
+        self.on_repair_job: Trigger[Process] = Trigger()
+        """Fires when a thread begins a step of a repair."""
+        self.heard: dict[NodeId, set[NodeId]] = {}
+        """For each ID that the member has had: the senders of the messages that it has accepted."""
+        self.snapshots = 0
+        """Number of snapshots received completely."""
+        self.on_snapshot_received: Trigger[Process] = Trigger()
+        """Fires when a snapshot is complete and about to be installed."""
+        self.flipped: Callable[[], None] | None = None
+        """Restores a flipped bit in the log."""
+
+    def start(self) -> None:
+        """Start a process, unless one runs. It has a replica when this returns, unless it has refused to start, or
+        needs the other members: for a first start, a repair or a rejoin."""
+        if self.running is None:
+            self.lives += 1
+            self.running = Process(self)
+            self.running.start()
+
+    def replica_started(self, process: "Process") -> None:
+        """Record that the process has opened its data."""
+        self.flipped, self.rejoining = None, False
+        self.starts += 1
+        self.process = process
+        self.is_sound()
+        member = process.identity.member_id
+        if (self.disk, member) in self.condemned:
+            self.supervisor.fail(f"I44: {member:x} runs again, although it has noticed that its data was rolled back")
+        if member != self.rolled_back:
+            self.rolled_back = 0
+        if member not in self.supervisor.replaced and not self.rolled_back:
+            self.unmounted = None
+
+    def kill(self, *, power: bool) -> None:
+        """Kill the process, if there is one, or cut the power. Jobs in progress may be interrupted halfway."""
+        had_replica = self.process is not None
+        process, self.process, self.running = self.running, None, None
+        if process is not None:
+            process.kill(self._interrupt)
+            process.server.break_calls(5.0 if power else 0.0)
+            if not power and had_replica:
+                process.transport.close_streams()
+        if power:
+            self.disk.crash()
+        else:
+            self.disk.kill()
+
+    def is_sound(self) -> bool:
+        """Return whether the store is free of lasting damage, and end `needs_repair` if it is."""
+        if self.needs_repair and self.process is not None and not self.repairs:
+            self.needs_repair = not is_intact(self.disk, self.data_dir, self.process.replica.state.store.backend)
+        return not self.needs_repair
+
+    def call_url(self, caller: Caller) -> CallUrl:
+        """Return the function that calls the peer port at a URL, from `caller`."""
+
+        async def call(url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
+            target = self.supervisor.at(url)
+            if target is None:
+                raise ConnectionError(f"no machine is at {url}")
+            if path == PEER_VOTE and (self.rolled_back or self.supervisor.is_rolled_back(target)):
+                raise ConnectionError("this call carries Raft messages, which are lost during an unnoticed rollback")
+            return await caller.call(target, path, [request], timeout, port="peer", metadata=metadata)
+
+        return call
+
+    def volume(self) -> DataVolume | None:
+        """Return the disk as `Ports.volume` and as the volume of a repair."""
+        reserve = self.options.reserve_bytes
+        return None if reserve is None else DataVolume(self.disk, self.data_dir.path, reserve)
+
+    def mount(self, disk: FaultyDisk) -> None:
+        """Give a stopped machine another volume, and put its own away."""
+        self._damaged_before |= self.disk.damaged | self.disk.briefly_unreadable
+        self.disk.outage, disk.cold = None, self.disk.cold
+        self.disk, self.unmounted = disk, self.disk
+
+    def remount(self) -> None:
+        """Undo `mount`."""
+        self._damaged_before |= self.disk.damaged | self.disk.briefly_unreadable
+        self.disk, self.unmounted, self.rolled_back = self.unmounted or self.disk, None, 0
+
+    def rejoiner(self, caller: Caller) -> Rejoiner:
+        """Return the member's side of a rejoin, with this machine's flags. Its calls come from `caller`."""
+        config = replace(self.config, initial_advertise_peer_urls=(self.url,))
+        return Rejoiner(config, self.call_url(caller), self.supervisor.urls)
+
+    def snapshot_received(self, process: "Process") -> None:
+        """Record that the process has received a snapshot completely."""
+        self.snapshots += 1
+        self.on_snapshot_received.fire(process)
+
+    def move(self, url: str) -> None:
+        """Change the address at which other members reach this one."""
+        self.url = url
+
+    def stall(self, seconds: float) -> None:
+        """Let the disk finish no job that begins within `seconds` from now before that time is over."""
+        self._stall_until = self.scheduler.now + int(seconds * SECOND)
+
+    def set_sync_seconds(self, seconds: float) -> None:
+        """Set the mean duration of a thread's job."""
+        self._sync_seconds = seconds
+
+    def flip_bit(self, rng: random.Random) -> None:
+        """Flip a random bit in the log."""
+        self.flipped = self.disk.flip_somewhere(rng, self.data_dir.wal)
+
+    def restore_bit(self) -> None:
+        """Undo `flip_bit`, unless a process has started despite it."""
+        flipped, self.flipped = self.flipped, None
+        if self.process is None and flipped is not None:
+            flipped()
+
+    def repair_store(self) -> None:
+        """Undo all damage to the files of the store."""
+        while self.repairs:
+            self.repairs.pop()()
+
+    def names_damage(self, message: str) -> bool:
+        """Return whether a message names a file of this machine that a fault has damaged."""
+        paths = self.disk.damaged | self.disk.briefly_unreadable | self._damaged_before
+        return any(f"{path} " in message for path in paths)
+
+    def explains(self, error: BaseException | None) -> bool:
+        """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
+        store = self.data_dir.store
+        if isinstance(error, (StaysOut, JoinRefused)):
+            # The members may have changed since it got its flags. The checks at the end notice if it stays out.
+            return True
+        if isinstance(error, (DataLost, LostEntries)) and (self.unmounted is not None or self.rejoining):
+            return True
+        if self.process is None and self.needs_repair and isinstance(error, (DamagedStore, StoreDamaged)):
+            return True
+        if self.process is None:
+            faulty = self.disk.failed or self.flipped is not None or (bool(self.repairs) and store in str(error))
+            return faulty and isinstance(error, (StartError, StoreDamaged, WalError))
+        if isinstance(error, StoreDamaged):
+            return error.path in self.disk.damaged
+        # A member must survive a full disk, as long as it can write its log.
+        return isinstance(error, (OSError, WalError)) and any(
+            failure.errno != errno.ENOSPC or os.path.dirname(failure.filename) != store
+            for failure in self.disk.failures
+        )
+
+    def calm(self) -> None:
+        """End all faults of the disk and the processor, except a flipped bit."""
+        self._sync_seconds = SYNC_SECONDS
+        self._stall_until = 0
+        self.disk.calm()
+        self.disk.outage = None
+        self.repair_store()
+        self.on_store_job.disarm()
+        self.on_repair_job.disarm()
+        self.on_snapshot_received.disarm()
+        self.set_iteration_ns(ITERATION_NS)
+
+    def set_iteration_ns(self, iteration_ns: int) -> None:
+        """Set the duration of an event loop iteration."""
+        self.iteration_ns = iteration_ns
+        if self.running is not None:
+            self.running.loop.set_iteration_ns(iteration_ns)
+
+    def disk_seconds(self) -> float:
+        """Draw the duration of a thread's next job."""
+        seconds = self._sync_seconds * (0.5 + self.rng.random())
+        return seconds + max(0, self._stall_until - self.scheduler.now) / SECOND
+
+    def _interrupt(self, work: Work, operations: int) -> None:
+        """Run all, none or a part of a job."""
+        chance = self.rng.random()
+        if chance < 0.3:
+            return
+        if chance < 0.8:
+            self.disk.cut_power(after=self.rng.randrange(operations))
+            countdown = iter(range(self.rng.randrange(4)))
+
+            def reached(failpoint: str) -> None:
+                if next(countdown, None) is None:
+                    raise PowerCut(failpoint)
+
+            failpoints.on_reached = reached
+        try:
+            work()
+        except (PowerCut, Exception):
+            # The process that would handle it is dead.
+            pass
+        finally:
+            failpoints.on_reached = None
+
+
+class Process:
+    """One process of a member: the `Host` of its lifecycle, which documents that part of the interface.
+
+    `identity`, `replica`, `wal` and `transport` are those of its newest replica.
+    """
+
+    def __init__(self, machine: Machine) -> None:
+        supervisor, options = machine.supervisor, machine.options
+        self.machine = machine
+        self.number = machine.number
+        self._supervisor = supervisor
+        self._rng = random.Random(f"{machine.rng.getrandbits(64)}")
+        self.loop = ProcessLoop(
+            machine.scheduler,
+            self.number,
+            rate=options.rates[self.number % options.nodes],
+            offset=options.offsets[self.number % options.nodes],
+            iteration_ns=machine.iteration_ns,
+            on_error=lambda problem: supervisor.fail(f"member {self.number}: {problem}"),
+            after_iteration=self._after_iteration,
+        )
+        self.server = Server(self.loop)
+        self._caller = supervisor.caller(self.number, self.loop)
+        self._threads = [SimulatedThread(machine, self.loop, name, self._job_began) for name in THREADS]
+        self.loop.executor = partial(in_thread, self._threads[-1].run)
+        self._client_port = Port(self.server, "client")
+        self._serving = asyncio.Event()
+        self.replacements: ReplacementCheck | None = None
+        self.booting = True
+        """Whether `start` has not returned yet."""
+        self.has_chosen_to_leave = False
+        """Whether the replica leaves for damage with which it could have kept serving."""
+        self._repairing: tuple[int, WalContents] | None = None
+        """The number of repairs, and the contents of the log, when the last attempt at a repair began."""
+
+        self.disk: Disk = machine.disk
+        self.store_disk: Disk = machine.disk
+        self.volume: Volume | None = machine.volume()
+        self.segment_bytes = options.segment_bytes
+        self.slice_keys = min(SLICE_ITEMS, options.large_keys)
+        # With a version, every release would change the sizes of entries, and so the runs of all seeds.
+        self.version = ""
+        self.peer_port: Listening = Port(self.server, "peer")
+
+        self._config = supervisor.flags(machine)
+        self._run, self._current, self._repairs = Run(), CurrentState(), RepairStatus()
+        self._current.subscribe(self._state_changed)
+        self._lifecycle = MemberLifecycle(self._config, machine.data_dir, self, self._run, self._current, self._repairs)
+
+    # Control and observation by the simulation
+
+    @property
+    def state(self) -> State:
+        """The state of the member."""
+        return self._current.state
+
+    @property
+    def idle(self) -> bool:
+        """Whether no thread has a job."""
+        return not any(thread.jobs for thread in self._threads)
+
+    def start(self) -> None:
+        """Run the lifecycle until it has a replica, or has to wait."""
+        self.server.apps["client"] = self._wait_for_replica
+        self._tasks = [self.loop.create_task(work) for work in (self._live(), self._stop_when_removed())]
+        for task in self._tasks:
+            task.add_done_callback(lambda done: done.result())
+        self.loop.settle(self._serving.is_set)
+        self.booting = False
+
+    async def _live(self) -> None:
+        await self._lifecycle.live()
+
+    async def _stop_when_removed(self) -> None:
+        await self._lifecycle.removed.wait()
+        self.stopped("it was removed")
+
+    def stopped(self, reason: str, error: BaseException | None = None) -> None:
+        """Report that this process stops by itself."""
+        self._supervisor.member_stopped(self.number, reason, error)
+
+    def kill(self, interrupt: Callable[[Work, int], None] = lambda work, operations: None) -> None:
+        """Stop immediately. `interrupt` is called with each thread's job in progress."""
+        self.loop.kill()
+        for thread in self._threads:
+            if thread.jobs:
+                interrupt(thread.jobs[0][0], THREADS[thread.name])
+                thread.jobs.clear()
+
+    def hold_flushes(self, seconds: float) -> None:
+        """Let no flush end within `seconds` from now, instead of any earlier such time. Other threads continue."""
+        self._threads[list(THREADS).index("flush")].held_until = self.machine.scheduler.now + int(seconds * SECOND)
+
+    def known_members(self) -> peer_pb2.KnownMembers:
+        """Return the members as this one describes them to a member that joins."""
+        return known_members(self.identity, self.replica)
+
+    def _job_began(self, thread: str) -> None:
+        self.machine.jobs[thread] += 1
+        if thread in ("flush", "background", "reclaim"):
+            self.machine.on_store_job.fire(self)
+        elif self.state is State.REPAIRING:
+            self.machine.on_repair_job.fire(self)
+
+    def _after_iteration(self) -> None:
+        if self is self.machine.process:
+            self._supervisor.after_iteration(self)
+
+    def _state_changed(self) -> None:
+        machine, state, cause = self.machine, self._current.state, self._current.cause
+        if cause is None or self.loop.dead:
+            return
+        if self is machine.process and isinstance(self.replica.lifecycle.failed.result(), LostEntries):
+            machine.rolled_back = 0
+            machine.condemned.add((machine.disk, self.identity.member_id))
+        if isinstance(cause, PowerCut):
+            self._supervisor.kill_and_restart(self.number, 0.5)
+        elif state is State.STOPPED:
+            self.stopped(repr(cause) if self is machine.process else f"refused to start: {cause}", cause)
+        else:
+            self._supervisor.member_left(self, state, cause)
+            machine.process = None
+
+    def _outage_changed(self, outage: Outage | None) -> None:
+        self.has_chosen_to_leave = outage is Outage.DAMAGED and not self.replica.lifecycle.stopped
+
+    def _accepted(self, message: Message) -> None:
+        if not self.machine.rolled_back:
+            self.machine.heard.setdefault(message.to, set()).add(message.sender)
+            self._supervisor.message_accepted(message)
+        if self.replacements is not None:
+            self.replacements.received(message)
+
+    def _check_heard(self, membership: Membership, contents: WalContents | None) -> None:
+        """Check that the file `heard` has every current member that was ever heard (I37)."""
+        machine, member = self.machine, self.identity.member_id
+        if contents is not None and contents.hard_state[0] and not machine.rolled_back:
+            known = KnownPeers(machine.disk.copy(machine.data_dir.path), machine.data_dir.path)
+            for peer in sorted(machine.heard.get(member, set()) & membership.peers.keys()):
+                if peer not in known:
+                    self._supervisor.fail(f"I37: {member:x} has forgotten that it has heard {peer:x}")
+
+    def _check_repair(self) -> None:
+        """Check the files, if a repair has replaced the store since the last call (I34)."""
+        repairing, self._repairing, machine = self._repairing, None, self.machine
+        if repairing is not None and repairing[0] != self._repairs.repairs:
+            member = Identity.decode(repairing[1].identity).member_id
+            try:
+                self._supervisor.repair_checks.repaired(member, machine.disk, machine.data_dir, repairing[1])
+            except Violation as violation:
+                self._supervisor.fail(str(violation))
+
+    # The host
+
+    async def blocking(self, work: Callable[[], T]) -> T:
+        machine, store = self.machine, self.machine.data_dir.store
+        differing = None
+        if markers.DIFFERS in machine.disk.list(store):
+            # Otherwise the end of a fault would change the files after they have been kept.
+            machine.repair_store()
+            differing = machine.disk.synced_files(store)
+        self._check_repair()
+        try:
+            result = work()
+        except PowerCut:
+            self._supervisor.kill_and_restart(self.number, 0.5)
+            # Nothing runs in a dead process, not even the handlers of exceptions.
+            await self.loop.create_future()
+        if differing is not None and markers.DIFFERS not in machine.disk.list(store):
+            kept = Kept(machine.disk, machine.data_dir.path).directories(DIFFERED)[-1]
+            self._supervisor.repair_checks.kept(machine.disk, kept, differing)
+        return result
+
+    def repair_thread(self) -> Blocking:
+        wal = self.machine.data_dir.wal
+        self._repairing = self._repairs.repairs, Wal.open(self.machine.disk.copy(wal), wal)[1]
+        return self._threads[-1].run
+
+    def caller(self) -> CallUrl:
+        return self.machine.call_url(self._caller)
+
+    async def look_up(self, name: str) -> list[str]:
+        return [name]
+
+    def assemble(
+        self,
+        identity: Identity,
+        wal: Wal,
+        contents: WalContents | None,
+        store: Store,
+        membership: Membership,
+        remember: Remember,
+    ) -> tuple[Replica, PeerNetwork]:
+        config, drawn = self._config, self.machine.options
+        self.identity = identity
+        self.wal = ObservedWal(wal, contents)
+        self.transport = Transport(
+            self.number,
+            identity,
+            self._caller,
+            self._supervisor,
+            on_wire=drawn.on_wire,
+            connects=MEMBER_CHANGES in drawn.faults or config.auto_rejoin,
+            remember=remember,
+            on_accepted=self._accepted,
+        )
+        options = replace(
+            replica_options(config),
+            apply_budget=drawn.apply_budget,
+            read_budget=drawn.large_keys,
+            watch_budget=drawn.large_keys,
+            max_pending_bytes=drawn.pending_bytes,
+        )
+        raft_config = RaftConfig(
+            id=identity.member_id,
+            random=self._rng,
+            election_ticks=options.election_ticks,
+            max_message_bytes=drawn.message_bytes,
+            max_inflight_messages=drawn.inflight_messages,
+            max_inflight_bytes=drawn.inflight_bytes,
+            max_uncommitted_bytes=drawn.uncommitted_bytes,
+            max_apply_bytes=drawn.message_bytes,
+        )
+        replica = assemble(identity, self.wal, contents, store, membership, self._ports(), options, raft_config)
+        self.replica, self.has_chosen_to_leave = replica, False
+        self.replacements = ReplacementCheck(replica) if config.auto_rejoin else None
+        self.transport.attach(replica)
+        replica.parts.availability.subscribe(self._outage_changed)
+        self._check_heard(membership, contents)
+        self.machine.replica_started(self)
+        self._supervisor.member_started(self)
+        return replica, self.transport
+
+    async def serve_clients(self, replica: Replica) -> None:
+        methods = client_methods(self._config, replica.api, absence=lambda: self._current.absence)
+        self._run.closing.push_async_callback(self._client_port.stop)
+        await self._client_port.serve(App(methods))
+        self._serving.set()
+
+    async def _wait_for_replica(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a call that has arrived during the start."""
+        await self._serving.wait()
+        await self.server.apps["client"](scope, receive, send)
+
+    async def refuse_clients(self) -> None:
+        await self._client_port.stop()
+
+    async def stop_refusing(self) -> None:
+        pass
+
+    def collect_garbage(self) -> None:
+        pass
+
+    def _ports(self) -> Ports:
+        wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (
+            thread.run for thread in self._threads[:-1]
+        )
+        return Ports(
+            send=self._send,
+            call_peer=self.transport.call_peer,
+            send_snapshot=self.transport.send_snapshot,
+            wal_thread=wal_thread,
+            flush_thread=flush_thread,
+            background_thread=background_thread,
+            reclaim_thread=reclaim_thread,
+            read_threads=read_thread,
+            auth_threads=auth_thread,
+            rng=self._rng,
+            clock=self.loop.time,
+            volume=self.volume,
+            is_connected=self.transport.is_connected,
+            set_addresses=self.transport.set_addresses,
+            on_snapshot_received=partial(self.machine.snapshot_received, self),
+        )
+
+    def _send(self, messages: Sequence[Message]) -> None:
+        if not self.machine.rolled_back:
+            self.transport.send(messages)

@@ -1,0 +1,41 @@
+"""A wrapper of the write-ahead log that tells the checks which entries are durable."""
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from raftkv.store.wal import Wal, WalContents
+from raftkv.store.wal.log import EntryLike, RecordGroup
+from raftkv.system.disk import File
+
+
+class ObservedWal:
+    """A write-ahead log that records which entries are durable, to check what the Raft core assumes about its disk."""
+
+    def __init__(self, wal: Wal, contents: WalContents | None) -> None:
+        self._wal = wal
+        self._encoded: deque[list[tuple[int, int]]] = deque()
+        self._terms = {index: term for term, index, _, _ in contents.entries} if contents is not None else {}
+        self._last = max(self._terms, default=0)
+
+    def encode(
+        self, hard_state: tuple[int, int, int] | None, entries: Iterable[EntryLike], **options: Any
+    ) -> RecordGroup:
+        """Encode records as `Wal.encode` does, and remember their entries."""
+        self._encoded.append([(entry.index, entry.term) for entry in entries])
+        return self._wal.encode(hard_state, entries, **options)
+
+    def write(self, groups: Sequence[RecordGroup]) -> None:
+        """Write groups durably. Their entries replace all entries with the same or a higher index."""
+        self._wal.write(groups)
+        for _ in groups:
+            for index, term in self._encoded.popleft():
+                self._terms[index] = term
+                self._last = index
+
+    def release(self, index: int) -> list[File]:
+        return self._wal.release(index)
+
+    def holds(self, index: int, term: int) -> bool:
+        """Whether an entry is durable."""
+        return index <= self._last and self._terms.get(index) == term

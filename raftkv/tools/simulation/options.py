@@ -1,0 +1,240 @@
+"""The options of a run, drawn from its seed: size, timing, limits and fault types.
+
+Most seeds have only some of the fault types (swarm testing): a fault that always happens hides bugs that need its
+absence.
+"""
+
+import random
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from raftkv.replica.environment import APPLY_BUDGET
+from raftkv.replica.runtime.read_scheduler import READ_BUDGET
+from raftkv.tools.simulation.limits import LIMITS
+from raftkv.tools.simulation.network import LinkConditions
+
+T = TypeVar("T")
+
+MEMBER_CHANGES = "member-changes"
+"""Fault type: an operator changes the members during the whole run."""
+PARTITIONED_CHANGE = "partitioned-change"
+"""Fault type that needs an operator too, to start and remove the members it leaves behind."""
+FORGOTTEN_CHANGE = "forgotten-change"
+"""Fault type that waits for a change by the operator."""
+ADDRESS_CHANGES = "address-changes"
+"""Fault type: the operator also moves members to other peer URLs."""
+REJOINS = frozenset({"lost-volume", "second-process"})
+"""Fault types with which the members have --auto-rejoin."""
+REPAIRS = frozenset(
+    {"lasting-damage", "stale-manifest", "damaged-pair", "differing-state", "heard-damage", "read-hiccup"}
+)
+"""Fault types with which the members scan their stores, compare their states, and repair themselves."""
+OVERLOAD = "overload"
+"""Fault type: many requests at the same time, to members with low limits."""
+CLOCK_SKEW = "clock-skew"
+"""Fault type: the clocks of the members differ in rate and offset."""
+LONG_STALL = "long-stall"
+"""Fault type: after all other faults and checks, disks stall, and the cluster must keep serving."""
+LEADER_DEATH = "leader-death"
+"""Fault type: after all other faults and checks, the leader's process dies, and clients must hardly notice."""
+SMALL_DISK = "small-disk"
+"""Fault type: disks have a size, which the members watch. After all other faults and checks, a follower's disk is too
+small, and the cluster must keep accepting puts."""
+BACKUP = "backup"
+"""Fault type: the members have --backup-url, and the archive is restored at the end."""
+FAILING_ARCHIVE = "failing-archive"
+"""Fault type that needs a backup."""
+SEEDS_WITHOUT_BACKUP = 2000
+"""The seeds up to this one draw no backup. Its entries would change the runs that are known to find the mutants."""
+SECONDS = 20.0
+"""Default duration of the phase with faults."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Options:
+    """Everything that determines a run, besides the code."""
+
+    seed: int
+    nodes: int = 3
+    seconds: float = 30.0
+    """Duration of the phase with faults."""
+    rate: float = 10.0
+    """Operations per second of all random clients together."""
+    clients: int = 4
+    keys: int = 12
+    registers: int = 3
+    """Keys for the linearizability checker."""
+    watchers: int = 2
+    lockers: int = 1
+    renewers: int = 0
+    """Clients that keep a lease alive at a single member."""
+    roles: bool = False
+    """Whether a client adds and deletes roles."""
+    compactions: int = 1
+    """Relative frequency of compactions, among about a hundred other operations."""
+    value_bytes: int = 300
+    heartbeat_ms: int = 100
+    election_ticks: int = 10
+    snapshot_count: int = 10_000
+    catch_up_entries: int = 5_000
+    segment_bytes: int = 32 << 10
+    reserve_bytes: int | None = None
+    """Free disk space that members keep; None: they do not watch it."""
+    apply_budget: int = APPLY_BUDGET
+    """Operations that a member applies in one event loop iteration."""
+    large_keys: int = READ_BUDGET
+    """Keys that a member reads in one event loop iteration."""
+    check_seconds: float = 3.0
+    scan_seconds: float = 2.0
+    """Pause between two comparisons of the members, and between two scans of a store, if the run has `REPAIRS`."""
+    limits: dict[str, float] = field(default_factory=dict)
+    """Constants that are smaller than in a real member, as in `LIMITS`."""
+    compares_changes: bool = True
+    """Whether the changes of each entry are compared. A member records them only while it has a subscriber."""
+    on_wire: bool = False
+    """Whether messages between members are encoded and decoded."""
+    message_bytes: int = 1 << 20
+    """Maximum size of the entries in an append, and in a page of entries to apply. A larger entry travels alone."""
+    pending_bytes: int = 256 << 20
+    """Maximum size of a member's proposals waiting to be committed."""
+    uncommitted_bytes: int = 256 << 20
+    """Maximum size of uncommitted entries in a leader's log."""
+    inflight_messages: int = 256
+    inflight_bytes: int = 64 << 20
+    """Maximum number and size of unacknowledged appends to a follower."""
+    conditions: LinkConditions = field(default_factory=LinkConditions)
+    rates: list[float] = field(default_factory=list)
+    """Rate of each member's clock."""
+    offsets: list[float] = field(default_factory=list)
+    """Offset of each member's clock in seconds."""
+    faults: frozenset[str] = frozenset()
+    """Types of the faults that happen."""
+    fault_interval: float = 1.5
+    """Mean time between two faults, in election timeouts."""
+
+    def __post_init__(self) -> None:
+        self.rates = self.rates or [1.0] * self.nodes
+        self.offsets = self.offsets or [0.0] * self.nodes
+
+    @property
+    def repairs(self) -> bool:
+        """Whether the members look for damage and repair it."""
+        return not REPAIRS.isdisjoint(self.faults)
+
+
+CHOICES: dict[str, tuple[Any, ...]] = {
+    "rate": (5.0, 10.0, 10.0, 20.0),
+    "clients": (2, 4, 6),
+    "keys": (3, 10, 40),
+    "registers": (1, 3),
+    "watchers": (0, 1, 3),
+    "lockers": (0, 0, 2),
+    "renewers": (0, 1, 2),
+    "roles": (False, False, True),
+    "compactions": (1, 1, 8),
+    "compares_changes": (False, True),
+    "value_bytes": (20, 300, 5000),
+    "heartbeat_ms": (50, 100, 100, 200),
+    "election_ticks": (3, 5, 10, 10),
+    "snapshot_count": (2, 10, 40, 10_000, 10_000, 10_000),
+    "catch_up_entries": (0, 1, 5),
+    "segment_bytes": (4 << 10, 16 << 10, 64 << 10),
+    "apply_budget": (1, 10, APPLY_BUDGET),
+    "large_keys": (1, 3, READ_BUDGET, READ_BUDGET),
+    "message_bytes": (1, 2000, 1 << 20),
+    "check_seconds": (0.7, 3.0),
+    "scan_seconds": (0.5, 2.0, 8.0),
+    "on_wire": (True, *[False] * 9),
+    "fault_interval": (0.7, 2.0, 5.0),
+}
+"""Options that are drawn, and their equally probable values."""
+PROBABILITIES = {
+    MEMBER_CHANGES: 0.25,
+    PARTITIONED_CHANGE: 0.08,
+    FORGOTTEN_CHANGE: 0.08,
+    ADDRESS_CHANGES: 0.12,
+    OVERLOAD: 0.15,
+    "rolled-back-volume": 0.15,
+    LONG_STALL: 0.15,
+    LEADER_DEATH: 0.15,
+    SMALL_DISK: 0.12,
+    BACKUP: 0.15,
+    FAILING_ARCHIVE: 0.1,
+    **dict.fromkeys(REJOINS, 0.15),
+    **dict.fromkeys(REPAIRS, 0.1),
+}
+"""Probability that a seed has a fault type; 1/3 for all others."""
+
+
+def generator(seed: int, purpose: str) -> random.Random:
+    """Return the generator for one purpose.
+
+    Every option and fault type has its own, so that an additional one does not change what existing seeds do.
+    """
+    return random.Random(f"{seed}/{purpose}")
+
+
+def draw(
+    seed: int,
+    *,
+    nodes: int | None = None,
+    seconds: float | None = None,
+    rate: float | None = None,
+    faults: frozenset[str] | None = None,
+    kinds: tuple[str, ...] = (),
+) -> Options:
+    """Draw the options of a run from its seed, except those given. `kinds` are the fault types to choose from."""
+
+    def choose(name: str, choices: Sequence[T]) -> T:
+        return generator(seed, f"option/{name}").choice(choices)
+
+    if faults is None:
+        faults = frozenset(
+            kind for kind in kinds if generator(seed, f"with/{kind}").random() < PROBABILITIES.get(kind, 1 / 3)
+        )
+        if seed <= SEEDS_WITHOUT_BACKUP:
+            faults -= {BACKUP, FAILING_ARCHIVE}
+    if FAILING_ARCHIVE in faults:
+        faults |= {BACKUP}
+    if faults & {PARTITIONED_CHANGE, FORGOTTEN_CHANGE, ADDRESS_CHANGES}:
+        faults |= {MEMBER_CHANGES}
+    if nodes is None:
+        # A cluster that grows from one member sometimes has two, and then both are needed for a quorum.
+        nodes = choose("nodes", (1, 3, 3, 5) if MEMBER_CHANGES in faults else (3, 3, 3, 5))
+    options = Options(
+        seed=seed,
+        nodes=nodes,
+        seconds=seconds or SECONDS,
+        faults=faults,
+        conditions=LinkConditions(
+            latency=choose("latency", (0.0002, 0.001, 0.01)),
+            jitter=choose("jitter", (0.0, 0.0005, 0.01)),
+            ordered=choose("ordered", (True, True, False)),
+        ),
+        **{name: choose(name, choices) for name, choices in CHOICES.items()},
+    )
+    for name, (_, small) in LIMITS.items():
+        if (value := choose(name, (*small, None))) is not None:
+            options.limits[name] = value
+    if rate is not None:
+        options.rate = rate
+    if CLOCK_SKEW in faults:
+        clocks = generator(seed, CLOCK_SKEW)
+        options.rates = [clocks.choice((0.8, 1.0, 1.25)) for _ in range(nodes)]
+        options.offsets = [clocks.random() * 1e6 for _ in range(nodes)]
+    if SMALL_DISK in faults:
+        if OVERLOAD in faults:
+            # Requests are small then, and must soon add up to several reserves.
+            options.segment_bytes = min(CHOICES["segment_bytes"])
+        # As in a real member, the reserve is a segment of the log.
+        options.reserve_bytes = options.segment_bytes
+        options.snapshot_count = min(options.snapshot_count, 40)
+    if OVERLOAD in faults:
+        # Many requests together exceed these limits, but none does alone.
+        largest = 6 * (options.value_bytes + 60) + 200
+        options.pending_bytes = choose("pending_bytes", (2 * largest, 8 * largest))
+        options.uncommitted_bytes = choose("uncommitted_bytes", (4 << 10, 32 << 10))
+        options.inflight_messages = choose("inflight_messages", (1, 2, 8))
+        options.inflight_bytes = choose("inflight_bytes", (2 << 10, 16 << 10))
+    return options

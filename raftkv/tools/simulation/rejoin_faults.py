@@ -1,0 +1,169 @@
+"""Faults for --auto-rejoin: volumes that go missing, lose their log or are rolled back, and second processes with a
+member's flags.
+
+A lost volume is only put away. If the cluster has no majority without it after the last fault, the operator finds it
+again, so any number of members may lose theirs.
+"""
+
+import contextlib
+import errno
+import random
+
+from raftkv.raft import NodeId
+from raftkv.server.datadir.identity import DataLost
+from raftkv.server.recovery.rejoin import StaysOut
+from raftkv.tools.simulation.disk import FaultyDisk
+from raftkv.tools.simulation.log_faults import LogFaults
+from raftkv.tools.simulation.machine import Machine, Process
+from raftkv.tools.simulation.scheduler import SECOND
+from raftkv.tools.simulation.staged import fault
+
+PATIENT_ELECTIONS = 4
+"""Election timeouts without a leader that can commit, after which the operator brings lost volumes back."""
+_ENDPOINT = -272
+
+
+def _with_damaged_header(segment: bytes) -> bytes:
+    """Return a segment that is certain to be refused, because a header is never torn. A copy that could be opened would
+    turn the return of the old volume into a rollback that nobody notices."""
+    return segment[:28] + bytes(byte ^ 0xFF for byte in segment[28:29]) + segment[29:]
+
+
+class RejoinFaults(LogFaults):
+    """The faults after which members replace themselves."""
+
+    def heal(self) -> None:
+        super().heal()
+        for machine in self._cluster.machines:
+            self._end_rollback(machine)
+        self._find_volumes(0)
+
+    def _find_volumes(self, leaderless: int) -> None:
+        cluster = self._cluster
+        lost = [machine for machine in cluster.machines if machine.unmounted is not None]
+        if leaderless >= PATIENT_ELECTIONS:
+            for machine in lost:
+                self._remount(machine)
+        elif lost:
+            leaderless = 0 if _has_committed(cluster.leader()) else leaderless + 1
+            cluster.scheduler.after(self._election, self._find_volumes, leaderless)
+
+    def _remount(self, machine: Machine) -> None:
+        self._cluster.kill(machine.number, power=True)
+        machine.remount()
+        self._cluster.start(machine.number)
+
+    @fault
+    def lost_volume(self, rng: random.Random, seconds: float) -> int:
+        """Restart a member without its data, without its log, or with a damaged log. Sometimes it loses power while it
+        rejoins, another member fails just before, or its old volume returns afterwards."""
+        cluster, number = self._cluster, self._any(rng)
+        machine = cluster.machines[number]
+        old = machine.disk
+        if not self._mount(machine, None):
+            return number
+        kept = rng.choice(((), (), (machine.data_dir.store,), (machine.data_dir.store, machine.data_dir.wal)))
+        for directory in kept:
+            for path, image in old.synced_files(directory).items():
+                file = machine.disk.create(path, 0)
+                file.write(0, _with_damaged_header(image) if path.endswith(".wal") else image)
+                file.sync()
+            machine.disk.sync_directory(directory)
+        chance = rng.random()
+        if chance < 0.3:
+            machine.disk.cut_power(after=rng.randrange(40))
+        elif chance < 0.5:
+            self._later((1.2 + rng.random()) * self._election, self._cut, self._links(self._any(rng)), seconds * 2)
+        elif chance < 0.7:
+            self._later(6 * self._election + seconds, self._mount, machine, old)
+        self._later(rng.choice((0.02, seconds)), cluster.start, number)
+        return number
+
+    @fault
+    def rolled_back_volume(self, rng: random.Random, seconds: float) -> int:
+        """Copy the volume of a member, and later restart it with that copy, under the same ID. It is restarted again
+        and again, and sometimes its disk fails.
+
+        Raft cannot survive a rollback that nobody notices. So the messages of the member are lost until it has noticed
+        it, and the operator puts the right volume back if it does not.
+        """
+        cluster, number = self._cluster, self._any(rng)
+        machine, process = cluster.machines[number], cluster.process(number)
+        if process is None or len(process.replica.node.conf_state.voters) < 3 or machine.repairs or machine.unmounted:
+            return number
+        if number in cluster.unsound():
+            return number
+        member, copy = process.identity.member_id, machine.disk.image(f"{machine.options.seed}/{machine.lives}/copy")
+
+        def restart() -> None:
+            if machine.disk is copy:
+                cluster.kill(number, power=rng.random() < 0.5)
+                cluster.start(number)
+
+        def end() -> None:
+            if machine.disk is copy:
+                self._end_rollback(machine)
+
+        def roll_back() -> None:
+            if machine.process is None or machine.process.identity.member_id != member:
+                return
+            if self._mount(machine, copy, rolled_back=member):
+                if (chance := rng.random()) < 0.2:
+                    copy.cut_power(after=rng.randrange(6))
+                elif chance < 0.4:
+                    copy.fail(rng.choice(("create", "sync_directory")), errno.EIO)
+                for _ in range(rng.randrange(4)):
+                    self._later(3 * self._election * rng.random(), restart)
+                self._later(3 * self._election + seconds, end)
+
+        self._later(seconds, roll_back)
+        return number
+
+    def _end_rollback(self, machine: Machine) -> None:
+        """Put the right volume back, unless the member has noticed its rollback and can replace itself."""
+        if machine.rolled_back or (machine.unmounted is not None and not machine.config.auto_rejoin):
+            self._remount(machine)
+
+    def _mount(self, machine: Machine, disk: FaultyDisk | None, rolled_back: NodeId = 0) -> bool:
+        """Give a running machine an empty volume, or restart it with an older one. Return whether that was possible."""
+        if machine.process is None or machine.unmounted is not None or machine.repairs or disk is machine.disk:
+            return False
+        if machine.number in self._cluster.unsound():
+            return False
+        self._cluster.kill(machine.number, power=True)
+        machine.mount(disk or FaultyDisk(f"{machine.options.seed}/{machine.number}/{machine.lives}"))
+        machine.rolled_back = rolled_back
+        if disk is not None:
+            self._cluster.start(machine.number)
+        return True
+
+    @fault
+    def second_process(self, rng: random.Random, seconds: float) -> int:
+        """Ask to rejoin with the flags of a member, as a second process would. It replaces a member that is down or cut
+        off, and then dies. Sometimes the member is cut off now, and the leader before it can be replaced."""
+        cluster, number = self._cluster, self._any(rng)
+        rejoiner = cluster.machines[number].rejoiner(cluster.caller(_ENDPOINT))
+
+        async def ask() -> None:
+            with contextlib.suppress(StaysOut):
+                await rejoiner.replace(DataLost("this is a second process"))
+
+        def start() -> None:
+            task = cluster.client_loop.create_task(ask())
+            left = cluster.options.seconds - cluster.scheduler.now / SECOND
+            cluster.client_loop.call_later(min(left, 4 * self._election + seconds), task.cancel)
+
+        if rng.random() < 0.4 and (leader := self._leader()) not in (-1, number):
+            self._cut(self._links(number), 4 * self._election)
+            self._later((1.3 + rng.random() / 2) * self._election, self._cut, self._links(leader), 2 * self._election)
+        cluster.client_loop.run_in(start)
+        return number
+
+
+def _has_committed(leader: Process | None) -> bool:
+    """Return whether a leader has committed an entry of its term. Its election alone shows no working majority, because
+    a member in repair votes, but acknowledges nothing."""
+    if leader is None:
+        return False
+    node = leader.replica.node
+    return node.log.term(node.log.commit) == node.term

@@ -1,0 +1,141 @@
+"""The rules of a repair (docs/decisions/0026), judged with what only the simulation knows.
+
+A fault makes a state differ by adding a *mark* to a table. No client can see it, so all other checks still apply. The
+mark travels with the store, also in the snapshots of a leader, and so shows where every store has come from.
+"""
+
+import os
+from collections import defaultdict
+from collections.abc import Callable
+
+from raftkv.raft import ConfState, NodeId
+from raftkv.replica.replica import Replica
+from raftkv.replica.state.alarms import CORRUPT
+from raftkv.replica.state.state_machine import applied_position
+from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.quarantine import DIFFERED, Kept
+from raftkv.store.engine import MANIFEST, META, Backend, StoreDamaged, Tables, read_tables
+from raftkv.store.wal import Wal, WalContents
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.disk import FaultyDisk
+
+MARK = b"simulated_difference"
+
+
+def mark_of(tables: Tables) -> bytes:
+    """Return the mark of a store; empty if it has none."""
+    return tables.get(META, MARK) or b""
+
+
+def is_intact(disk: FaultyDisk, data_dir: DataDir, backend: Backend) -> bool:
+    """Return whether the files of an open store are as it has written them. It notices nothing of this check."""
+    copy = disk.copy(data_dir.store)
+    try:
+        found = Backend(data_dir.store, copy)
+        list(found.view().records())
+    except StoreDamaged:
+        return False
+    return found.durable[0] == backend.durable[0] and backend.damage is None
+
+
+class RepairChecks:
+    """Follows the members of one cluster. Every check raises `Violation`."""
+
+    def __init__(self) -> None:
+        self.repairs = self.differences = 0
+        """Number of completed repairs, and of members that have found that they differ."""
+        self.marks: dict[NodeId, bytes] = {}
+        """The mark that each member had when it was last seen."""
+        self.conf_state = ConfState(voters=())
+        """The newest configuration that any member has applied."""
+        self.corrupt = False
+        """Whether CORRUPT has been raised rightly. Only an operator can end that."""
+        self._index = -1
+        self._few_voters = False
+        """Whether there have been fewer than three voters since the first mark."""
+        self._holders: defaultdict[bytes, set[NodeId]] = defaultdict(set)
+        """The members that have ever had each mark."""
+        self._applied: dict[NodeId, int] = {}
+        self._left: set[NodeId] = set()
+        """The members that have chosen to leave, and have not returned."""
+        self._differed: list[tuple[FaultyDisk, str, dict[str, bytes]]] = []
+
+    def observe(self, replica: Replica, lacks_majority: Callable[[], bool]) -> None:
+        """Check that CORRUPT is raised only where no majority agrees (I35)."""
+        member, state = replica.node.id, replica.state
+        self._left.discard(member)
+        self._applied[member] = max(self._applied.get(member, 0), state.index)
+        if state.index > self._index:
+            self._index, self.conf_state = state.index, state.membership.conf_state
+        self._note(member, mark_of(state.store.backend))
+        if not self.corrupt and state.alarms.is_on(CORRUPT, member):
+            if not (self._holders and (any(map(self._is_contested, self._holders)) or lacks_majority())):
+                raise Violation(f"I35: CORRUPT is raised for {member:x}, although a majority agrees")
+            self.corrupt = True
+
+    def _note(self, member: NodeId, mark: bytes) -> None:
+        self.marks[member] = mark
+        if mark:
+            self._holders[mark].add(member)
+        self._few_voters |= bool(self._holders) and len(self.conf_state.voters) < 3
+
+    def _is_contested(self, mark: bytes) -> bool:
+        """Whether a mark may have been on half of the voters."""
+        return len(self._holders[mark]) > 1 or self._few_voters
+
+    def differs(self, member: NodeId) -> None:
+        """Check a member that has found that it differs from a majority (I35)."""
+        self.differences += 1
+        if not any(member in holders or self._is_contested(mark) for mark, holders in self._holders.items()):
+            raise Violation(f"I35: {member:x} is declared different, but no fault has changed its state")
+
+    def leaves(self, member: NodeId, voters: ConfState) -> None:
+        """Check that the voters can do without a member that leaves although it could keep serving (I36)."""
+        self._left.add(member)
+        if not voters.has_quorum({*voters.voters} - self._left):
+            raise Violation(f"I36: {member:x} leaves for a repair, but the remaining voters are no majority")
+
+    def repaired(self, member: NodeId, disk: FaultyDisk, data_dir: DataDir, before: WalContents) -> None:
+        """Check the files after a repair (I34). `before` is what the log held at its beginning."""
+        self.repairs += 1
+        tables = read_tables(disk.copy(data_dir.store), os.path.join(data_dir.store, MANIFEST))
+        (index, _), mark = applied_position(tables), mark_of(tables)
+        if index < self._applied.get(member, 0):
+            raise Violation(f"I34: {member:x} had applied {self._applied[member]}, but its new store only {index}")
+        if mark and not self._is_contested(mark):
+            raise Violation(f"I34: {member:x} has installed a store that no majority has")
+        self._note(member, mark)
+        old, new = before.hard_state[:2], Wal.open(disk.copy(data_dir.wal), data_dir.wal)[1].hard_state[:2]
+        # A member that has not voted in its term may do so during the repair.
+        if new[0] < old[0] or (new[0] == old[0] and old[1] not in (0, new[1])):
+            raise Violation(f"I34: the repair has changed term and vote of {member:x} from {old} to {new}")
+        if len(differed := self._directories(disk, data_dir)) > 1:
+            raise Violation(f"I34: {member:x} is repaired although it has differed again: {differed}")
+
+    def _directories(self, disk: FaultyDisk, data_dir: DataDir) -> list[str]:
+        return Kept(disk, data_dir.path).directories(DIFFERED)
+
+    def kept(self, disk: FaultyDisk, directory: str, files: dict[str, bytes]) -> None:
+        """Note that `files`, by their former paths, have been moved to a directory because they differed."""
+        self._differed.append((disk, directory, files))
+
+    def check_kept(self) -> None:
+        """Check that every store that has differed is still complete (I34)."""
+        for disk, directory, files in self._differed:
+            found = disk.copy(directory)
+            for path, image in files.items():
+                name = os.path.basename(path)
+                if name not in found.list(directory) or found.read(os.path.join(directory, name)) != image:
+                    raise Violation(f"I34: {name} of a store that has differed is no longer in {directory}")
+
+    def clear_differed(self, disk: FaultyDisk, data_dir: DataDir) -> bool:
+        """Act as the operator of a member that has differed twice, and allow another repair. Return whether it has."""
+        directories = self._directories(disk, data_dir)
+        if len(directories) < 2:
+            return False
+        self.check_kept()
+        self._differed = [one for one in self._differed if one[0] is not disk]
+        for directory in directories:
+            for name in disk.list(directory):
+                disk.lose(os.path.join(directory, name))
+        return True

@@ -1,0 +1,152 @@
+"""Checks that one small disk never stops the puts of the cluster for good (I43, docs/decisions/0033).
+
+Like the check of stalled disks, it begins with a cluster that has recovered, and adds its own faults. The disk stays
+small until the puts have been checked.
+"""
+
+import errno
+import os
+import random
+from collections.abc import Callable
+
+from raftkv.pb import rpc_pb2
+from raftkv.replica.persistence.alarm_owners import ABSENT_ELECTIONS
+from raftkv.replica.state.alarms import NOSPACE
+from raftkv.server.datadir.quarantine import Kept
+from raftkv.store.engine.files import generations
+from raftkv.testing.checkers.violation import Violation
+from raftkv.tools.simulation.cluster import SimulatedCluster
+from raftkv.tools.simulation.machine import Machine
+from raftkv.tools.simulation.stalls import PATIENCE_SECONDS, PUT, QUIET_SECONDS, Probe, StallTrial
+
+STORE_RESERVES = 8
+"""Size of the values that the trial adds to the store, in reserves."""
+SMALL_PUT = rpc_pb2.PutRequest(key=b"probe").SerializeToString()
+
+
+class SpaceTrial(StallTrial):
+    """Shrinks the disk of a follower in a cluster that has no other faults and no other clients."""
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        super().__init__(cluster)
+        self._reserve_bytes = cluster.options.reserve_bytes or 0
+
+    def run(self, rng: random.Random) -> None:
+        """Let a follower lack the room for a snapshot, die with its alarm raised, or rejoin beside its old store.
+
+        Raises:
+            Violation: the cluster breaks an invariant, refuses puts, or does not heal once there is room.
+        """
+        cluster = self._cluster
+        cluster.run_for(QUIET_SECONDS)
+        self._expect(lambda: cluster.leader() is not None, "there is no leader")
+        self._expect(lambda: not self._alarmed(), "NOSPACE stays although every disk has room")
+        if len(self.voters()) < 3:
+            return
+        machine = cluster.machines[rng.choice([one for one in self.voters() if one != self.leader().number])]
+        size = min(self._reserve_bytes, cluster.options.pending_bytes // 2)
+        for number in range(STORE_RESERVES * self._reserve_bytes // size):
+            self._put(rpc_pb2.PutRequest(key=b"large%d" % number, value=rng.randbytes(size)))
+        self._expect(
+            lambda: not any(one.replica.state.store.backend.pending_bytes for one in cluster.serving()),
+            "the members do not flush",
+        )
+        # Each case decides how much room there is, so files of earlier faults must not make more.
+        Kept(machine.disk, machine.data_dir.path).make_room(machine.disk.free_bytes(machine.data_dir.path) + 1)
+        cases = [self._fall_behind, self._die_with_alarm, *[self._rejoin] * 2 * machine.config.auto_rejoin]
+        rng.choice(cases)(rng, machine)
+        machine.disk.size_bytes = None
+        cluster.start(machine.number)
+        commit = self.leader().replica.node.log.commit
+        self._expect(
+            lambda: machine.process is not None and machine.process.replica.state.index >= commit,
+            f"member {machine.number} does not catch up although it has room again",
+        )
+
+    def _fall_behind(self, rng: random.Random, machine: Machine) -> None:
+        cluster, disk = self._cluster, machine.disk
+        assert machine.process is not None
+        own = machine.process.replica.state.store.backend.files.generation
+        self._stop_until_compacted(machine)
+        free = rng.choice((self._reserve_bytes // 2, 3 * self._reserve_bytes))
+        disk.leave_free(free)
+        cluster.start(machine.number)
+        # The start removes what the kill has left behind, which may make enough room.
+        disk.leave_free(min(free, disk.free_bytes(machine.data_dir.path)))
+
+        def reports() -> bool:
+            return machine.process is not None and bool(machine.process.replica.parts.shortage.for_snapshot.problem)
+
+        self._without_alarm(reports, f"member {machine.number} does not report that its snapshot does not fit")
+        # Its own flushes may fail.
+        refused = [os.path.basename(failure.filename) for failure in disk.failures if failure.errno == errno.ENOSPC]
+        if generations(refused) - {own}:
+            raise Violation(f"I43 small disks: a snapshot has filled the disk of member {machine.number}")
+
+    def _die_with_alarm(self, rng: random.Random, machine: Machine) -> None:
+        def fill() -> bool:
+            # Again and again, because the member frees space when it compacts its log or rewrites a segment.
+            machine.disk.leave_free(self._reserve_bytes // 2)
+            return self._alarmed()
+
+        if not self._cluster.run_until(fill, QUIET_SECONDS):
+            raise Violation(f"I43 small disks: member {machine.number} raises no alarm although its disk is full")
+        self._cluster.kill(machine.number, power=rng.random() < 0.5)
+        if not self._cluster.run_until(lambda: not self._alarmed(), (ABSENT_ELECTIONS + 2) * self._election):
+            raise Violation(f"I43 small disks: the alarm of member {machine.number} outlasts it")
+        self._put(rpc_pb2.PutRequest(key=b"probe"))
+
+    def _rejoin(self, rng: random.Random, machine: Machine) -> None:
+        cluster, disk, voters = self._cluster, machine.disk, len(self.voters())
+        former = self._stop_until_compacted(machine)
+        for name in disk.list(machine.data_dir.wal):
+            disk.lose(os.path.join(machine.data_dir.wal, name))
+        machine.rejoining = True
+        old = disk.used_bytes(machine.data_dir.store)
+        new = max(one.machine.disk.used_bytes(one.machine.data_dir.store) for one in cluster.serving())
+        # Room for the new store, the reserve and a log, but not also for the old store.
+        disk.leave_free(new - old + 7 * self._reserve_bytes)
+        cluster.start(machine.number)
+
+        def promoted() -> bool:
+            now = self.leader().replica.node.conf_state.voters
+            return former not in now and len(now) == voters
+
+        self._without_alarm(promoted, f"member {machine.number} does not rejoin, although one store fits")
+
+    def _stop_until_compacted(self, machine: Machine) -> int:
+        """Kill a member, and write until it needs a snapshot. Return its ID."""
+        cluster = self._cluster
+        assert machine.process is not None
+        member, last = machine.process.replica.node.id, self.leader().replica.node.log.last_index
+        cluster.kill(machine.number, power=False)
+        writing = Probe(cluster, self.leader().number, PUT, SMALL_PUT, self._tick / 2)
+        self._expect(
+            lambda: all(one.replica.node.log.snapshot_index > last for one in cluster.serving()),
+            "the log is not compacted",
+        )
+        writing.stop()
+        return member
+
+    def _alarmed(self) -> bool:
+        return bool(self.leader().replica.state.alarms.get(NOSPACE))
+
+    def _without_alarm(self, done: Callable[[], bool], problem: str) -> None:
+        """Wait for a condition and a little longer. NOSPACE must not be raised meanwhile."""
+        self._expect(lambda: self._alarmed() or done(), problem)
+        if self._cluster.run_until(self._alarmed, 2.0):
+            raise Violation("I43 small disks: a member that receives a store has raised NOSPACE")
+        self._put(rpc_pb2.PutRequest(key=b"probe"))
+
+    def _put(self, request: rpc_pb2.PutRequest) -> None:
+        loop, calls = self._cluster.client_loop, []
+        call = self._cluster.caller(-1).try_call(
+            self.leader().number, PUT, request.SerializeToString(), PATIENCE_SECONDS
+        )
+        loop.run_in(lambda: calls.append(loop.create_task(call)))
+        if not self._cluster.run_until(calls[0].done, PATIENCE_SECONDS, step=0.01) or calls[0].result() is None:
+            raise Violation("I43 small disks: a put fails although a majority has room")
+
+    def _expect(self, done: Callable[[], bool], problem: str) -> None:
+        if not self._cluster.run_until(done, PATIENCE_SECONDS):
+            raise Violation(f"I43 small disks: {problem}")

@@ -1,0 +1,303 @@
+"""The peer transport of one simulated process: its Raft messages, and its calls and snapshots to other members.
+
+It replaces `raftkv.transport.peer.transport`, and reports the same events: unreachable peers, peers that are down,
+and the member's own removal.
+"""
+
+import asyncio
+import hashlib
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from functools import partial
+from typing import Any, Protocol
+
+from raftkv import errors
+from raftkv.pb import peer_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import InstallSnapshot, Message, NodeId, Propose
+from raftkv.replica.persistence.snapshot_files import StoreCopy
+from raftkv.replica.replica import Replica
+from raftkv.server.datadir.identity import Identity
+from raftkv.server.member.host import Remember
+from raftkv.tools.simulation.calls import Caller
+from raftkv.transport.grpc import Context, Requests
+from raftkv.transport.peer import MESSAGES, SNAPSHOT, codec
+from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
+from raftkv.transport.peer.authentication import REMOVED, PeerAuthenticator, announcement_metadata, call_metadata
+
+SNAPSHOT_CHUNK_BYTES = 16 << 10
+SNAPSHOT_SECONDS = 20.0
+CONNECT_SECONDS = 1.0
+LOST_SECONDS = 0.05
+"""Time until a sender notices that a connection is broken."""
+
+
+class Peers(Protocol):
+    """What a transport needs of its cluster."""
+
+    @property
+    def members(self) -> Mapping[NodeId, int]:
+        """Machine number of each member."""
+
+    def listening(self, member: NodeId, urls: Sequence[str]) -> int | None:
+        """Return the machine number of a member, if it is at one of these URLs."""
+
+    def transport(self, number: int) -> "Transport | None":
+        """Return the transport of the process that runs a replica on a machine."""
+
+    def without_replica(self, number: int) -> bool:
+        """Return whether a process runs on a machine, but has no replica."""
+
+    def message_sent(self, message: Message) -> None:
+        """Check a Raft message."""
+
+
+class Transport:
+    """The `Network` of one simulated replica. It can send and receive after `attach`."""
+
+    def __init__(
+        self,
+        number: int,
+        identity: Identity,
+        caller: Caller,
+        peers: Peers,
+        *,
+        on_wire: bool,
+        connects: bool,
+        remember: Remember,
+        on_accepted: Callable[[Message], None],
+    ) -> None:
+        """Describe the connections of a machine.
+
+        With `on_wire`, messages are encoded and decoded. With `connects`, streams are opened even if there is nothing
+        to send, which matters only if members can be removed or moved. `remember` is awaited before the first message
+        of each member, and `on_accepted` is called with every message just before the replica gets it.
+        """
+        self._number = number
+        self._identity = identity
+        self._loop = caller.loop
+        self._network = caller.network
+        self._caller = caller
+        self._peers = peers
+        self._on_wire = on_wire
+        self._connects = connects
+        self._remember = remember
+        self._on_accepted = on_accepted
+        self._closed = False
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._heard: set[NodeId] = set()
+        """The members whose messages are accepted."""
+        self._disconnected: set[int] = set()
+        """Machines whose connection is known to be broken."""
+        self._addresses = AddressBook({})
+        self._announced: dict[NodeId, Announcement] = {}
+
+    def attach(self, replica: Replica) -> None:
+        """Set the replica that receives the messages."""
+        self._replica = replica
+
+    def start(self) -> None:
+        """Begin to connect."""
+        if self._connects:
+            self._connect()
+
+    async def close(self) -> None:
+        """End the streams. Nothing is received afterwards."""
+        self._closed = True
+        for task in self._tasks:
+            task.cancel()
+        self.close_streams()
+
+    def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if not self._closed:
+            task = self._loop.create_task(work())
+            self._tasks[task] = None
+            task.add_done_callback(self._ended)
+
+    def _ended(self, task: "asyncio.Task[None]") -> None:
+        del self._tasks[task]
+        if not task.cancelled():
+            task.result()
+
+    # Addresses
+
+    def set_addresses(self, addresses: AddressBook) -> None:
+        """Replace the peer URLs of all members."""
+        self._addresses = addresses
+
+    def find(self, peer: NodeId) -> int | None:
+        """Return the machine number of a member, if this process has its current address."""
+        return self._peers.listening(peer, self._addresses.urls.get(peer, ()))
+
+    def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
+        """Return the newer URLs that callers have announced, by caller."""
+        return self._addresses.moved(self._announced.items())
+
+    def _route(self, message: Message) -> int | None:
+        announced = self._announced.get(message.to)
+        urls = () if announced is None else self._addresses.response_urls(message.to, announced)
+        if urls and isinstance(message, RESPONSES):
+            return self._peers.listening(message.to, urls)
+        return self.find(message.to)
+
+    def is_connected(self, peer: NodeId) -> bool:
+        """Return False if the connection to a peer is known to be broken, or its address is out of date."""
+        target = self._peers.members.get(peer)
+        return target is None or (target not in self._disconnected and self.find(peer) is not None)
+
+    # Raft messages
+
+    def send(self, messages: Sequence[Message]) -> None:
+        """Hand messages to the network, which may lose, delay or duplicate them."""
+        for message in messages:
+            self._peers.message_sent(message)
+            if type(message) is InstallSnapshot:
+                self._replica.parts.outgoing.send(message)
+                continue
+            target = self._peers.members.get(message.to)
+            if target is None:
+                continue
+            if self._route(message) is None:
+                self._lost(target, message)
+                continue
+            if self._on_wire:
+                message = codec.decode_batch(codec.encode_framed(message))[0]
+            # The real transport never duplicates a message. Only proposals rely on that, so the simulation may
+            # duplicate other messages.
+            once = type(message) is Propose
+            deliver = partial(self._deliver, target, message, self._addresses.own)
+            self._network.post((self._number, target), deliver, partial(self._lost, target, message), once=once)
+
+    def _deliver(self, target: int, message: Message, announced: Announcement) -> None:
+        other = self._peers.transport(target)
+        if other is None or other._identity.member_id != message.to:
+            self._lost(target, message)
+        elif other._replica.state.membership.is_removed(message.sender):
+            self._lost(target, message)
+            self._refuse(target)
+        else:
+            self._disconnected.discard(target)
+            other._announced[message.sender] = announced
+            other._loop.run_in(other._receive, message)
+
+    def _receive(self, message: Message) -> None:
+        if message.sender not in self._heard:
+            self._run(partial(self._hear, message))
+        elif not self._closed:
+            self._on_accepted(message)
+            self._replica.inbox.receive(message)
+
+    async def _hear(self, message: Message) -> None:
+        try:
+            await self._remember(message.sender)
+        except StatusError:
+            # The replica has failed.
+            return
+        self._heard.add(message.sender)
+        self._receive(message)
+
+    async def receive(self, batches: Requests, context: Context) -> bytes:
+        """End a stream. Only a process without a replica needs them, because messages are delivered one by one."""
+        return b""
+
+    def _lost(self, target: int, message: Message) -> None:
+        if target not in self._disconnected:
+            self._disconnected.add(target)
+            self._loop.scheduler.after(LOST_SECONDS, self._loop.run_in, self._replica.inbox.unreachable, message.to)
+
+    def close_streams(self) -> None:
+        """Imitate the end of the replica or its process: its streams end, and new connections are refused."""
+        for peer in self._addresses.urls:
+            target = self.find(peer)
+            if target is not None and target != self._number:
+                refuse = partial(self._refuse_connection, target)
+                reconnect = partial(self._network.post, (target, self._number), refuse)
+                self._network.post((self._number, target), reconnect)
+
+    def _refuse_connection(self, caller: int) -> None:
+        other = self._peers.transport(caller)
+        if other is not None and self._peers.transport(self._number) is None:
+            self._network.post((self._number, caller), partial(other.report_down, self._identity.member_id))
+
+    def report_down(self, peer: NodeId) -> None:
+        """Report to this member that a peer is down."""
+        self._loop.run_in(self._replica.inbox.down, peer)
+
+    def _connect(self) -> None:
+        """Open a stream to every peer periodically, as the real transport does even if there is nothing to send."""
+        if self._closed:
+            return
+        self._loop.call_later(CONNECT_SECONDS, self._connect)
+        for peer in self._addresses.urls:
+            target = self.find(peer)
+            if target is not None and target != self._number:
+                self._network.post((self._number, target), partial(self._connected, target, peer))
+
+    def _connected(self, target: int, peer: NodeId) -> None:
+        other = self._peers.transport(target)
+        if self._peers.without_replica(target):
+            self._loop.run_in(self._run, partial(self._announce, target, peer))
+        if other is None or other._identity.member_id != peer:
+            return
+        if other._replica.state.membership.is_removed(self._identity.member_id):
+            self._refuse(target)
+
+    async def _announce(self, target: int, peer: NodeId) -> None:
+        """Open a stream to a member without a replica, which refuses it but learns this member's URLs."""
+        identity = self._identity
+        metadata = (
+            *call_metadata(identity.cluster_id, identity.member_id, peer),
+            *announcement_metadata(self._addresses.own),
+        )
+        try:
+            await self._caller.call(target, MESSAGES, [b""], CONNECT_SECONDS, port="peer", metadata=metadata)
+        except (StatusError, ConnectionError):
+            return
+
+    def _refuse(self, target: int) -> None:
+        """Tell this member, as the member at `target` does when it refuses a stream, that it was removed."""
+        told = partial(self._loop.run_in, self._replica.lifecycle.set_removed)
+        self._network.post((target, self._number), told)
+
+    # Calls between members
+
+    async def call_peer(self, peer: NodeId, path: str, request: bytes, timeout: float) -> bytes:
+        """Call a method of a peer, as `Ports.call_peer` does."""
+        try:
+            return await self._call(peer, path, [request], timeout)
+        except StatusError as error:
+            if (error.code, error.message) == (Code.FAILED_PRECONDITION, errors.NotLeader.TEXT):
+                raise errors.NotLeader from error
+            raise ConnectionError(error.message) from error
+
+    async def _call(self, peer: NodeId, path: str, requests: Sequence[bytes], timeout: float) -> bytes:
+        target = self.find(peer)
+        if target is None:
+            raise ConnectionError(f"member {peer:x} is not at a known address")
+        metadata = call_metadata(self._identity.cluster_id, self._identity.member_id, peer)
+        return await self._caller.call(target, path, requests, timeout, port="peer", metadata=metadata)
+
+    async def send_snapshot(
+        self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
+    ) -> None:
+        """Send a copy of the store, as `Ports.send_snapshot` does."""
+        parts = [peer_pb2.SnapshotPart(message=codec.encode(message), size=copy.size_bytes)]
+        digest = hashlib.sha256()
+        offset = 0
+        while offset < copy.size_bytes:
+            data = await read(offset, SNAPSHOT_CHUNK_BYTES)
+            offset += len(data)
+            digest.update(data)
+            parts.append(peer_pb2.SnapshotPart(data=data))
+        parts.append(peer_pb2.SnapshotPart(hash=digest.digest()))
+        try:
+            await self._call(message.to, SNAPSHOT, [part.SerializeToString() for part in parts], SNAPSHOT_SECONDS)
+        except StatusError as error:
+            raise ConnectionError(error.message) from error
+
+    async def admit(self, context: Context) -> NodeId:
+        """Return the member that makes a call, and refuse other callers."""
+        sender = PeerAuthenticator(self._identity.cluster_id, self._identity.member_id).sender(context)
+        if self._replica.state.membership.is_removed(sender):
+            raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
+        await self._remember(sender)
+        return sender

@@ -1,0 +1,359 @@
+"""The ASGI application: each HTTP request is one call.
+
+Every unary call is a `UnaryCall`. It needs no task if raftkv's server has received its whole request (`try_inline`);
+otherwise, the task of the request reads the message first. A streaming call has one more task, which reads the requests
+and cancels the handler when the client disconnects. It is not needed if all requests have arrived and the server does
+that.
+
+A unary handler is only cancelled after the client disconnects if the server cancels the request's task, as raftkv's
+does. Most handlers finish before that, and a proposal cannot be withdrawn.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable, Collection, Mapping
+
+from raftkv.protocol.status import Code, StatusError
+from raftkv.transport.grpc.cancellation import Deadlines, Disconnected, TaskCancelScope, deadline_of
+from raftkv.transport.grpc.counters import ClientVersionCounter
+from raftkv.transport.grpc.framing import (
+    Deframer,
+    single_message,
+)
+from raftkv.transport.grpc.inflight import (
+    ByteReservation,
+    inflight_bytes_exceeded,
+    too_many_streams,
+    with_body_deadline,
+)
+from raftkv.transport.grpc.method import Context, Kind, Method
+from raftkv.transport.grpc.requests import UNCOUNTED_BYTES, Requests
+from raftkv.transport.grpc.responses import (
+    forward,
+    send_error,
+    send_status,
+)
+from raftkv.transport.grpc.stream_responses import StreamResponses
+from raftkv.transport.grpc.unary_call import UnaryCall
+from raftkv.transport.http.asgi import (
+    BODY_COMPLETE,
+    CERTIFICATE_USER,
+    COUNTED_STREAM,
+    DIRECT,
+    TEXT,
+    ASGIApp,
+    Headers,
+    Receive,
+    Scope,
+    Send,
+    respond,
+)
+from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.stream import Stream
+
+_GRPC_TYPE = re.compile(rb"application/grpc(?![^+; ])", re.IGNORECASE)
+_NOT_POST = (405, b"gRPC calls are POST requests\n", (*TEXT, (b"allow", b"POST")))
+
+
+class App:
+    """Serves gRPC methods by path, and refuses other requests. `Multiplexer` adds another application to its port."""
+
+    def __init__(
+        self,
+        methods: Mapping[str, Method],
+        *,
+        max_receive_bytes: int = 4 << 20,
+        max_send_bytes: int = (1 << 31) - 1,
+        client_versions: ClientVersionCounter | None = None,
+        load: ServerLoad | None = None,
+        urgent: Collection[str] = (),
+    ) -> None:
+        """The maximum sizes apply to single messages, uncompressed and without their prefix.
+
+        Calls are refused while `load` exceeds its limits. The paths in `urgent` are exempt from the limit on bytes in
+        flight, and their limit on open streams is an eighth higher.
+        """
+        self._methods = dict(methods)
+        self._services = {path.split("/")[1] for path in methods}
+        self._max_receive_bytes = max_receive_bytes
+        self._max_send_bytes = max_send_bytes
+        self._client_versions = client_versions
+        self._load = load or ServerLoad()
+        self._urgent = frozenset(urgent)
+        self._deadlines = Deadlines()
+        self._streams: dict[TaskCancelScope, Method | None] = {}
+        """The streaming calls, each with its method if it came directly from an HTTP/2 connection."""
+        self._stopping = False
+
+    def stop_streams(self) -> None:
+        """End all streaming calls with UNAVAILABLE and refuse new ones; unary calls continue. Safe to call twice.
+
+        Streams such as watches never end by themselves, so a draining server would wait for them forever. After
+        UNAVAILABLE, clients resume them on another member.
+        """
+        self._stopping = True
+        for cancel in tuple(self._streams):
+            cancel(_stopping())
+
+    def end_streams(self, paths: Collection[str], error: Callable[[], StatusError]) -> None:
+        """End the current calls of these streaming methods, except for those that another application passed on."""
+        methods = [self._methods[path] for path in paths]
+        self._end_streams(methods, error)
+        # The tasks of calls that arrived in this event-loop iteration have not started yet.
+        asyncio.get_running_loop().call_soon(self._end_streams, methods, error)
+
+    def _end_streams(self, methods: list[Method], error: Callable[[], StatusError]) -> None:
+        for cancel, method in tuple(self._streams.items()):
+            if method in methods:
+                cancel(error())
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "websocket":
+            await receive()
+            await send({"type": "websocket.close"})
+            return
+        if scope["type"] != "http":
+            # Without a response, servers continue without the lifespan protocol.
+            return
+        # The last one of repeated headers applies.
+        headers: dict[bytes, bytes] = dict(scope["headers"])
+        problem = self._not_grpc(scope, headers.get(b"content-type", b""))
+        if problem is None:
+            await self._call(scope, receive, send, headers)
+        else:
+            await respond(send, *problem)
+
+    def claims(self, scope: Scope) -> bool:
+        """Return whether a request is meant to be a gRPC call: it has the path of a method or gRPC's content type."""
+        if scope["type"] == "websocket":
+            return False
+        if scope["path"] in self._methods:
+            return True
+        return is_grpc(dict(scope["headers"]).get(b"content-type", b""))
+
+    def try_inline(self, request: Stream) -> bool:
+        """Handle a request without a task if it is an uncompressed unary call."""
+        scope = request.scope
+        method = self._methods.get(scope["path"])
+        if method is None or method.kind is not Kind.UNARY:
+            return False
+        headers: dict[bytes, bytes] = dict(scope["headers"])
+        if (
+            self._not_grpc(scope, headers.get(b"content-type", b"")) is not None
+            or headers.get(b"grpc-encoding", b"identity") != b"identity"
+            or (message := single_message(request.body, self._max_receive_bytes)) is None
+            or self._load.bytes >= self._load.max_bytes
+        ):
+            return False
+        try:
+            context = _context(scope, headers)
+        except StatusError:
+            return False
+        self._count_start(method, headers)
+        UnaryCall(method, request, self._max_send_bytes, self._load).start(message, context, self._deadlines)
+        return True
+
+    def _count_start(self, method: Method, headers: dict[bytes, bytes]) -> None:
+        method.calls.started += 1
+        if self._client_versions is not None:
+            self._client_versions.count(headers, method.kind is Kind.UNARY)
+
+    def _not_grpc(self, scope: Scope, content_type: bytes) -> tuple[int, bytes, Headers] | None:
+        """Return the HTTP response to a request that is not a gRPC call; None for a gRPC call."""
+        if content_type == b"application/grpc" or _GRPC_TYPE.match(content_type):
+            if scope["method"] != "POST":
+                return _NOT_POST
+            if "http.response.trailers" not in scope.get("extensions", ()):
+                return 400, b"gRPC needs HTTP/2\n", TEXT
+            return None
+        if scope["path"] not in self._methods:
+            return 404, b"this port speaks gRPC\n", TEXT
+        if scope["method"] != "POST":
+            return _NOT_POST
+        return 415, b'invalid gRPC request content-type "' + content_type + b'"\n', TEXT
+
+    async def pass_on(self, http: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+        """Let `http` serve a request that is not a gRPC call. It counts as an open stream if it is incomplete."""
+        if scope["type"] == "http" and _body_complete(scope):
+            await http(scope, receive, send)
+            return
+        self._load.streams += 1
+        try:
+            # HTTP/1.1 connections have one request at a time, and their number is limited.
+            if scope.get("http_version") == "2":
+                self._check_streams(scope["path"])
+        except StatusError:
+            # Without a body, which could wait for the client's flow-control window.
+            await respond(send, 429, b"", TEXT)
+        else:
+            await http({**scope, COUNTED_STREAM: True}, receive, send)
+        finally:
+            self._load.streams -= 1
+
+    async def _call(self, scope: Scope, receive: Receive, send: Send, headers: dict[bytes, bytes]) -> None:
+        path, load = scope["path"], self._load
+        method = self._methods.get(path)
+        if method is None:
+            await send_status(send, self._unknown_method(path), started=False)
+            return
+        direct: Stream | None = scope["extensions"].get(DIRECT)
+        is_unary = method.kind is Kind.UNARY
+        self._count_start(method, headers)
+        is_stream = method.limited and not (is_unary and _body_complete(scope))
+        counts = is_stream and not scope.get(COUNTED_STREAM)
+        load.streams += counts
+        responses = StreamResponses(send, self._max_send_bytes, method.calls, load, direct)
+        code: Code | None = Code.CANCELED
+        try:
+            with TaskCancelScope() as cancel_scope:
+                encoding = headers.get(b"grpc-encoding", b"")
+                if encoding and encoding not in (b"identity", b"gzip"):
+                    text = f'grpc: Decompressor is not installed for grpc-encoding "{encoding.decode("latin-1")}"'
+                    raise StatusError(Code.UNIMPLEMENTED, text)
+                if is_unary:
+                    context = _context(scope, headers)
+                else:
+                    context = _context(scope, headers, cancel_scope, None if direct is None else responses)
+                if load.bytes >= load.max_bytes and path not in self._urgent:
+                    load.refused_calls += 1
+                    raise inflight_bytes_exceeded()
+                if is_stream:
+                    self._check_streams(path)
+                if context.deadline is not None:
+                    self._deadlines.add(context.deadline, cancel_scope)
+                if is_unary:
+                    message = await self._read_request(receive, direct, encoding)
+                else:
+                    await self._stream(method, receive, direct, encoding, context, responses)
+            if is_unary:
+                # From here on, the call counts its own status.
+                code = None
+                call = UnaryCall(method, direct, self._max_send_bytes, load)
+                await call.serve(message, context, self._deadlines, send)
+            else:
+                code = Code.OK
+                await send_status(send, None, started=True)
+        except Disconnected:
+            pass
+        except Exception as error:
+            code = await send_error(send, error, method.handler, started=responses.started)
+        finally:
+            load.streams -= counts
+            if code is not None:
+                method.calls.handled[code] += 1
+
+    def _check_streams(self, path: str) -> None:
+        """Raise RESOURCE_EXHAUSTED if too many streams are open."""
+        load = self._load
+        if load.streams > load.max_streams + (max(1, load.max_streams >> 3) if path in self._urgent else 0):
+            load.refused_calls += 1
+            raise too_many_streams()
+
+    def _unknown_method(self, path: str) -> StatusError:
+        service, slash, name = path.removeprefix("/").rpartition("/")
+        if not slash:
+            text = f'malformed method name: "{path}"'
+        elif service in self._services:
+            text = f"unknown method {name} for service {service}"
+        else:
+            text = f"unknown service {service}"
+        return StatusError(Code.UNIMPLEMENTED, text)
+
+    async def _read_request(self, receive: Receive, direct: Stream | None, encoding: bytes) -> bytes:
+        """Read the request of a unary call, which may be compressed and arrive in several pieces."""
+        if direct is not None and not direct.request_ended:
+            receive = with_body_deadline(receive)
+        deframer = Deframer(encoding, self._max_receive_bytes)
+        messages: list[bytes] = []
+        reservation = ByteReservation(self._load)
+        try:
+            while (event := await receive()).get("more_body", False):
+                messages += deframer.feed(event["body"])
+                reservation.resize(reservation.bytes + len(event["body"]))
+        finally:
+            reservation.resize(0)
+        if event["type"] == "http.disconnect":
+            raise Disconnected
+        messages += deframer.feed(event.get("body", b""))
+        deframer.finish()
+        if len(messages) != 1:
+            raise StatusError(Code.INTERNAL, f"grpc: a unary call has one request message, not {len(messages)}")
+        return messages[0]
+
+    async def _stream(
+        self,
+        method: Method,
+        receive: Receive,
+        direct: Stream | None,
+        encoding: bytes,
+        context: Context,
+        responses: StreamResponses,
+    ) -> None:
+        """Run the handler and send its responses."""
+        cancel_scope = context.cancel_scope
+        assert cancel_scope is not None
+        if self._stopping:
+            raise _stopping()
+        deframer = Deframer(encoding, method.max_receive_bytes or self._max_receive_bytes)
+        reservation = ByteReservation(self._load if method.limited else ServerLoad())
+        requests = Requests(receive, deframer, cancel_scope, method.calls, direct, reservation)
+        reader = None
+        if (
+            direct is not None
+            and direct.request_ended
+            and direct.unread_bytes <= UNCOUNTED_BYTES
+            and not deframer.inflates
+        ):
+            # raftkv's server cancels this task when the client disconnects, so no reader is needed.
+            await requests.read_all_now()
+        else:
+            reader = asyncio.get_running_loop().create_task(requests.read())
+        self._streams[cancel_scope] = None if direct is None else method
+        try:
+            if method.kind is Kind.CLIENT_STREAM:
+                await responses.send(await method.handler(requests, context))
+            else:
+                request = requests if method.kind is Kind.BIDI else await requests.only()
+                # Send the headers immediately: clients may wait for them, and the first message may come much later.
+                await responses.start()
+                await forward(method.handler(request, context), responses.send)
+        finally:
+            del self._streams[cancel_scope]
+            if reader is None:
+                requests.close()
+            else:
+                reader.cancel()
+
+
+def is_grpc(content_type: bytes) -> bool:
+    """Return whether a content type is that of gRPC."""
+    return _GRPC_TYPE.match(content_type) is not None
+
+
+def _context(
+    scope: Scope,
+    headers: dict[bytes, bytes],
+    cancel_scope: TaskCancelScope | None = None,
+    push: StreamResponses | None = None,
+) -> Context:
+    """Return the context of a call.
+
+    Raises:
+        StatusError: the timeout of the call is 0 or malformed.
+    """
+    timeout = headers.get(b"grpc-timeout")
+    deadline = None if timeout is None else deadline_of(timeout)
+    return Context(scope["headers"], scope.get("client"), deadline, scope.get(CERTIFICATE_USER, ""), cancel_scope, push)
+
+
+def _stopping() -> StatusError:
+    return StatusError(Code.UNAVAILABLE, "the server is stopping")
+
+
+def _body_complete(scope: Scope) -> bool:
+    """Return whether the whole body has arrived; False if the server does not tell."""
+    extensions = scope.get("extensions", {})
+    direct: Stream | None = extensions.get(DIRECT)
+    if direct is not None:
+        return direct.request_ended
+    return BODY_COMPLETE in extensions and bool(extensions[BODY_COMPLETE]())

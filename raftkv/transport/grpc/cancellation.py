@@ -1,0 +1,120 @@
+"""Cancelling a call from outside: at its deadline, after the client disconnected, or when the server stops."""
+
+import asyncio
+from typing import Any, Self
+
+from raftkv.protocol.status import Code, StatusError
+from raftkv.transport.grpc.framing import parse_timeout
+
+RESOLUTION_SECONDS = 0.02
+"""Maximum delay after a deadline. Clients enforce their own; ours only ends work that nobody waits for."""
+NEAR_SECONDS = 60.0
+"""Deadlines that are further away have a timer of their own."""
+
+
+class Disconnected(Exception):
+    """The client disconnected, so nobody reads a response."""
+
+
+class CancelScope:
+    """Cancels the future that a call waits for, at most once, and remembers the reason.
+
+    The reason distinguishes this cancellation from others. Call `close` when the call ends.
+    """
+
+    __slots__ = ("_future", "_groups", "_reason", "_timer")
+
+    def __init__(self) -> None:
+        self._future: asyncio.Future[Any] | None = None
+        self._reason: Exception | None = None
+        self._groups: tuple[dict[CancelScope, None], ...] = ()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def __call__(self, reason: Exception) -> None:
+        """End the call with this error, unless it already has one."""
+        if self._reason is None and self._future is not None:
+            self._reason = reason
+            self._future.cancel()
+
+    def join(self, group: "dict[CancelScope, None]") -> None:
+        """Join a group of calls that may be cancelled together, until `close`."""
+        self._groups = (*self._groups, group)
+        group[self] = None
+
+    def expire_at(self, deadline: float) -> None:
+        """End the call at a loop time (seconds) with a timer of its own, unless `close` is called earlier."""
+        self._timer = asyncio.get_running_loop().call_at(deadline, self, deadline_exceeded())
+
+    def close(self) -> None:
+        """Ignore later reasons, and leave all groups. Safe to call twice."""
+        self._future = None
+        for group in self._groups:
+            group.pop(self, None)
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+class TaskCancelScope(CancelScope):
+    """Cancels the task of a call while it is inside a `with` block, which then raises the reason."""
+
+    __slots__ = ()
+
+    def __enter__(self) -> Self:
+        self._future = asyncio.current_task()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:
+        self.close()
+        task, reason, self._reason = asyncio.current_task(), self._reason, None
+        if kind is asyncio.CancelledError and reason is not None and task is not None and task.uncancel() == 0:
+            try:
+                raise reason from None
+            finally:
+                # Break the reference cycle of the error and this frame, which would wait for the garbage collector.
+                del reason
+
+
+class Deadlines:
+    """The deadlines of all calls, on few timers.
+
+    Most calls have a deadline and end long before it. A timer for each would cost more than the rest of the call's
+    overhead, so deadlines are rounded up to multiples of `RESOLUTION_SECONDS`, and equal ones share a timer.
+    """
+
+    def __init__(self) -> None:
+        self._groups: dict[int, dict[CancelScope, None]] = {}
+
+    def add(self, deadline: float, scope: CancelScope) -> None:
+        """End a call at a loop time (seconds), unless its scope is closed earlier."""
+        slot = int(deadline / RESOLUTION_SECONDS) + 1
+        group = self._groups.get(slot)
+        if group is None:
+            loop = asyncio.get_running_loop()
+            if deadline - loop.time() > NEAR_SECONDS:
+                # A group exists until its deadline, so groups with distant ones, which clients choose, would pile up.
+                scope.expire_at(deadline)
+                return
+            group = self._groups[slot] = {}
+            loop.call_at(slot * RESOLUTION_SECONDS, self._expire, slot)
+        scope.join(group)
+
+    def _expire(self, slot: int) -> None:
+        for scope in tuple(self._groups.pop(slot)):
+            scope(deadline_exceeded())
+
+
+def deadline_of(timeout: bytes) -> float:
+    """Return the loop time at which a call with this grpc-timeout ends.
+
+    Raises:
+        StatusError: the timeout is 0 or malformed.
+    """
+    seconds = parse_timeout(timeout)
+    if not seconds:
+        raise deadline_exceeded()
+    return asyncio.get_running_loop().time() + seconds
+
+
+def deadline_exceeded() -> StatusError:
+    """Return the status of a call whose deadline has passed."""
+    return StatusError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")

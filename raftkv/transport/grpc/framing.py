@@ -1,0 +1,176 @@
+"""Length-prefixed messages, compression, timeouts and percent-encoding (gRPC's PROTOCOL-HTTP2.md)."""
+
+import struct
+import zlib
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from raftkv.protocol.chunked import PIECE_BYTES as PIECE_BYTES
+from raftkv.protocol.chunked import ChunkedMessage as ChunkedMessage
+from raftkv.protocol.status import Code, StatusError
+
+M = TypeVar("M", bound=Message)
+
+_PREFIX: Final = struct.Struct(">BI")
+PREFIX_BYTES: Final = 5
+_GZIP = 31
+_UNITS = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
+
+
+@dataclass(slots=True)
+class FramedMessages:
+    """Messages that already have their prefixes, sent as one piece."""
+
+    data: bytes
+    count: int = 1
+    """Number of messages for metrics. A message that spans several pieces counts in one of them."""
+
+
+Response = bytes | list[bytes] | ChunkedMessage
+"""A response message as handlers return it: whole or in pieces."""
+
+
+def frame(message: bytes, max_bytes: int) -> bytes:
+    """Add the prefix to a message, without compression.
+
+    Raises:
+        StatusError: RESOURCE_EXHAUSTED if the message is larger than `max_bytes`.
+    """
+    if len(message) > max_bytes:
+        raise _too_large("trying to send message larger", len(message), max_bytes)
+    return _PREFIX.pack(0, len(message)) + message
+
+
+def frame_response(message: Response, max_bytes: int) -> bytes | ChunkedMessage:
+    """Add the prefix to a response. One that is larger than `PIECE_BYTES` is not joined yet."""
+    if isinstance(message, bytes) and len(message) <= PIECE_BYTES - PREFIX_BYTES:
+        return frame(message, max_bytes)
+    size = sum(map(len, message)) if isinstance(message, list) else len(message)
+    if size > max_bytes:
+        raise _too_large("trying to send message larger", size, max_bytes)
+    prefix = _PREFIX.pack(0, size)
+    if PREFIX_BYTES + size <= PIECE_BYTES:
+        return b"".join((prefix, *message))
+    if not isinstance(message, ChunkedMessage):
+        pieces = [message] if isinstance(message, bytes) else message
+        message = ChunkedMessage()
+        message.add(pieces)
+    message.parts.appendleft(([prefix], PREFIX_BYTES))
+    message.bytes += PREFIX_BYTES
+    return message
+
+
+def single_message(body: bytes, max_bytes: int) -> bytes | None:
+    """Return the message of a body that consists of one uncompressed message, as nearly all unary requests do."""
+    size = len(body) - PREFIX_BYTES
+    if 0 <= size <= max_bytes and body.startswith(_PREFIX.pack(0, size)):
+        return body[PREFIX_BYTES:]
+    return None
+
+
+class Deframer:
+    """Splits a body, which arrives in pieces of any size, into messages.
+
+    `feed` and `finish` raise RESOURCE_EXHAUSTED for a message that is too large, before it is buffered, and INTERNAL
+    for a malformed or incomplete one.
+    """
+
+    __slots__ = ("_buffer", "_encoding", "_max_bytes")
+
+    def __init__(self, encoding: bytes, max_bytes: int) -> None:
+        self._buffer = bytearray()
+        self._encoding = encoding
+        self._max_bytes = max_bytes
+
+    def feed(self, data: bytes) -> list[bytes]:
+        """Add bytes, and return the messages that they complete."""
+        buffer = self._buffer
+        if not buffer and (message := single_message(data, self._max_bytes)) is not None:
+            return [message]
+        buffer += data
+        messages = []
+        offset = 0
+        while len(buffer) - offset >= PREFIX_BYTES:
+            compressed, length = _PREFIX.unpack_from(buffer, offset)
+            if length > self._max_bytes:
+                raise _too_large("received message larger", length, self._max_bytes)
+            end = offset + PREFIX_BYTES + length
+            if end > len(buffer):
+                break
+            message = bytes(memoryview(buffer)[offset + PREFIX_BYTES : end])
+            messages.append(self._inflate(message, compressed) if compressed else message)
+            offset = end
+        del buffer[:offset]
+        return messages
+
+    @property
+    def inflates(self) -> bool:
+        """Whether messages may be compressed, and therefore be much larger than the received data."""
+        return self._encoding not in (b"", b"identity")
+
+    @property
+    def waiting_bytes(self) -> int:
+        """Bytes received of an incomplete message."""
+        return len(self._buffer)
+
+    def finish(self) -> None:
+        """End the body; an incomplete message is an error."""
+        if self._buffer:
+            raise StatusError(Code.INTERNAL, "grpc: the stream ended inside a message")
+
+    def _inflate(self, message: bytes, flag: int) -> bytes:
+        if flag != 1:
+            raise StatusError(Code.INTERNAL, f"grpc: received unexpected payload format {flag}")
+        if self._encoding in (b"", b"identity"):
+            raise StatusError(Code.INTERNAL, "grpc: compressed flag set with identity or empty encoding")
+        inflater = zlib.decompressobj(_GZIP)
+        try:
+            plain = inflater.decompress(message, self._max_bytes + 1)
+        except zlib.error as error:
+            raise StatusError(Code.INTERNAL, f"grpc: failed to decompress the message: {error}") from error
+        if len(plain) > self._max_bytes:
+            raise _too_large("received message after decompression larger", len(plain), self._max_bytes)
+        if not inflater.eof or inflater.unused_data:
+            problem = "data follows its end" if inflater.eof else "it is truncated"
+            raise StatusError(Code.INTERNAL, f"grpc: failed to decompress the message: {problem}")
+        return plain
+
+
+def _too_large(what: str, size: int, max_bytes: int) -> StatusError:
+    return StatusError(Code.RESOURCE_EXHAUSTED, f"grpc: {what} than max ({size} vs. {max_bytes})")
+
+
+def decode(kind: type[M], message: bytes) -> M:
+    """Decode a request message.
+
+    Raises:
+        StatusError: INTERNAL, as in other gRPC servers, if the bytes are not such a message.
+    """
+    try:
+        return kind.FromString(message)
+    except DecodeError as error:
+        raise StatusError(Code.INTERNAL, f"grpc: error unmarshalling request: {error}") from error
+
+
+def parse_timeout(value: bytes) -> float:
+    """Return the seconds of a grpc-timeout header.
+
+    Raises:
+        StatusError: INTERNAL if the header is malformed.
+    """
+    text = value.decode("latin-1")
+    digits, unit = text[:-1], text[-1:]
+    if unit not in _UNITS or not digits.isascii() or not digits.isdigit() or len(digits) > 8:
+        raise StatusError(Code.INTERNAL, f"malformed grpc-timeout: {text!r}")
+    return int(digits) * _UNITS[unit]
+
+
+def percent_encode(message: str) -> bytes:
+    """Encode a status message for the grpc-message header."""
+    # UTF-8 cannot encode a lone surrogate, which must not hide the original error.
+    data = message.encode("utf-8", "replace")
+    if b"%" not in data and data.isascii() and message.isprintable():
+        return data
+    return b"".join(bytes([byte]) if 0x20 <= byte <= 0x7E and byte != 0x25 else b"%%%02X" % byte for byte in data)

@@ -1,0 +1,100 @@
+"""Limits on the bytes of all calls in flight, and on the time that a request message may take to arrive."""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable
+from dataclasses import dataclass
+from typing import TypeVar
+
+from raftkv.protocol.status import Code, StatusError
+from raftkv.transport.http.asgi import Receive
+from raftkv.transport.http.limits import ServerLoad
+
+BODY_SECONDS = 60.0
+"""Maximum time from the first to the last byte of a message."""
+MAX_DRAINED_BYTES = 1 << 20
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class ByteReservation:
+    """The bytes in flight that belong to one call."""
+
+    _load: ServerLoad
+    bytes: int = 0
+
+    def resize(self, size: int) -> None:
+        """Change the reservation to `size` bytes; 0 releases it.
+
+        Raises:
+            StatusError: RESOURCE_EXHAUSTED if the limit is exceeded.
+        """
+        more = size - self.bytes
+        self.bytes = size
+        self._load.bytes += more
+        if more > 0 and self._load.bytes > self._load.max_bytes and self._load.bytes > size:
+            self._load.refused_calls += 1
+            raise inflight_bytes_exceeded()
+
+
+def check_response_fits(load: ServerLoad, size: int) -> None:
+    """Raise RESOURCE_EXHAUSTED if a large response would exceed the limit. Any size is allowed while less than an
+    eighth of the limit is in flight."""
+    if load.bytes + size > load.max_bytes and load.bytes > load.max_bytes >> 3:
+        load.refused_calls += 1
+        raise StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: the response would exceed the limit of bytes in flight")
+
+
+def inflight_bytes_exceeded() -> StatusError:
+    """Return the status for a request that no handler has seen. Clients rely on its text to repeat a write."""
+    return StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: too many bytes of requests and responses are in flight")
+
+
+def too_many_streams() -> StatusError:
+    return StatusError(Code.RESOURCE_EXHAUSTED, "raftkv: too many streams are open")
+
+
+def body_deadline() -> float:
+    """Return the loop time by which a message that starts to arrive now must be complete."""
+    return asyncio.get_running_loop().time() + BODY_SECONDS
+
+
+async def within(seconds: float, work: Awaitable[T]) -> T:
+    """Wait for `work`. For compiled modules, which cannot use `async with`.
+
+    Raises:
+        TimeoutError: the work does not finish in time.
+    """
+    async with asyncio.timeout(seconds):
+        return await work
+
+
+async def in_time(deadline: float, part: Awaitable[T]) -> T:
+    """Wait for a part of a message.
+
+    Raises:
+        StatusError: DEADLINE_EXCEEDED if the message is not complete in time.
+    """
+    try:
+        async with asyncio.timeout_at(deadline):
+            return await part
+    except TimeoutError:
+        text = f"raftkv: the request was not complete within {BODY_SECONDS:g}s"
+        raise StatusError(Code.DEADLINE_EXCEEDED, text) from None
+
+
+def with_body_deadline(receive: Receive) -> Receive:
+    """Limit the time in which the body of a unary request must arrive."""
+    deadline = body_deadline()
+    return lambda: in_time(deadline, receive())
+
+
+async def drain(receive: Receive) -> None:
+    """Read and discard a request, up to a limit, because clients treat an early response as an error."""
+    deadline, size, more = body_deadline(), 0, True
+    with contextlib.suppress(StatusError):
+        while more and size < MAX_DRAINED_BYTES:
+            event = await in_time(deadline, receive())
+            size += len(event.get("body", b""))
+            more = event.get("more_body", False)

@@ -1,0 +1,146 @@
+"""Methods, whose handlers work on encoded messages, and the context of a call."""
+
+import base64
+import binascii
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Any
+
+from raftkv.protocol.status import Code
+from raftkv.transport.grpc.cancellation import TaskCancelScope
+from raftkv.transport.grpc.counters import MethodCounters
+from raftkv.transport.grpc.framing import PREFIX_BYTES, ChunkedMessage, FramedMessages, Response, frame_response
+from raftkv.transport.grpc.inflight import check_response_fits
+from raftkv.transport.grpc.requests import Incoming, Requests
+from raftkv.transport.grpc.stream_responses import StreamResponses
+from raftkv.transport.http.limits import ServerLoad
+
+
+class Kind(Enum):
+    """Which sides of a call stream."""
+
+    UNARY = "unary"
+    SERVER_STREAM = "server stream"
+    CLIENT_STREAM = "client stream"
+    BIDI = "bidi"
+
+
+class Context:
+    """What a handler knows about its call."""
+
+    def __init__(
+        self,
+        headers: Iterable[tuple[bytes, bytes]],
+        peer: tuple[str, int] | None,
+        deadline: float | None,
+        certificate_user: str = "",
+        cancel_scope: TaskCancelScope | None = None,
+        push: StreamResponses | None = None,
+    ) -> None:
+        self._headers = headers
+        self._peer = peer
+        self._metadata: Mapping[str, str | bytes] | None = None
+        self.deadline = deadline
+        """Loop time (seconds) at which the call ends; None: never."""
+        self.certificate_user = certificate_user
+        """User named by the client's certificate, or an empty string."""
+        self.caller: Any = None
+        """The authenticated caller; set by an interceptor."""
+        self._on_request: Callable[[Any, Code], None] | None = None
+        self.push = push
+        """Sends responses of a streaming call immediately, if the server supports it."""
+        self.cancel_scope = cancel_scope
+        """Ends a streaming call from outside; None for unary calls."""
+
+    def observe_requests(self, observer: Callable[[Any, Code], None]) -> None:
+        """Pass the requests that the handler of a stream reports to `observer`, which may raise to refuse one."""
+        self._on_request = observer
+
+    def report_request(self, request: Any, code: Code) -> None:
+        """Report a relevant request of a stream and its status. Raise what the observer raises, if there is one."""
+        if self._on_request is not None:
+            self._on_request(request, code)
+
+    @property
+    def peer(self) -> str:
+        """Address of the client as host:port, or an empty string if it is unknown."""
+        return f"{self._peer[0]}:{self._peer[1]}" if self._peer else ""
+
+    @property
+    def metadata(self) -> Mapping[str, str | bytes]:
+        """First value of each name, as in etcd. Names are lower-case; values of names that end in -bin are bytes."""
+        if self._metadata is None:
+            self._metadata = dict(reversed([*_metadata(self._headers)]))
+        return self._metadata
+
+
+def _metadata(headers: Iterable[tuple[bytes, bytes]]) -> Iterable[tuple[str, str | bytes]]:
+    for name, value in headers:
+        if name.endswith(b"-bin"):
+            try:
+                yield name.decode("latin-1"), base64.b64decode(value + b"=" * (-len(value) % 4), validate=True)
+            except binascii.Error:
+                continue
+        elif not name.startswith((b":", b"grpc-")):
+            yield name.decode("latin-1"), value.decode("latin-1")
+
+
+Unary = Callable[[bytes, Context], Awaitable[Response]]
+"""Handlers receive and return encoded messages."""
+ServerStream = Callable[[bytes, Context], AsyncIterator[bytes | FramedMessages]]
+ClientStream = Callable[[Requests, Context], Awaitable[bytes]]
+Bidi = Callable[[Incoming, Context], AsyncIterator[bytes | FramedMessages]]
+
+
+@dataclass(slots=True)
+class Method:
+    """An RPC method. Its handler fails a call by raising `StatusError`; other exceptions are bugs: logged, INTERNAL."""
+
+    kind: Kind
+    handler: Callable[..., Any]
+    calls: MethodCounters = field(default_factory=MethodCounters, compare=False)
+    max_receive_bytes: int = 0
+    """Maximum size of a request message of a stream; 0: the limit of the application."""
+    limited: bool = True
+    """Whether calls count towards the limits on open streams and on bytes in flight. False for streams between members,
+    which end immediately for anybody else."""
+
+    def intercept(self, *, unary: Unary, server_stream: ServerStream, bidi: Bidi) -> "Method":
+        """Return this method with the interceptor for its kind in place of its handler. Interceptors call the handler.
+
+        Raises:
+            RuntimeError: there is no interceptor for this kind.
+        """
+        interceptor: Any = {Kind.UNARY: unary, Kind.SERVER_STREAM: server_stream, Kind.BIDI: bidi}.get(self.kind)
+        if interceptor is None:
+            name = getattr(self.handler, "__qualname__", "a handler")
+            raise RuntimeError(f"no interceptor for {name}, a {self.kind.value} method")
+        return Method(self.kind, interceptor, self.calls, self.max_receive_bytes, self.limited)
+
+    def encode_response(self, response: Response, max_bytes: int, load: ServerLoad) -> bytes | ChunkedMessage:
+        """Frame and count the response of a unary call, unless it or all calls together exceed a limit."""
+        body = frame_response(response, max_bytes)
+        size = len(body)
+        if isinstance(body, ChunkedMessage):
+            check_response_fits(load, size)
+        calls = self.calls
+        calls.sent += 1
+        calls.sent_bytes += size - PREFIX_BYTES
+        return body
+
+    @classmethod
+    def unary(cls, handler: Unary) -> "Method":
+        return cls(Kind.UNARY, handler)
+
+    @classmethod
+    def server_stream(cls, handler: ServerStream) -> "Method":
+        return cls(Kind.SERVER_STREAM, handler)
+
+    @classmethod
+    def client_stream(cls, handler: ClientStream, max_receive_bytes: int = 0, *, limited: bool = True) -> "Method":
+        return cls(Kind.CLIENT_STREAM, handler, max_receive_bytes=max_receive_bytes, limited=limited)
+
+    @classmethod
+    def bidi(cls, handler: Bidi) -> "Method":
+        return cls(Kind.BIDI, handler)

@@ -1,0 +1,193 @@
+"""The request messages of a streaming call, read ahead by a separate task unless all have arrived."""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, MutableMapping
+from dataclasses import dataclass, field
+from typing import Any, NoReturn, Protocol, Self
+
+from raftkv.protocol.status import Code, StatusError
+from raftkv.transport.grpc.cancellation import Disconnected
+from raftkv.transport.grpc.counters import MethodCounters
+from raftkv.transport.grpc.framing import Deframer
+from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, in_time
+from raftkv.transport.http.asgi import Receive
+from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.stream import Stream
+
+READ_AHEAD_BYTES = 1 << 20
+READ_AHEAD_MESSAGES = 1024
+UNCOUNTED_BYTES = 64 << 10
+"""Complete messages up to this size are not counted as in flight immediately; most are processed in the same event-loop
+iteration."""
+
+
+class Incoming(Protocol):
+    """An iterator over the request messages of a stream."""
+
+    def available(self) -> bool:
+        """Return whether the next message has arrived."""
+
+    def __aiter__(self) -> Self: ...
+
+    async def __anext__(self) -> bytes: ...
+
+
+@dataclass(eq=False)
+class Requests:
+    """Iterates over the request messages of a stream.
+
+    `read` reads them in a task, which also notices when the client disconnects. `read_all_now` reads them without a
+    task if all have arrived.
+
+    Flow control slows down a client that sends faster than the handler reads: nothing more is read while
+    `READ_AHEAD_BYTES` or `READ_AHEAD_MESSAGES` wait. A single message may be larger.
+    """
+
+    _receive: Receive
+    _deframer: Deframer
+    _cancel: Callable[[Exception], None]
+    """Called when the client disconnects."""
+    _calls: MethodCounters
+    _direct: Stream | None = None
+    _reservation: ByteReservation = field(default_factory=lambda: ByteReservation(ServerLoad()))
+    """Counts the waiting messages."""
+    _waiting: deque[bytes] = field(default_factory=deque)
+    _waiting_bytes: int = 0
+    _callback: Callable[[bytes], None] | None = None
+    _ended: bool = False
+    _message_deadline: float = 0.0
+    """Loop time by which the current message must be complete; 0: none has started."""
+    _error: Exception | None = None
+    _arrived: asyncio.Event = field(default_factory=asyncio.Event)
+    _taken: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def read_all_now(self) -> None:
+        """Read a request stream that has arrived completely and is not compressed, without waiting.
+
+        Afterwards, nothing notices when the client disconnects. Call `close` in the end.
+        """
+        self._take_all((await self._receive()).get("body", b""), True)
+
+    def close(self) -> None:
+        self._reservation.resize(0)
+
+    async def read(self) -> None:
+        """Read until the client disconnects, or until the task of the call cancels this."""
+        try:
+            while (event := await self._next_event())["type"] != "http.disconnect":
+                for message in self._deframer.feed(event.get("body", b"")):
+                    self._message_deadline = 0.0
+                    self._take(message)
+                    if self._waiting_bytes > UNCOUNTED_BYTES:
+                        self._update_reservation()
+                    while self._waiting_bytes >= READ_AHEAD_BYTES or len(self._waiting) >= READ_AHEAD_MESSAGES:
+                        self._taken.clear()
+                        await self._taken.wait()
+                if self._reservation.bytes or self._waiting or self._deframer.waiting_bytes:
+                    self._update_reservation()
+                if not self._ended and not event.get("more_body", False):
+                    self._end()
+                elif self._callback is not None and self._direct is not None:
+                    self._direct.on_body(self._take_all)
+        except Exception as error:
+            self._error = error
+            self._arrived.set()
+        else:
+            self._cancel(Disconnected())
+        finally:
+            self.close()
+
+    def _next_event(self) -> Awaitable[MutableMapping[str, Any]]:
+        """Wait for the next ASGI event, with a deadline if a message has started."""
+        if not self._deframer.waiting_bytes or self._callback is not None:
+            self._message_deadline = 0.0
+            return self._receive()
+        self._message_deadline = self._message_deadline or body_deadline()
+        return in_time(self._message_deadline, self._receive())
+
+    def _take_all(self, data: bytes, last: bool) -> None:
+        """Process a piece of the body. Errors are raised when the handler asks for the next message."""
+        if self._error is not None:
+            return
+        try:
+            for message in self._deframer.feed(data):
+                self._take(message)
+            if self._waiting:
+                self._update_reservation()
+            if last:
+                self._end()
+        except Exception as error:
+            self._error = error
+            self._arrived.set()
+
+    def _take(self, message: bytes) -> None:
+        self._calls.received += 1
+        self._calls.received_bytes += len(message)
+        if self._callback is not None:
+            self._callback(message)
+            return
+        self._waiting.append(message)
+        self._waiting_bytes += len(message)
+        self._arrived.set()
+
+    def _update_reservation(self) -> None:
+        self._reservation.resize(self._waiting_bytes + self._deframer.waiting_bytes)
+
+    def _end(self) -> None:
+        self._deframer.finish()
+        self._ended = True
+        self._arrived.set()
+
+    def available(self) -> bool:
+        return bool(self._waiting)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> bytes:
+        while not self._waiting:
+            if self._error is not None:
+                self._raise_error()
+            if self._ended:
+                raise StopAsyncIteration
+            self._arrived.clear()
+            await self._arrived.wait()
+        message = self._waiting.popleft()
+        self._waiting_bytes -= len(message)
+        if self._reservation.bytes:
+            self._update_reservation()
+        self._taken.set()
+        return message
+
+    async def for_each(self, callback: Callable[[bytes], None]) -> None:
+        """Call `callback` with every message in the event-loop iteration that receives it. Return after the last one.
+
+        An exception of `callback` ends the iteration and is raised here.
+        """
+        waiting, self._waiting = self._waiting, deque()
+        self._waiting_bytes = 0
+        for message in waiting:
+            callback(message)
+        self._callback = callback
+        self._taken.set()
+        while not self._ended and self._error is None:
+            self._arrived.clear()
+            await self._arrived.wait()
+        if self._error is not None:
+            self._raise_error()
+
+    def _raise_error(self) -> NoReturn:
+        """Raise the error that ended the requests, once, because keeping it would create a reference cycle."""
+        error, self._error, self._ended = self._error, None, True
+        assert error is not None
+        try:
+            raise error
+        finally:
+            del error
+
+    async def only(self) -> bytes:
+        """Return the single request of a server-streaming call."""
+        async for message in self:
+            return message
+        raise StatusError(Code.INTERNAL, "grpc: the call has no request message")

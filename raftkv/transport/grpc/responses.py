@@ -1,0 +1,130 @@
+"""Sending responses and statuses through ASGI."""
+
+import asyncio
+import logging
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+from raftkv.protocol.status import Code, StatusError
+from raftkv.transport.grpc.framing import ChunkedMessage, FramedMessages, percent_encode
+from raftkv.transport.http.asgi import Send
+from raftkv.transport.http.limits import ServerLoad
+
+logger = logging.getLogger(__name__)
+
+HEADERS = ((b"content-type", b"application/grpc"), (b"grpc-accept-encoding", b"identity,gzip"))
+OK = ((b"grpc-status", b"0"),)
+EMPTY_BODY = {"type": "http.response.body", "body": b"", "more_body": True}
+START = {"type": "http.response.start", "status": 200, "headers": HEADERS, "trailers": True}
+_END = {"type": "http.response.body", "body": b"", "more_body": False}
+_TRAILERS_OK = {"type": "http.response.trailers", "headers": OK}
+
+READ_SECONDS = 60.0
+"""Maximum time in which a client may read nothing of a large response."""
+
+
+def to_status(error: Exception, handler: Callable[..., object]) -> StatusError:
+    """Return the status for an exception of a handler. Anything but a `StatusError` is a bug and logged."""
+    if isinstance(error, StatusError):
+        return error
+    logger.error("%s failed", getattr(handler, "__qualname__", "a handler"), exc_info=error)
+    return StatusError(Code.INTERNAL, f"internal error: {type(error).__name__}")
+
+
+async def send_error(send: Send, error: Exception, handler: Callable[..., object], *, started: bool) -> Code:
+    """End a call with the status for an exception of a handler, and return its code."""
+    status = to_status(error, handler)
+    await send_status(send, status, started=started)
+    return status.code
+
+
+async def send_response(send: Send, response: bytes | ChunkedMessage, load: ServerLoad) -> None:
+    """Send the complete response of a unary call."""
+    try:
+        await send(START)
+        if isinstance(response, ChunkedMessage):
+            response = await send_all_but_last(send, response, load)
+        # The last piece may also have to wait, because earlier ones may fill the server's buffer.
+        async with asyncio.timeout(READ_SECONDS):
+            await send({"type": "http.response.body", "body": response, "more_body": False})
+        await send(_TRAILERS_OK)
+    except OSError:
+        # The client disconnected or stopped reading.
+        return
+
+
+async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) -> bytes:
+    """Send a large body in pieces, as fast as the client reads. Return the last piece, which is not sent.
+
+    The body counts as in flight until then.
+
+    Raises:
+        OSError: the client disconnects or stops reading.
+    """
+    size = len(body)
+    load.bytes += size
+    try:
+        pieces = body.pieces()
+        piece = next(pieces)
+        for following in pieces:
+            async with asyncio.timeout(READ_SECONDS):
+                await send({"type": "http.response.body", "body": piece, "more_body": True})
+            piece = following
+    finally:
+        load.bytes -= size
+    return piece
+
+
+async def forward(
+    responses: AsyncIterator[bytes | FramedMessages], send: Callable[[bytes | FramedMessages], Awaitable[None]]
+) -> None:
+    """Send each message of a streaming handler, and always close the handler."""
+    try:
+        async for message in responses:
+            await send(message)
+    finally:
+        # If this coroutine is itself being closed, for example together with its event loop, it cannot await anything.
+        if not isinstance(sys.exception(), GeneratorExit):
+            await close_stream(responses)
+
+
+async def close_stream(responses: AsyncIterator[bytes | FramedMessages]) -> None:
+    """Close a streaming handler now, so that its `finally` blocks do not wait for the garbage collector.
+
+    An interceptor that iterates over another handler's responses must also close them.
+    """
+    aclose = getattr(responses, "aclose", None)
+    if aclose is not None:
+        await aclose()
+
+
+async def respond_after(
+    ready: Callable[[], Awaitable[None]], start: Callable[[], AsyncIterator[bytes | FramedMessages]]
+) -> AsyncIterator[bytes | FramedMessages]:
+    """Wait until `ready` returns, then start a stream and pass on its responses."""
+    await ready()
+    responses = start()
+    try:
+        async for response in responses:
+            yield response
+    finally:
+        await close_stream(responses)
+
+
+async def send_status(send: Send, error: Exception | None, *, started: bool) -> None:
+    """End a call with a status; OK without an error.
+
+    ASGI cannot express a response of a single HEADERS frame ("Trailers-Only"). raftkv's server joins these events into
+    one frame if the response has not started.
+    """
+    trailers = _TRAILERS_OK
+    if isinstance(error, StatusError):
+        status = [(b"grpc-status", b"%d" % error.code), (b"grpc-message", percent_encode(error.message))]
+        trailers = {"type": "http.response.trailers", "headers": status}
+    try:
+        if not started:
+            await send(START)
+        await send(_END)
+        await send(trailers)
+    except OSError:
+        return

@@ -1,0 +1,100 @@
+"""The sending side of a streaming call."""
+
+from dataclasses import dataclass
+
+from raftkv.transport.grpc.cancellation import Disconnected
+from raftkv.transport.grpc.counters import MethodCounters
+from raftkv.transport.grpc.framing import (
+    PIECE_BYTES,
+    PREFIX_BYTES,
+    ChunkedMessage,
+    FramedMessages,
+    Response,
+    frame_response,
+)
+from raftkv.transport.grpc.inflight import check_response_fits
+from raftkv.transport.grpc.responses import EMPTY_BODY, START, send_all_but_last
+from raftkv.transport.http.asgi import Send
+from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.stream import Stream
+
+
+@dataclass(eq=False)
+class StreamResponses:
+    """Sends the responses of a streaming call.
+
+    A handler yields messages for `send`. If raftkv's server received the request, it may also call this object to send
+    messages immediately, from outside the handler. These do not wait for earlier ones, so check `congested`.
+    """
+
+    _send: Send
+    _max_bytes: int
+    _calls: MethodCounters
+    _load: ServerLoad
+    _direct: Stream | None
+    started: bool = False
+    _busy: bool = False
+    """Whether a message is partly sent, so that nothing else may be sent."""
+
+    async def start(self) -> None:
+        self.started = True
+        try:
+            await self._send(START)
+            # Servers keep the headers until the body starts, because the response may consist of a single header block.
+            await self._send(EMPTY_BODY)
+        except OSError as error:
+            raise Disconnected from error
+
+    async def send(self, message: Response | FramedMessages) -> None:
+        """Send a message and wait until the server has taken it."""
+        body: bytes | ChunkedMessage
+        if isinstance(message, FramedMessages):
+            body, count = message.data, message.count
+            if len(body) > PIECE_BYTES:
+                body = ChunkedMessage(body)
+        else:
+            body, count = frame_response(message, self._max_bytes), 1
+        size = len(body)
+        if not self.started:
+            await self.start()
+        self._busy = True
+        try:
+            if isinstance(body, ChunkedMessage):
+                check_response_fits(self._load, size)
+                body = await send_all_but_last(self._send, body, self._load)
+            await self._send({"type": "http.response.body", "body": body, "more_body": True})
+        except OSError as error:
+            raise Disconnected from error
+        finally:
+            self._busy = False
+        self._count(size, count)
+
+    def _count(self, size: int, count: int) -> None:
+        self._calls.sent += count
+        self._calls.sent_bytes += size - count * PREFIX_BYTES
+
+    def available_window(self) -> int:
+        """Return how many bytes can be sent now; 0 while earlier responses wait."""
+        return 0 if self._busy or self._direct is None else self._direct.available_window()
+
+    @property
+    def congested(self) -> bool:
+        """Whether earlier responses wait for the client, or the client has disconnected."""
+        return self._busy or self._direct is None or self._direct.closed or bool(self._direct.unsent)
+
+    async def drained(self) -> None:
+        """Wait until earlier responses are sent.
+
+        Raises:
+            Disconnected: the client disconnects.
+        """
+        assert self._direct is not None
+        await self._direct.drained()
+        if self._direct.closed:
+            raise Disconnected
+
+    def __call__(self, messages: FramedMessages) -> None:
+        """Send messages now."""
+        assert self._direct is not None
+        self._direct.write(messages.data)
+        self._count(len(messages.data), messages.count)

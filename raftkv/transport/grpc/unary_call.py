@@ -1,0 +1,182 @@
+"""A unary call, from its complete request message to its response.
+
+A task and its coroutines cost about as much as the work of a typical call. Here, the handler runs as soon as the
+request has arrived. If it has to wait, a callback continues the call.
+"""
+
+import asyncio
+from collections.abc import Callable, Generator
+from typing import Any, Final
+
+from raftkv.protocol.status import Code, StatusError
+from raftkv.transport.grpc.cancellation import CancelScope, Deadlines, Disconnected
+from raftkv.transport.grpc.framing import ChunkedMessage, Response
+from raftkv.transport.grpc.method import Context, Method
+from raftkv.transport.grpc.responses import HEADERS, OK, send_response, send_status, to_status
+from raftkv.transport.http.asgi import Send
+from raftkv.transport.http.frames import header_block
+from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.stream import Stream
+
+_HEADERS: Final = header_block(((b":status", b"200"), *HEADERS))
+_TRAILERS: Final = header_block(OK)
+
+Outcome = bytes | ChunkedMessage | StatusError
+"""The framed response of a call, or its error."""
+Create = Callable[[], Response | asyncio.Future[Response]]
+
+
+class Deferred:
+    """A response that is created when a future is done. An exception of the future ends the call.
+
+    It replaces a coroutine that awaits the future and then creates the response, and is cheaper. If the response cannot
+    be created at once, `create` returns another future for it.
+    """
+
+    __slots__ = ("create", "future")
+
+    def __init__(self, future: asyncio.Future[None], create: Create) -> None:
+        self.future = future
+        self.create = create
+
+    def __await__(self) -> Generator[Any, None, Response]:
+        yield from self.future.__await__()
+        created = self.create()
+        if isinstance(created, asyncio.Future):
+            response: Response = yield from created.__await__()
+            return response
+        return created
+
+
+class UnaryCall(CancelScope):
+    """Runs the handler, enforces the deadline, counts the call and responds."""
+
+    __slots__ = (
+        "_create",
+        "_deadline",
+        "_deadlines",
+        "_load",
+        "_max_send_bytes",
+        "_method",
+        "_request_bytes",
+        "_reserved",
+        "_stream",
+        "_unsent",
+    )
+
+    def __init__(self, method: Method, stream: Stream | None, max_send_bytes: int, load: ServerLoad) -> None:
+        """`stream` is None unless raftkv's HTTP/2 server received the request."""
+        super().__init__()
+        self._load = load
+        self._request_bytes = 0
+        self._deadline: float | None = None
+        self._deadlines: Deadlines | None = None
+        self._reserved = 0
+        """Bytes in flight of this call, while it waits."""
+        self._method = method
+        self._stream = stream
+        self._max_send_bytes = max_send_bytes
+        self._create: Create | None = None
+        self._unsent: asyncio.Future[Outcome | None] | None = None
+        """Future for the outcome that `serve` must send; None if the request has no task."""
+
+    def start(self, message: bytes, context: Context, deadlines: Deadlines) -> None:
+        """Run the handler, and respond when its result is ready."""
+        calls, size = self._method.calls, len(message)
+        calls.received += 1
+        calls.received_bytes += size
+        self._request_bytes, self._deadline, self._deadlines = size, context.deadline, deadlines
+        try:
+            result = self._method.handler(message, context)
+            if type(result) is Deferred:
+                self._create = result.create
+                future = result.future
+            else:
+                # Creates a task if the handler is a coroutine.
+                future = result if isinstance(result, asyncio.Future) else asyncio.ensure_future(result)
+        except Exception as error:
+            self._fail(error)
+            return
+        if future.done():
+            self._done(future)
+        else:
+            self._wait(future)
+
+    def _wait(self, future: "asyncio.Future[Any]") -> None:
+        self._reserved = self._request_bytes
+        self._load.bytes += self._reserved
+        if self._deadline is not None and self._deadlines is not None:
+            self._deadlines.add(self._deadline, self)
+        if self._stream is not None and self._unsent is None:
+            self._stream.cancel_on_disconnect(future)
+        self._future = future
+        future.add_done_callback(self._done)
+
+    async def serve(self, message: bytes, context: Context, deadlines: Deadlines, send: Send) -> None:
+        """Start the call from the task of an ASGI request, and return after the response."""
+        self._unsent = asyncio.get_running_loop().create_future()
+        self.start(message, context, deadlines)
+        try:
+            unsent = await self._unsent
+        except asyncio.CancelledError:
+            self(Disconnected())
+            raise
+        if unsent is not None:
+            await self._send(send, unsent)
+
+    def _done(self, future: "asyncio.Future[Any]") -> None:
+        self.close()
+        self._load.bytes -= self._reserved
+        if future.cancelled():
+            # Either its deadline has passed, or the client disconnected.
+            self._fail(self._reason or Disconnected())
+            return
+        try:
+            result = future.result()
+            if self._create is not None:
+                result, self._create = self._create(), None
+                if isinstance(result, asyncio.Future):
+                    self._wait(result)
+                    return
+            response = self._method.encode_response(result, self._max_send_bytes, self._load)
+        except Exception as error:
+            self._fail(error)
+            return
+        if isinstance(response, bytes):
+            sent = self._stream is not None and self._stream.try_respond(_HEADERS, response, _TRAILERS)
+            self._end(Code.OK, None if sent else response)
+            return
+        self._end(Code.OK, response)
+        # The task counts the response once it runs. Until then, no other response may use the same room.
+        self._reserved = len(response)
+        self._load.bytes += self._reserved
+        asyncio.get_running_loop().call_soon(self._release)
+
+    def _release(self) -> None:
+        self._load.bytes -= self._reserved
+
+    def _fail(self, error: Exception) -> None:
+        if isinstance(error, Disconnected):
+            self._end(Code.CANCELED, None)
+        else:
+            # The traceback refers to this call, so keeping it would create a reference cycle.
+            status = to_status(error, self._method.handler).with_traceback(None)
+            self._end(status.code, status)
+
+    def _end(self, code: Code, unsent: Outcome | None) -> None:
+        """Count the call, and let a task send what could not be sent immediately."""
+        self._method.calls.handled[code] += 1
+        if self._unsent is not None:
+            if not self._unsent.cancelled():
+                self._unsent.set_result(unsent)
+        elif self._stream is not None:
+            if unsent is None:
+                self._stream.finish()
+            else:
+                self._stream.run(self._send(self._stream.send, unsent))
+
+    async def _send(self, send: Send, outcome: Outcome) -> None:
+        if isinstance(outcome, StatusError):
+            await send_status(send, outcome, started=False)
+        else:
+            await send_response(send, outcome, self._load)

@@ -1,0 +1,40 @@
+"""The types of ASGI, and the names of raftkv's extensions."""
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, MutableMapping
+from typing import Any
+
+Scope = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
+Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
+ASGIApp = Callable[[Scope, Receive, Send], Coroutine[Any, Any, None]]
+
+Headers = tuple[tuple[bytes, bytes], ...]
+BodyCallback = Callable[[bytes, bool], None]
+"""Called with a piece of a request's body and whether it is the last one. Must not raise."""
+
+DIRECT = "raftkv.direct"
+"""Key in a scope's extensions: the `raftkv.transport.http.stream.Stream` of the request, if raftkv's HTTP/2 server
+received it. It is faster than ASGI's `receive` and `send`."""
+
+BODY_COMPLETE = "raftkv.body_complete"
+"""Key in the extensions of a scope without `DIRECT`: a function that returns whether the whole body has arrived."""
+
+COUNTED_STREAM = "raftkv.counted_stream"
+"""Key in a scope: set if the request already counts towards the limit on open streams."""
+
+CERTIFICATE_USER = "raftkv.certificate_user"
+"""Key in a scope: the user named by the client's certificate, or an empty string."""
+
+TEXT: Headers = ((b"content-type", b"text/plain; charset=utf-8"),)
+ONLY_TEXT: Headers = (*TEXT, (b"x-content-type-options", b"nosniff"))
+"""Headers that also stop browsers from guessing another content type."""
+
+
+async def respond(send: Send, status: int, body: bytes, headers: Iterable[tuple[bytes, bytes]]) -> None:
+    """Send a complete response, unless the client has disconnected. `content-length` is added."""
+    try:
+        headers = [*headers, (b"content-length", b"%d" % len(body))]
+        await send({"type": "http.response.start", "status": status, "headers": headers})
+        await send({"type": "http.response.body", "body": body})
+    except OSError:
+        return

@@ -1,0 +1,290 @@
+"""The server side of an HTTP/1.1 connection, which passes each request to an ASGI application. h11 does the parsing."""
+
+import asyncio
+import logging
+from collections.abc import Callable, MutableMapping
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import urlsplit
+
+import h11
+import wsproto.utilities
+
+from raftkv.transport.http.asgi import BODY_COMPLETE, ASGIApp, Scope
+from raftkv.transport.http.connection import STREAM_WINDOW_BYTES
+from raftkv.transport.http.limits import LingeringClose
+from raftkv.transport.http.requests import MAX_HEADER_BYTES, connection_scope, request_scope
+from raftkv.transport.http.stream import BODILESS, DISCONNECT
+from raftkv.transport.http.websocket import WebSocket
+
+logger = logging.getLogger(__name__)
+
+HEAD_SECONDS = 10.0
+"""Maximum time to receive the request line and headers."""
+_ITERATION_EVENTS = 256
+"""Maximum h11 events of a connection in one event-loop iteration."""
+_PHRASES = {status.value: status.phrase.encode() for status in HTTPStatus}
+"""The reason phrase is optional, but some clients do not parse a status line without one."""
+
+
+class Http1(asyncio.Protocol):
+    """Handles one request at a time; the next one is read after the response."""
+
+    def __init__(
+        self,
+        app: ASGIApp,
+        transport: asyncio.Transport,
+        on_upgrade: Callable[[WebSocket], None],
+        on_close: Callable[[Any], None],
+        user: str = "",
+    ) -> None:
+        """`on_upgrade` is called with the WebSocket that replaces the connection, `on_close` after either is closed.
+
+        `user` is the name in the client's certificate.
+        """
+        self._connection = connection_scope(transport, user)
+        self._on_upgrade = on_upgrade
+        self._loop = asyncio.get_running_loop()
+        self._app = app
+        self._on_close = on_close
+        self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEADER_BYTES)
+        self._transport = transport
+        self._head_timer: asyncio.TimerHandle | None = None
+        self._lingering_close: LingeringClose | None = None
+        self._deferred = False
+        self._writable = asyncio.Event()
+        self._writable.set()
+        self._draining = False
+        self._closed = self._lost = False
+        # The current request
+        self._task: asyncio.Task[None] | None = None
+        self._bodiless = False
+        """Whether the response has no body."""
+        self._body = bytearray()
+        """The part of the request's body that the application has not read."""
+        self._body_ended = self._body_delivered = False
+        self._received = asyncio.Event()
+        self._start_head_timer()
+
+    def data_received(self, data: bytes) -> None:
+        if not self._closed:
+            self._h11.receive_data(data)
+            if not self._deferred:
+                self._process()
+            self._update_reading()
+
+    def eof_received(self) -> None:
+        """Let the transport close: a client that closes its half has disconnected."""
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._closed = self._lost = True
+        self._writable.set()
+        self._stop_head_timer()
+        if self._lingering_close is not None:
+            self._lingering_close.closed()
+        if self._task is None:
+            self._on_close(self)
+        self._cancel()
+
+    def pause_writing(self) -> None:
+        self._writable.clear()
+
+    def resume_writing(self) -> None:
+        self._writable.set()
+
+    def _process(self) -> None:
+        self._deferred = False
+        try:
+            for _ in range(_ITERATION_EVENTS):
+                if self._closed or not self._handle(self._h11.next_event()):
+                    break
+            else:
+                self._deferred = True
+                self._loop.call_soon(self._process_more)
+        except h11.RemoteProtocolError as error:
+            self._refuse(error.error_status_hint, str(error))
+
+    def _process_more(self) -> None:
+        self._process()
+        self._update_reading()
+
+    def _handle(self, event: Any) -> bool:
+        """Handle the next event. Return False if there is none to handle now."""
+        if isinstance(event, h11.Request):
+            self._stop_head_timer()
+            self._start_request(event)
+        elif isinstance(event, h11.Data):
+            self._body += event.data
+            self._received.set()
+        elif isinstance(event, h11.EndOfMessage):
+            self._body_ended = True
+            self._received.set()
+        else:
+            if self._task is None and self._h11.trailing_data[0]:
+                self._start_head_timer()
+            return False
+        return True
+
+    def _start_head_timer(self) -> None:
+        if self._head_timer is None:
+            text = f"the request headers did not arrive within {HEAD_SECONDS:g}s"
+            self._head_timer = self._loop.call_later(HEAD_SECONDS, self._refuse, 408, text)
+
+    def _stop_head_timer(self) -> None:
+        if self._head_timer is not None:
+            self._head_timer.cancel()
+            self._head_timer = None
+
+    def _start_request(self, request: h11.Request) -> None:
+        self._bodiless = request.method == b"HEAD"
+        scheme = "http" if self._transport.get_extra_info("ssl_object") is None else "https"
+        version, target, headers = request.http_version.decode("ascii"), _origin_form(request.target), request.headers
+        scope = request_scope(version, request.method, scheme, target, list(headers), self._connection)
+        if (b"upgrade", b"websocket") in [(name, value.lower()) for name, value in headers]:
+            self._upgrade({**scope, "scheme": "ws"})
+            return
+        scope["extensions"] = {BODY_COMPLETE: lambda: self._body_ended}
+        self._task = self._loop.create_task(self._app(scope, self._receive, self._send))
+        self._task.add_done_callback(self._task_done)
+
+    def _upgrade(self, scope: Scope) -> None:
+        try:
+            socket = WebSocket(self._app, self._transport, scope, self._on_close)
+        except (wsproto.utilities.RemoteProtocolError, h11.LocalProtocolError) as error:
+            raise h11.RemoteProtocolError(str(error)) from error
+        except UnicodeError as error:
+            raise h11.RemoteProtocolError("a WebSocket header is not ASCII") from error
+        data, _ = self._h11.trailing_data
+        self._closed = True
+        self._on_upgrade(socket)
+        self._on_close(self)
+        self._transport.set_protocol(socket)
+        if data:
+            socket.data_received(data)
+
+    def _task_done(self, task: "asyncio.Task[None]") -> None:
+        # Break the reference cycle of connection, task and traceback, which would wait for the garbage collector.
+        self._task = None
+        error = None if task.cancelled() else task.exception()
+        if error is not None and not (self._closed and isinstance(error, OSError)):
+            logger.error("the application failed to handle a request", exc_info=error)
+        if self._lost:
+            self._on_close(self)
+        elif self._h11.our_state is h11.SEND_RESPONSE:
+            self._refuse(500, "internal error")
+        elif self._h11.our_state is not h11.DONE or self._h11.their_state is not h11.DONE or self._draining:
+            self._close()
+        else:
+            self._h11.start_next_cycle()
+            self._body.clear()
+            self._body_ended = self._body_delivered = self._bodiless = False
+            self._process_more()
+
+    def _refuse(self, status: int, text: str) -> None:
+        """Send an error response if none has started, and close the connection."""
+        if self._closed:
+            return
+        if self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE):
+            body = f"{text}\n".encode()
+            headers = [("content-length", str(len(body))), ("connection", "close")]
+            self._write(h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b"")))
+            if not self._bodiless:
+                self._write(h11.Data(data=body))
+            self._write(h11.EndOfMessage())
+        self._close()
+        self._cancel()
+
+    def _cancel(self) -> None:
+        """Cancel the application, because the client disconnected or has received an error."""
+        self._received.set()
+        if self._task is not None:
+            self._task.cancel()
+
+    def _close(self) -> None:
+        self._stop_head_timer()
+        if not self._closed:
+            self._closed = True
+            self._lingering_close = LingeringClose(self._transport)
+
+    def _update_reading(self) -> None:
+        """Pause or resume reading from the client.
+
+        Requests that arrive before the current one is answered wait in h11, up to a limit. Above it, nothing is read,
+        and a disconnected client is not noticed.
+        """
+        if self._closed or self._transport.is_closing():
+            return
+        pipelined = self._task is not None and len(self._h11.trailing_data[0]) > MAX_HEADER_BYTES
+        if self._deferred or pipelined or len(self._body) > STREAM_WINDOW_BYTES:
+            self._transport.pause_reading()
+        else:
+            self._transport.resume_reading()
+
+    async def _receive(self) -> MutableMapping[str, Any]:
+        if self._h11.they_are_waiting_for_100_continue and not self._closed:
+            self._write(h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue"))
+        while not self._closed:
+            if (self._body or self._body_ended) and not self._body_delivered:
+                body, self._body = bytes(self._body), bytearray()
+                self._body_delivered = self._body_ended
+                self._update_reading()
+                return {"type": "http.request", "body": body, "more_body": not self._body_ended}
+            self._received.clear()
+            await self._received.wait()
+        return DISCONNECT
+
+    async def _send(self, event: MutableMapping[str, Any]) -> None:
+        kind = event["type"]
+        if kind == "http.response.start" and self._h11.our_state is h11.SEND_RESPONSE:
+            status = event["status"]
+            self._bodiless = self._bodiless or status in BODILESS
+            headers = list(event.get("headers", ()))
+            if self._draining:
+                headers.append((b"connection", b"close"))
+            self._write(h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b"")))
+        elif kind == "http.response.body" and self._h11.our_state is h11.SEND_BODY:
+            body = event.get("body", b"")
+            if body and not self._bodiless:
+                self._write(h11.Data(data=body))
+            if not event.get("more_body", False):
+                self._write(h11.EndOfMessage())
+            else:
+                await self._writable.wait()
+        elif self._closed:
+            raise ConnectionResetError("the client disconnected")
+        else:
+            raise RuntimeError(f"unexpected ASGI event {kind}")
+
+    def _write(self, event: Any) -> None:
+        if self._closed or self._transport.is_closing():
+            raise ConnectionResetError("the client disconnected")
+        data = self._h11.send(event)
+        if data:
+            self._transport.write(data)
+
+    @property
+    def awaits_request(self) -> bool:
+        """Whether the connection is new, or has received only a part of a request's headers."""
+        return self._head_timer is not None
+
+    def drain(self) -> None:
+        """Close the connection once the current or arriving request has been answered."""
+        self._draining = True
+        if self._task is None and not self.awaits_request:
+            self._close()
+
+    def abort(self) -> None:
+        self._transport.abort()
+
+
+def _origin_form(target: bytes) -> bytes:
+    """Return the path and query of a request target."""
+    if target.startswith(b"/") or target == b"*":
+        return target
+    try:
+        parts = urlsplit(target)
+    except ValueError as error:
+        raise h11.RemoteProtocolError("the request target is not a valid URL") from error
+    if parts.scheme not in (b"http", b"https") or not parts.netloc:
+        raise h11.RemoteProtocolError("the request target is neither a path nor a URL")
+    return (parts.path or b"/") + (b"?" + parts.query if parts.query else b"")

@@ -1,0 +1,178 @@
+"""Validation of the headers of HTTP/2 requests, and their conversion to ASGI scopes."""
+
+import asyncio
+import re
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from raftkv.transport.http.asgi import CERTIFICATE_USER, Headers, Scope
+from raftkv.transport.http.hpack import ENTRY_BYTES, Decoder
+
+MAX_HEADER_BYTES = 256 << 10
+"""Maximum size of a request's headers. Each counts 32 bytes more than its name and value, as in HTTP/2."""
+SMALL_HEADER_BYTES = 2 << 10
+"""Maximum size of headers that do not count as bytes in flight. Those of ordinary calls fit, including a token."""
+
+_CACHED_BLOCKS = 256
+_CACHED_LISTS = 16
+_CACHED_LIST_BYTES = 4096
+_CACHED_BLOCK_BYTES = 512
+_FORBIDDEN = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
+_PSEUDO = frozenset((b":method", b":scheme", b":path", b":authority"))
+_NAME = re.compile(rb"[a-z0-9!#$%&'*+.^_`|~-]+")
+_NO_VALUE = re.compile(rb"[\0\r\n]")
+_NAME_BYTES = 1 << 10
+_LENGTH_DIGITS = 18
+
+
+class Request(NamedTuple):
+    """The decoded headers of a request."""
+
+    scope: Scope
+    """Shared; do not change it."""
+    content_length: int | None
+    """Announced size of the body."""
+    header_bytes: int
+    """Size of the headers, as `MAX_HEADER_BYTES` counts it."""
+
+
+class HeaderReader:
+    """Decodes the header blocks of one connection, with a cache.
+
+    Clients often send identical blocks. These have the same meaning as long as the dynamic table has not changed. A
+    ProtocolError means that a block cannot be decoded and the connection must end.
+    """
+
+    def __init__(self, connection: Scope) -> None:
+        """`connection` holds the entries that all scopes of the connection share."""
+        self._connection = connection
+        self._decoder = Decoder(MAX_HEADER_BYTES)
+        self._cache: dict[bytes, Request] = {}
+        self._without_timeout: dict[Headers, Request] = {}
+
+    def request(self, block: bytes) -> Request | None:
+        """Decode the header block of a request. Return None if it is malformed (RFC 9113, section 8.1.1)."""
+        found = self._cache.get(block)
+        if found is None:
+            version = self._decoder.version
+            found = self._parse(self._headers(block))
+            small = len(block) < _CACHED_BLOCK_BYTES and len(self._cache) < _CACHED_BLOCKS
+            if found is not None and small and self._decoder.version == version:
+                self._cache[block] = found
+        return found
+
+    def _parse(self, headers: list[tuple[bytes, bytes]]) -> Request | None:
+        """Validate headers, with a second cache: the calls of a gRPC client differ only in their remaining time."""
+        at = len(headers) - 1
+        while at >= 0 and headers[at][0] != b"grpc-timeout":
+            at -= 1
+        if at < len(_PSEUDO) or not headers[at][1].isalnum():
+            return _request(headers, self._connection)
+        others = tuple(headers[:at] + headers[at + 1 :])
+        found = self._without_timeout.get(others)
+        if found is None:
+            found = _request(others, self._connection)
+            if found is None:
+                return None
+            if len(self._without_timeout) >= _CACHED_LISTS:
+                self._without_timeout.clear()
+            if found.header_bytes < _CACHED_LIST_BYTES:
+                self._without_timeout[others] = found
+        scope = {**found.scope, "headers": [*found.scope["headers"], headers[at]]}
+        return Request(scope, found.content_length, found.header_bytes + _size(headers[at][0], headers[at][1]))
+
+    def trailers(self, block: bytes) -> bool:
+        """Decode the trailers of a request, and return whether they are valid."""
+        headers = self._headers(block)
+        return all(name[:1] != b":" and _is_field(name, value) for name, value in headers)
+
+    def _headers(self, block: bytes) -> list[tuple[bytes, bytes]]:
+        version = self._decoder.version
+        headers = self._decoder.decode(block)
+        if self._decoder.version != version:
+            self._cache.clear()
+        return headers
+
+
+def _request(headers: Iterable[tuple[bytes, bytes]], connection: Scope) -> Request | None:
+    pseudo: dict[bytes, bytes] = {}
+    regular: list[tuple[bytes, bytes]] = []
+    lengths = set()
+    size = 0
+    for name, value in headers:
+        size += _size(name, value)
+        if name[:1] == b":":
+            if regular or name in pseudo or name not in _PSEUDO:
+                return None
+            pseudo[name] = value
+        elif not _is_field(name, value):
+            return None
+        elif name != b"host" or b":authority" not in pseudo:
+            regular.append((name, value))
+            if name == b"content-length":
+                lengths.add(value)
+    method, scheme, path = (pseudo.get(name, b"") for name in (b":method", b":scheme", b":path"))
+    if not method or not scheme or not path.startswith((b"/", b"*")) or _NO_VALUE.search(b"".join(pseudo.values())):
+        return None
+    if len(lengths) > 1 or any(not length.isdigit() or len(length) > _LENGTH_DIGITS for length in lengths):
+        return None
+    if b":authority" in pseudo:
+        regular.insert(0, (b"host", pseudo[b":authority"]))
+    scope = request_scope("2", method, scheme.decode("latin-1"), path, regular, connection)
+    return Request(scope, int(lengths.pop()) if lengths else None, size)
+
+
+def _size(name: bytes, value: bytes) -> int:
+    return len(name) + len(value) + ENTRY_BYTES
+
+
+def _is_field(name: bytes, value: bytes) -> bool:
+    if len(name) > _NAME_BYTES or not _is_name(name) or (name == b"te" and value != b"trailers"):
+        return False
+    return value.isalnum() or not (_NO_VALUE.search(value) or value[:1].isspace() or value[-1:].isspace())
+
+
+@lru_cache(maxsize=1024)
+def _is_name(name: bytes) -> bool:
+    return name not in _FORBIDDEN and _NAME.fullmatch(name) is not None
+
+
+def connection_scope(transport: asyncio.BaseTransport, user: str) -> Scope:
+    """Return the entries of an ASGI scope that are the same for all requests of a connection."""
+    client, server = address_of(transport, "peername"), address_of(transport, "sockname")
+    return {"client": client, "server": server, CERTIFICATE_USER: user}
+
+
+def address_of(transport: asyncio.BaseTransport, which: str) -> tuple[str, int] | None:
+    """Return the address and port of `peername` or `sockname`; None if there is none, as for Unix sockets."""
+    name = transport.get_extra_info(which)
+    if not isinstance(name, tuple):
+        return None
+    # A socket for both IP versions reports IPv4 addresses in their mapped form.
+    host: str = name[0]
+    return (host.removeprefix("::ffff:") if "." in host else host), name[1]
+
+
+def request_scope(
+    version: str, method: bytes, scheme: str, target: bytes, headers: list[tuple[bytes, bytes]], connection: Scope
+) -> Scope:
+    """Return the ASGI scope of a request, whose target is a path and a query."""
+    raw_path, _, query = target.partition(b"?")
+    path = raw_path.decode("latin-1")
+    return {
+        "type": "http",
+        "asgi": {"version": "3.0", "spec_version": "2.3"},
+        "http_version": version,
+        "method": method.decode("latin-1"),
+        "scheme": scheme,
+        "path": unquote(path) if "%" in path else path,
+        "raw_path": raw_path,
+        "query_string": query,
+        "root_path": "",
+        "headers": headers,
+        # Trailers are sent even without `te: trailers`, because some proxies drop this header.
+        "extensions": {"http.response.trailers": {}} if version == "2" else {},
+        **connection,
+    }

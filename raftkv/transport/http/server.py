@@ -1,0 +1,359 @@
+"""A server for HTTP/2 and HTTP/1.1 on one port; ALPN or the first bytes of a connection tell which one it uses."""
+
+import asyncio
+import contextlib
+import errno
+import logging
+import os
+import socket
+import ssl
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeAlias, cast
+
+from raftkv import system
+from raftkv.transport.http.asgi import ASGIApp
+from raftkv.transport.http.connection import MAX_STREAMS, Connection
+from raftkv.transport.http.drain import Away
+from raftkv.transport.http.frames import PREFACE
+from raftkv.transport.http.http1 import Http1
+from raftkv.transport.http.limits import ServerLoad
+from raftkv.transport.http.requests import address_of
+from raftkv.transport.http.tls import CertificateRefused, ListenerTls, Tls, untrusted
+from raftkv.transport.http.websocket import WebSocket
+
+logger = logging.getLogger(__name__)
+
+FIRST_BYTES_SECONDS = 10.0
+"""Maximum duration of a TLS handshake, and then of the wait for the first bytes."""
+MAX_HANDSHAKES = 512
+"""Maximum concurrent handshakes of a listener; they need up to 130 MiB of buffers."""
+RETRY_SECONDS = 1.0
+"""Pause after a failed accept, usually for lack of file descriptors."""
+_WRITE_BUFFER_BYTES = 256 << 10
+_DEAD_PEER_SECONDS = 60
+_BACKLOG = 65_535
+"""Maximum connections that wait to be accepted. The kernel lowers it to net.core.somaxconn, which Go uses too."""
+
+
+ServerConnection: TypeAlias = "Connection | Http1 | WebSocket | _NewConnection"
+"""`drain` lets running requests finish before the connection closes, `abort` cancels them."""
+
+
+class HttpServer:
+    """Serves an ASGI application on one address.
+
+    It accepts one connection per event-loop iteration; asyncio's own servers accept all pending ones, which delays all
+    other work. A TLS handshake needs buffers before the client has proved anything. When the limit is reached, the
+    oldest handshake is therefore dropped for the next one: a real client needs only two round trips, so connections
+    that merely occupy a slot are the oldest.
+    """
+
+    def __init__(
+        self,
+        app: ASGIApp,
+        listener: socket.socket,
+        *,
+        max_concurrent_streams: int = MAX_STREAMS,
+        grace_seconds: float = 3.0,
+        tls: Tls | ListenerTls | None = None,
+        load: ServerLoad | None = None,
+        ping_seconds: float = 0.0,
+    ) -> None:
+        """Take ownership of a bound socket.
+
+        `max_concurrent_streams` applies to each connection. `grace_seconds` is how long `stop` waits for requests.
+        `load` can be shared with other servers. `ping_seconds` is the minimum time between a client's pings (0: none).
+        A `ListenerTls` has loaded its files already, and can be passed from one server to the next.
+
+        Raises:
+            ValueError: a TLS file is missing or invalid.
+        """
+        name = listener.getsockname()
+        host = f"[{name[0]}]" if ":" in name[0] else name[0]
+        self.address = f"unix://{name}" if isinstance(name, str) else f"{host}:{name[1]}"
+        """Address it listens on, as host:port or unix://PATH."""
+        self._app = app
+        self._listener = listener
+        self._max_streams = max_concurrent_streams
+        self._grace_seconds = grace_seconds
+        self.load = load or ServerLoad()
+        self._ping_seconds = ping_seconds
+        self._tls = ListenerTls(tls) if isinstance(tls, Tls) else tls
+        self._started = self._stopping = False
+        self._away: Away | None = None
+        self._retry: asyncio.TimerHandle | None = None
+        self._handshakes: dict[_NewConnection, asyncio.Task[None]] = {}
+        """Tasks of the connections that are being established, oldest first."""
+        self._dropped = self._untrusted = 0
+        self._connections: set[ServerConnection] = set()
+        self._no_connections = asyncio.Event()
+
+    async def start(self) -> None:
+        self._started = True
+        self._listen()
+
+    async def stop(self) -> None:
+        """Send GOAWAY, end streaming calls, wait for other requests, and close. Safe to call twice.
+
+        A member replaces its server when it begins or ends a repair, and a probe must not fail because of that. So a
+        connection that was just accepted has a third of the grace period to send an HTTP/1.1 request. A new HTTP/2
+        client gets GOAWAY, and repeats its request on another connection.
+        """
+        again, self._stopping = self._stopping, True
+        if again or not self._started:
+            self._listener.close()
+            return
+        asyncio.get_running_loop().remove_reader(self._listener)
+        if self._retry is not None:
+            self._retry.cancel()
+        self._listener.close()
+        for connection in tuple(self._connections):
+            connection.drain()
+        if hasattr(self._app, "stop_streams"):
+            self._app.stop_streams()
+        if await self._all_closed(self._grace_seconds / 3):
+            return
+        self._drop_new_connections()
+        if await self._all_closed(self._grace_seconds * 2 / 3):
+            return
+        logger.warning("cancelling the requests that still run on %s", self.address)
+        for connection in tuple(self._connections):
+            connection.abort()
+        if not await self._all_closed(self._grace_seconds):
+            logger.error("requests on %s did not end after they were cancelled", self.address)
+
+    def send_away(self, away: Away | None) -> None:
+        """Send the HTTP/2 clients to other servers; None: serve them again. HTTP/1.1 has no means for this."""
+        self._away = away
+        for connection in tuple(self._connections):
+            if isinstance(connection, Connection):
+                connection.send_away(away)
+
+    async def _all_closed(self, seconds: float) -> bool:
+        """Wait until all connections are closed. Return False if that takes longer than `seconds`."""
+        try:
+            async with asyncio.timeout(seconds):
+                while self._connections:
+                    self._no_connections.clear()
+                    await self._no_connections.wait()
+        except TimeoutError:
+            return False
+        return True
+
+    # New connections
+
+    def _listen(self) -> None:
+        asyncio.get_running_loop().add_reader(self._listener, self._accept)
+
+    def _accept(self) -> None:
+        loop, load = asyncio.get_running_loop(), self.load
+        try:
+            accepted, _ = self._listener.accept()
+        except (BlockingIOError, InterruptedError, ConnectionError):
+            return
+        except OSError as error:
+            logger.error("cannot accept connections: %s; retrying in %.0f s", error, RETRY_SECONDS)
+            loop.remove_reader(self._listener)
+            self._retry = loop.call_later(RETRY_SECONDS, self._listen)
+            return
+        accepted.setblocking(False)
+        handshakes = len(self._handshakes)
+        if self._tls and handshakes and (handshakes >= MAX_HANDSHAKES or load.connections >= load.max_connections):
+            if _is_logged(self._dropped):
+                logger.warning("dropping the oldest of %d TLS handshakes for a new connection", handshakes)
+            self._dropped += 1
+            self._drop_oldest_handshake()
+        if load.connections >= load.max_connections:
+            if _is_logged(load.refused_connections):
+                logger.warning("refusing connections: the limit of %d is reached", load.max_connections)
+            load.refused_connections += 1
+            accepted.close()
+            return
+        connection = _NewConnection(self)
+        self.add(connection)
+        self._handshakes[connection] = loop.create_task(self._connect(accepted, connection))
+
+    async def _connect(self, accepted: socket.socket, connection: "_NewConnection") -> None:
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(
+                lambda: connection,
+                accepted,
+                ssl=self._tls.context if self._tls else None,
+                ssl_handshake_timeout=FIRST_BYTES_SECONDS if self._tls else None,
+            )
+        except ssl.SSLCertVerificationError as error:
+            if _is_logged(self._untrusted):
+                logger.warning("rejected the certificate of a connection at %s: %s", self.address, untrusted(error))
+            self._untrusted += 1
+        except OSError as error:
+            logger.debug("a new connection or its TLS handshake failed: %s", error)
+        finally:
+            if self._handshakes.pop(connection, None) is not None:
+                self.remove(connection)
+
+    def _drop_oldest_handshake(self) -> None:
+        oldest = next(iter(self._handshakes))
+        self._handshakes.pop(oldest).cancel()
+        self.remove(oldest)
+
+    def _drop_new_connections(self) -> None:
+        while self._handshakes:
+            self._drop_oldest_handshake()
+        for connection in tuple(self._connections):
+            if isinstance(connection, _NewConnection) or (isinstance(connection, Http1) and connection.awaits_request):
+                connection.abort()
+
+    def authenticate(self, connection: "_NewConnection", transport: asyncio.Transport) -> str | None:
+        """Return the user named by the client's certificate, or an empty string; None to reject the connection."""
+        if self._handshakes.pop(connection, None) is None:
+            # The connection was dropped just as its handshake finished.
+            return None
+        if self._tls is None:
+            return ""
+        try:
+            return self._tls.authenticate(transport.get_extra_info("ssl_object"))
+        except CertificateRefused as error:
+            client = address_of(transport, "peername")
+            logger.warning("rejected connection from %s at %s: %s", client, self.address, error)
+            return None
+
+    def detect_protocol(self, data: bytes, transport: asyncio.Transport, user: str) -> Connection | Http1 | None:
+        """Return the protocol that a connection's first bytes belong to; None if there are too few to tell."""
+        tls = transport.get_extra_info("ssl_object")
+        # After ALPN has selected HTTP/2, anything but its preface is a connection error (RFC 9113, section 3.4).
+        if data.startswith(PREFACE[:16]) or (tls is not None and tls.selected_alpn_protocol() == "h2"):
+            return Connection(
+                self._app, transport, self._max_streams, self.remove, user, self.load, self._ping_seconds, self._away
+            )
+        if PREFACE.startswith(data):
+            return None
+        return Http1(self._app, transport, self.add, self.remove, user)
+
+    def add(self, connection: ServerConnection) -> None:
+        self._connections.add(connection)
+        self.load.connections += 1
+        if self._stopping:
+            connection.drain()
+
+    def remove(self, connection: ServerConnection) -> None:
+        if connection in self._connections:
+            self._connections.discard(connection)
+            self.load.connections -= 1
+        if not self._connections:
+            self._no_connections.set()
+
+
+def _is_logged(count: int) -> bool:
+    """Return True for the 1st, 2nd, 3rd, 5th, 9th, … event, so that a flood of them does not flood the log."""
+    return not count & (count - 1)
+
+
+class _NewConnection(asyncio.Protocol):
+    """A connection whose protocol is not known yet."""
+
+    def __init__(self, server: HttpServer) -> None:
+        self._server = server
+        self._transport: asyncio.Transport | None = None
+        self._received = b""
+        self._user = ""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Authenticate the client, then wait for the first bytes."""
+        # Not every event loop's transports inherit from asyncio's.
+        self._transport = cast(asyncio.Transport, transport)
+        user = self._server.authenticate(self, self._transport)
+        if user is None:
+            self._transport.abort()
+            return
+        self._user = user
+        self._transport.set_write_buffer_limits(high=_WRITE_BUFFER_BYTES)
+        self._timer = asyncio.get_running_loop().call_later(FIRST_BYTES_SECONDS, self.abort)
+
+    def data_received(self, data: bytes) -> None:
+        """Pass the connection to its protocol once that is known."""
+        if self._transport is None or self._transport.is_closing():
+            return
+        self._received += data
+        protocol = self._server.detect_protocol(self._received, self._transport, self._user)
+        if protocol is None:
+            return
+        received, self._received = self._received, b""
+        self.connection_lost(None)
+        self._transport.set_protocol(protocol)
+        self._server.add(protocol)
+        protocol.data_received(received)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._server.remove(self)
+
+    def abort(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()
+
+    def drain(self) -> None:
+        """Keep waiting for the first bytes. The server then drains the protocol that they select."""
+
+
+def listen(host: str, port: int) -> socket.socket:
+    """Bind a TCP listener; port 0 selects a free port.
+
+    As in Go, an empty host means all addresses of IPv4 and IPv6, and a name means its IPv4 address if it has one.
+
+    Raises:
+        OSError: the address is in use or not local.
+    """
+    both = not host and socket.has_dualstack_ipv6()
+    found = socket.getaddrinfo("::" if both else host or "0.0.0.0", port, type=socket.SOCK_STREAM)
+    family, kind, protocol, _, address = min(found, key=lambda one: one[0] != socket.AF_INET)
+    listener = socket.socket(family, kind, protocol)
+    system.allow_restart(listener)
+    if both:
+        listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    # The server sends no pings.
+    system.detect_dead_peers(listener, _DEAD_PEER_SECONDS)
+    return _bind(listener, address)
+
+
+def listen_unix(path: str) -> socket.socket:
+    """Bind a Unix socket, which replaces that of a dead process.
+
+    Raises:
+        OSError: the path is in use.
+    """
+    # Without the lock, two members that start at once could both find a dead socket, and one remove the other's. It is
+    # private, because everyone who can read the file could hold the lock.
+    with open(f"{path}.lock", "a", opener=partial(os.open, mode=0o600)) as lock:
+        try:
+            system.lock(lock.fileno())
+        except BlockingIOError:
+            raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE)) from None
+        if Path(path).is_socket():
+            with socket.socket(system.unix_family()) as probe:
+                probe.setblocking(False)
+                if probe.connect_ex(path) == errno.ECONNREFUSED:
+                    os.unlink(path)
+        return _bind(_UnixListener(system.unix_family()), path)
+
+
+class _UnixListener(socket.socket):
+    def close(self) -> None:
+        """Remove the file as well, first: afterwards, it could be that of another process."""
+        if self.fileno() >= 0:
+            with contextlib.suppress(OSError):
+                os.unlink(self.getsockname())
+        super().close()
+
+
+def _bind(listener: socket.socket, address: Any) -> socket.socket:
+    try:
+        listener.bind(address)
+        listener.listen(_BACKLOG)
+        listener.setblocking(False)
+    except OSError:
+        listener.close()
+        raise
+    return listener

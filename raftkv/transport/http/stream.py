@@ -1,0 +1,323 @@
+"""One request and its response: a stream of an HTTP/2 connection, as an ASGI application sees it."""
+
+import asyncio
+import logging
+from abc import abstractmethod
+from collections.abc import Coroutine, MutableMapping
+from typing import Any
+
+from raftkv.transport.http.asgi import BodyCallback, Headers
+from raftkv.transport.http.frames import (
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    FRAME_HEADER,
+    HEADERS,
+    ErrorCode,
+    header_block,
+    header_frames,
+)
+from raftkv.transport.http.http2 import Http2Connection, SendQueue
+from raftkv.transport.http.requests import Request
+
+logger = logging.getLogger(__name__)
+
+MAX_UNSENT_BYTES = 256 << 10
+"""Maximum bytes of a response that wait for the client. Above it, the application waits."""
+ITERATION_BYTES = 512 << 10
+"""Response bytes after which an application that never had to wait yields to the event loop; about 0.5 ms of work."""
+
+_INTERNAL_ERROR = ((b":status", b"500"), (b"content-length", b"0"))
+BODILESS = frozenset((204, 304))
+"""Statuses whose responses have no body."""
+DISCONNECT = {"type": "http.disconnect"}
+
+
+class Stream(SendQueue):
+    """A request that arrives and a response that is sent.
+
+    An application may use the ASGI functions `receive` and `send`, or the faster methods without a task: `on_body`,
+    `write` and `try_respond`. If it handles the request inline, it must call `run` or `finish`, once.
+
+    Invariants:
+    1. `unsent` holds, in order, the data that flow control or the socket do not allow yet. `_last_frame`, which ends
+       the response, follows it.
+    2. After `close`, nothing is written, and no received data is kept.
+    """
+
+    def __init__(self, connection: "StreamOwner", stream_id: int, receive_window: int, request: Request) -> None:
+        super().__init__(stream_id)
+        self._connection = connection
+        self.scope = request.scope
+        """The ASGI scope of the request; shared, so do not change it."""
+        self.task: asyncio.Future[Any] | None = None
+        """Cancelled when the client disconnects."""
+        self.closed = False
+        self.counted_bytes = 0
+        """Bytes in flight that the connection has counted for large headers, and for a response that waits."""
+        self.above_limit = False
+        """Whether the limit on bytes in flight was reached when the request arrived."""
+        # Request
+        self.receive_window = receive_window
+        """Bytes that the client may still send."""
+        self.request_ended = False
+        """Whether the whole body has arrived."""
+        self.remaining_body = request.content_length
+        """Bytes of the body that have not arrived; None if the request has no content-length."""
+        self.unread_bytes = 0
+        """Bytes received but not yet read by the application."""
+        self.unacknowledged = 0
+        """Bytes read by the application but not yet returned to the client's window."""
+        self._body: list[bytes] = []
+        self._body_delivered = False
+        self._body_callback: BodyCallback | None = None
+        self._receive_waiter: asyncio.Future[None] | None = None
+        # Response
+        self.started = False
+        self._sent_without_waiting = 0
+        self._headers: Headers | None = None
+        """Response headers that are not sent yet; trailers may join them."""
+        self._bodiless = request.scope["method"] == "HEAD"
+        self._trailers: Headers | None = None
+        """Trailers received so far from the application; None if it announced none."""
+        self._last_frame = b""
+        self._send_waiter: asyncio.Future[None] | None = None
+
+    # Request
+
+    def receive_data(self, data: bytes) -> None:
+        """Keep request data, or pass it to the body callback."""
+        if data and self._body_callback is not None:
+            self._connection.consume(self, len(data))
+            self._body_callback(data, False)
+        elif data:
+            self._body.append(data)
+            self.unread_bytes += len(data)
+            if self._receive_waiter is not None:
+                _wake(self._receive_waiter)
+
+    def end_request(self) -> None:
+        self.request_ended = True
+        if self._body_callback is not None:
+            self._body_callback(b"", True)
+        if self._receive_waiter is not None:
+            _wake(self._receive_waiter)
+
+    def on_body(self, callback: BodyCallback) -> None:
+        """Call `callback` with each piece of the body in the event-loop iteration that receives it.
+
+        Afterwards `receive` only waits for the client to disconnect.
+        """
+        self._body_callback = callback
+        if self._body or (self.request_ended and not self._body_delivered):
+            callback(self._read_body(), self._body_delivered)
+        self._body_delivered = True
+
+    @property
+    def body(self) -> bytes:
+        """The whole body, or nothing if it is incomplete or was read."""
+        return b"".join(self._body) if self.request_ended and not self._body_delivered else b""
+
+    def cancel_on_disconnect(self, future: "asyncio.Future[Any]") -> None:
+        """Mark the body as read, and cancel `future` if the client disconnects."""
+        self._read_body()
+        self.task = future
+
+    def run(self, call: Coroutine[Any, Any, None]) -> None:
+        """Run the application, or the rest of it, in a task."""
+        task = self.task = asyncio.get_running_loop().create_task(call)
+        task.add_done_callback(self._task_done)
+
+    def _task_done(self, task: "asyncio.Task[None]") -> None:
+        error = None if task.cancelled() else task.exception()
+        if error is not None and not (self.closed and isinstance(error, OSError)):
+            logger.error("the application failed to handle a request", exc_info=error)
+        self.finish()
+
+    def finish(self) -> None:
+        """Mark the request as handled, even if there was no response."""
+        # Break the reference cycle of stream, task and traceback, which would otherwise wait for the garbage collector.
+        self.task = None
+        if not self.closed and not self._last_frame:
+            if self.started:
+                self._connection.reset(self, ErrorCode.INTERNAL_ERROR)
+            else:
+                self._end_with_headers(_INTERNAL_ERROR)
+        self._connection.finished(self)
+
+    async def receive(self) -> MutableMapping[str, Any]:
+        """Wait for the next ASGI event of the request."""
+        while not self.closed:
+            if (self._body or self.request_ended) and not self._body_delivered:
+                return {"type": "http.request", "body": self._read_body(), "more_body": not self._body_delivered}
+            self._receive_waiter = asyncio.get_running_loop().create_future()
+            await self._receive_waiter
+        return DISCONNECT
+
+    def _read_body(self) -> bytes:
+        data, self._body = b"".join(self._body), []
+        self._body_delivered = self.request_ended
+        if data:
+            self.unread_bytes -= len(data)
+            self._connection.consume(self, len(data))
+        return data
+
+    # Response
+
+    async def send(self, event: MutableMapping[str, Any]) -> None:
+        """Send the next ASGI event of the response. Wait while too much of the response waits for the client.
+
+        Raises:
+            ConnectionError: the client disconnected, or the response is complete.
+            RuntimeError: the event is out of order.
+        """
+        if self.closed:
+            raise ConnectionResetError("the client disconnected")
+        kind = event["type"]
+        if self._last_frame or (self.started or self._headers is not None) == (kind == "http.response.start"):
+            raise RuntimeError(f"unexpected ASGI event {kind}")
+        if kind == "http.response.body":
+            body, more = event.get("body", b""), event.get("more_body", False)
+            self._send_body(body, more)
+            self._sent_without_waiting += len(body)
+            if self.unsent_bytes > MAX_UNSENT_BYTES and not self._last_frame:
+                self._sent_without_waiting = 0
+                self._send_waiter = asyncio.get_running_loop().create_future()
+                await self._send_waiter
+                if self.closed:
+                    raise ConnectionResetError("the client disconnected")
+            elif more and self._sent_without_waiting >= ITERATION_BYTES:
+                # A client that reads as fast as we write would otherwise keep the event loop to itself.
+                self._sent_without_waiting = 0
+                if not self._connection.load.scheduler.may_send_more():
+                    await asyncio.sleep(0)
+        elif kind == "http.response.start":
+            status = event["status"]
+            self._headers = ((b":status", b"%d" % status), *event.get("headers", ()))
+            self._bodiless = self._bodiless or status in BODILESS
+            self._trailers = () if event.get("trailers", False) else None
+        elif kind == "http.response.trailers" and self._trailers is not None:
+            self._trailers = (*self._trailers, *event.get("headers", ()))
+            if not event.get("more_trailers", False):
+                # A response without a body is a single header block, which gRPC calls "Trailers-Only".
+                self._end_with_headers((*(self._headers or ()), *self._trailers))
+        else:
+            raise RuntimeError(f"unexpected ASGI event {kind}")
+
+    def _send_body(self, body: bytes, more: bool) -> None:
+        if self._bodiless:
+            body = b""
+        if body or more or self._trailers is None:
+            if self._headers is not None:
+                headers, self._headers = self._headers, None
+                self.started = True
+                self._connection.write_frames(self._header_frames(headers, 0))
+            if body:
+                self._connection.send(self, body)
+        if not more and self._trailers is None:
+            self._end(FRAME_HEADER.pack(0, 0, DATA, END_STREAM, self.id))
+
+    def _header_frames(self, headers: Headers, flags: int) -> bytes:
+        return header_frames(self._connection.header_prefix() + header_block(headers), self.id, flags)
+
+    def _end_with_headers(self, headers: Headers) -> None:
+        self._headers = None
+        self.started = True
+        self._end(self._header_frames(headers, END_STREAM))
+
+    def _end(self, last_frame: bytes) -> None:
+        if self.unsent:
+            self._last_frame = last_frame
+            self._connection.expect_progress(self)
+        else:
+            self._connection.write_frames(last_frame)
+            self._connection.response_sent(self)
+
+    def available_window(self) -> int:
+        """Return how many bytes of a started response can be sent now."""
+        return 0 if self.closed or self.unsent or not self.started else self._connection.available_window(self)
+
+    async def drained(self) -> None:
+        """Wait until no data waits for the client, or the stream is closed."""
+        while self.unsent:
+            self._send_waiter = asyncio.get_running_loop().create_future()
+            await self._send_waiter
+
+    def write(self, body: bytes) -> None:
+        """Send a piece of the body of a started response. What exceeds the window is queued."""
+        if not self.closed:
+            self._connection.send(self, body)
+
+    def try_respond(self, headers: bytes, body: bytes, trailers: bytes) -> bool:
+        """Send a complete response. Return False if flow control does not allow it; then use `send`.
+
+        `headers` and `trailers` are small encoded blocks (`header_block`).
+        """
+        if self.closed:
+            return True
+        size = len(body)
+        if self._headers is not None or self.started or not self._connection.reserve_window(self, size):
+            return False
+        head = self._connection.header_prefix() + headers
+        pack, stream = FRAME_HEADER.pack, self.id
+        self._connection.write_frames(
+            b"".join(
+                (
+                    pack(0, len(head), HEADERS, END_HEADERS, stream),
+                    head,
+                    pack(0, size, DATA, 0, stream),
+                    body,
+                    pack(0, len(trailers), HEADERS, END_HEADERS | END_STREAM, stream),
+                    trailers,
+                )
+            )
+        )
+        self._connection.response_sent(self)
+        return True
+
+    def data_sent(self) -> None:
+        """Continue after queued data was sent."""
+        if self._send_waiter is not None and self.unsent_bytes <= MAX_UNSENT_BYTES // 2:
+            _wake(self._send_waiter)
+        if self._last_frame and not self.unsent:
+            self._end(self._last_frame)
+
+    def close(self) -> None:
+        """Discard received and unsent data, and tell a waiting application that the client disconnected."""
+        self.closed = True
+        self._body = []
+        self.unread_bytes = 0
+        self.unsent.clear()
+        self.unsent_bytes = 0
+        if self._receive_waiter is not None:
+            _wake(self._receive_waiter)
+        if self._send_waiter is not None:
+            _wake(self._send_waiter)
+
+
+class StreamOwner(Http2Connection[Stream]):
+    """What a stream needs of its connection: the sending side of HTTP/2, and methods that take its progress.
+
+    This is a base class instead of a protocol, because mypyc looks up the methods of a protocol by name at each call.
+    """
+
+    @abstractmethod
+    def consume(self, stream: Stream, size: int) -> None:
+        """Return the flow-control window for `size` bytes of request data that the application has read."""
+
+    @abstractmethod
+    def expect_progress(self, stream: Stream) -> None:
+        """Watch a stream whose response is complete, but still waits for the client."""
+
+    @abstractmethod
+    def response_sent(self, stream: Stream) -> None:
+        """Close a stream whose response is sent completely."""
+
+    @abstractmethod
+    def finished(self, stream: Stream) -> None:
+        """Forget a stream after the application has finished."""
+
+
+def _wake(waiter: "asyncio.Future[None]") -> None:
+    if not waiter.done():
+        waiter.set_result(None)

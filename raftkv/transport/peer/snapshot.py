@@ -1,0 +1,159 @@
+"""Sending the store to a follower that needs entries which are no longer in the log.
+
+The stream has its own connection, so that messages never wait behind it, and a limited rate, so that it does not
+saturate the network. Both sides buffer little: memory use does not depend on the size of the store. If a transfer is
+interrupted, the current leader starts it again from the beginning.
+"""
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+from typing import Protocol
+from urllib.parse import urlsplit
+
+from google.protobuf.message import DecodeError
+
+from raftkv.pb import peer_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import InstallSnapshot, NodeId
+from raftkv.transport.peer import codec
+from raftkv.transport.peer.connection import ClientStream, Dialer
+
+SNAPSHOT = "/raftkvpb.Peer/Snapshot"
+
+CHUNK_BYTES = 256 << 10
+MAX_READ_BYTES = 4 << 20
+"""Maximum size of one read from the file. Hashing and sending it takes about 10 ms."""
+SILENCE_SECONDS = 30.0
+"""Time after which a receiver abandons a transfer that does not continue, because its sender is suspended or cut off.
+Until then, it refuses all other senders."""
+INSTALL_SECONDS = 600.0
+"""Time for the receiver to load a complete store. Pings detect a dead receiver earlier."""
+
+
+async def send_snapshot(
+    url: str,
+    metadata: Sequence[tuple[str, str]],
+    message: InstallSnapshot,
+    size_bytes: int,
+    read: Callable[[int, int], Awaitable[bytes]],
+    *,
+    bytes_per_second: float,
+    dial: Dialer | None = None,
+) -> None:
+    """Send an InstallSnapshot message and its file. The receiver has installed the store when this returns.
+
+    `read` returns bytes of the file at an offset, up to a length.
+
+    Raises:
+        ConnectionError: the stream is interrupted, or the receiver cannot use the store.
+    """
+    writable = asyncio.Event()
+    call = ClientStream(SNAPSHOT, urlsplit(url).netloc, metadata, writable.set)
+    call.ended.add_done_callback(lambda _: writable.set())
+    try:
+        await (dial or Dialer()).connect(url, call)
+        head = peer_pb2.SnapshotPart(message=codec.encode(message), size=size_bytes)
+        call.write(head.SerializeToString())
+        await _send_data(call, writable, size_bytes, read, bytes_per_second)
+        async with asyncio.timeout(INSTALL_SECONDS):
+            code, details = await call.ended
+    except TimeoutError as error:
+        raise ConnectionError(f"no response from {url}") from error
+    finally:
+        call.close()
+    if code != Code.OK:
+        raise ConnectionError(details if code is None else f"{Code(code).name}: {details}")
+
+
+async def _send_data(
+    call: ClientStream,
+    writable: asyncio.Event,
+    size_bytes: int,
+    read: Callable[[int, int], Awaitable[bytes]],
+    rate: float,
+) -> None:
+    loop = asyncio.get_running_loop()
+    digest = hashlib.sha256()
+    started = loop.time()
+    offset = 0
+    # At a low rate, the pause after a whole chunk would be taken for silence.
+    least = max(1, int(min(CHUNK_BYTES, rate * SILENCE_SECONDS / 10)))
+    while offset < size_bytes and not call.ended.done():
+        # A read takes two event loop iterations, which are long on a busy leader. With reads of a fixed size, its log
+        # could grow faster than the store is sent.
+        due = int((loop.time() - started) * rate) - offset
+        data = await read(offset, min(max(due, least), MAX_READ_BYTES))
+        offset += len(data)
+        digest.update(data)
+        for start in range(0, len(data), CHUNK_BYTES):
+            call.write(peer_pb2.SnapshotPart(data=data[start : start + CHUNK_BYTES]).SerializeToString())
+        while call.congested and not call.ended.done():
+            writable.clear()
+            await writable.wait()
+        if (early := started + offset / rate - loop.time()) > 0:
+            await asyncio.sleep(early)
+    call.write(peer_pb2.SnapshotPart(hash=digest.digest()).SerializeToString())
+
+
+class Sink(Protocol):
+    """Where a received store is written."""
+
+    async def reserve(self, size_bytes: int) -> None:
+        """Check that a store of this size fits, before any of it is written."""
+
+    async def write(self, data: bytes) -> None: ...
+
+    async def finish(self) -> None:
+        """Keep and install the store, which is complete and verified."""
+
+    def abandon(self) -> None:
+        """Discard the store, because the stream ended early. Safe to call in any state."""
+
+
+async def receive_snapshot(
+    parts: AsyncIterable[bytes], sender: NodeId, member_id: NodeId, begin: Callable[[InstallSnapshot], Sink]
+) -> bytes:
+    """Receive a store from another member, and return the encoded response.
+
+    Raises:
+        StatusError: the data is damaged or does not belong to the message, the sender is silent, or the sink fails.
+    """
+    stream = aiter(parts)
+    try:
+        head = peer_pb2.SnapshotPart.FromString(await _next_part(stream) or b"")
+        message = codec.decode(head.message)
+    except (DecodeError, ValueError) as error:
+        raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed snapshot") from error
+    if not isinstance(message, InstallSnapshot) or message.sender != sender or message.to != member_id:
+        raise StatusError(Code.INVALID_ARGUMENT, "raftkv: the snapshot's message is not for this member")
+    sink = begin(message)
+    try:
+        await sink.reserve(head.size)
+        digest = hashlib.sha256()
+        left = head.size
+        while (encoded := await _next_part(stream)) is not None:
+            part = peer_pb2.SnapshotPart.FromString(encoded)
+            if part.hash:
+                if left or part.hash != digest.digest():
+                    raise StatusError(Code.DATA_LOSS, "raftkv: the snapshot was damaged in transit")
+                await sink.finish()
+                return peer_pb2.SnapshotInstalled().SerializeToString()
+            left -= len(part.data)
+            if left < 0:
+                break
+            digest.update(part.data)
+            await sink.write(part.data)
+    except DecodeError as error:
+        raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed snapshot") from error
+    finally:
+        sink.abandon()
+    raise StatusError(Code.DATA_LOSS, "raftkv: the snapshot does not have the announced size")
+
+
+async def _next_part(stream: AsyncIterator[bytes]) -> bytes | None:
+    try:
+        async with asyncio.timeout(SILENCE_SECONDS):
+            return await anext(stream, None)
+    except TimeoutError as error:
+        raise StatusError(Code.DEADLINE_EXCEEDED, "raftkv: the sender of the snapshot is silent") from error

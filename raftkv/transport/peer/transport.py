@@ -1,0 +1,527 @@
+"""Raft messages between members: one gRPC stream per peer and direction.
+
+Messages sent together leave together. A stream has two lanes, `bulk` for messages with log entries and `urgent` for all
+others. The urgent lane is sent first, so a heartbeat waits for one batch at most. Each lane keeps its order: Raft
+tolerates any order, but rejects an append that overtakes another, which costs a round trip.
+
+Sending never blocks, and memory use is limited. A full lane drops the newest message, so that the remaining ones are
+contiguous, and Raft repeats what was lost. Without a connection the urgent lane drops the oldest message instead,
+because only the latest heartbeat or vote request matters, and each failed attempt to connect empties the bulk lane. A
+loss is reported once, and again only after messages have flowed.
+
+A client that writes again as soon as it has a response causes two appends per write: one with the entry, and a silent
+one with the new commit index. The next entry carries that index as well, so during such a series the silent append
+waits up to `COMMIT_DELAY_SECONDS` for it. It does not wait if the follower forwards writes, and any other message
+to the follower ends the wait.
+
+A peer counts as down when its own stream has ended and the attempt to open ours has failed. Its last messages have been
+delivered by then. Any failure counts, because a proxy accepts the connection to a dead process and then closes it.
+
+Both sides name the cluster, the sender and the recipient; other callers are refused. Responses to a caller that is not
+at its listed address travel on a second stream (`raftkv.transport.peer.addresses`).
+"""
+
+import asyncio
+import contextlib
+import logging
+import math
+import random
+import time
+from collections import Counter, defaultdict, deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from urllib.parse import urlsplit
+
+from google.protobuf.message import DecodeError
+
+from raftkv import errors
+from raftkv.protocol.status import Code, StatusError
+from raftkv.raft import AppendEntries, InstallSnapshot, Message, NodeId, Propose
+from raftkv.system.histogram import Histogram, doubling
+from raftkv.transport.grpc import Context, Requests
+from raftkv.transport.peer import codec
+from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
+from raftkv.transport.peer.authentication import (
+    OTHER_CLUSTER_REMEDY,
+    REFUSAL_LOG_SECONDS,
+    REMOVED,
+    LogThrottle,
+    PeerAuthenticator,
+    announcement,
+    announcement_metadata,
+    call_metadata,
+)
+from raftkv.transport.peer.connection import ClientStream, Dialer, Metadata
+
+logger = logging.getLogger(__name__)
+
+MESSAGES = "/raftkvpb.Peer/Messages"
+
+MAX_BULK_BYTES = 64 << 20
+MAX_URGENT_MESSAGES = 4096
+MAX_WAITING_MESSAGES = 16
+"""Maximum number of messages in each lane while there is no connection."""
+MAX_BATCH_BYTES = 1 << 20
+BACKOFF_SECONDS = (0.05, 1.0)
+LEAVE_SECONDS = 2.0
+"""How long streams to and from a removed member stay open, so that it can learn of its removal."""
+COMMIT_DELAY_SECONDS = 0.002
+"""Maximum time for which a silent append waits to be replaced by the next append."""
+FORWARDING_SECONDS = 1.0
+"""Time after a forwarded write during which the follower is assumed to have clients that wait for commits."""
+
+_BULK = (AppendEntries, Propose)
+
+
+class PeerTransport:
+    """The streams of one member to all others, and the receiving side of theirs."""
+
+    def __init__(
+        self,
+        cluster_id: int,
+        member_id: NodeId,
+        *,
+        on_messages: Callable[[*tuple[Message, ...]], None],
+        on_unreachable: Callable[[NodeId], None],
+        admit: Callable[[NodeId], Awaitable[None]],
+        rng: random.Random,
+        on_down: Callable[[NodeId], None] = lambda _: None,
+        on_snapshot: Callable[[InstallSnapshot], None] = lambda _: None,
+        is_removed: Callable[[NodeId], bool] = lambda _: False,
+        on_removed: Callable[[], None] = lambda: None,
+        dial: Dialer | None = None,
+    ) -> None:
+        """There are no peers until `update`. Callbacks run in the event loop, never within `send`, except for
+        `on_snapshot`, which gets messages that do not travel on these streams.
+
+        `on_messages` gets all messages that arrived together. `admit` is awaited before the first message of a stream
+        is accepted, and its error ends the stream. A removed member is refused with an explanation; `on_removed` is
+        called when this member is refused for that reason. `on_down` is called, perhaps repeatedly, while a peer is
+        down.
+        """
+        self._cluster_id = cluster_id
+        self._member_id = member_id
+        self._on_messages = on_messages
+        self.on_unreachable = on_unreachable
+        self._on_down = on_down
+        self._admit = admit
+        self.rng = rng
+        self._on_snapshot = on_snapshot
+        self._is_removed = is_removed
+        self.on_removed = on_removed
+        self.dial = dial or Dialer()
+        self._leaving: dict[_Stream, asyncio.TimerHandle] = {}
+        self._incoming: dict[asyncio.Task[None], tuple[NodeId, Announcement]] = {}
+        """Open streams from other members. Cancelling the task ends the stream."""
+        self._addresses = AddressBook({})
+        self._own_urls: tuple[str, ...] = ()
+        """The last known URLs of this member. A snapshot from before it was added does not list them."""
+        self._streams: dict[NodeId, _Stream] = {}
+        self._responses: dict[NodeId, _Stream] = {}
+        """Streams to announced addresses. Each starts with its first response."""
+        self._waiting: list[tuple[NodeId, Announcement]] = []
+        """The senders of incoming streams that have not been admitted yet."""
+        self._closing: set[asyncio.Task[None]] = set()
+        self._started = False
+        self._closed = False
+        self._authenticator = PeerAuthenticator(cluster_id, member_id)
+        self.sent_bytes: Counter[NodeId] = Counter()
+        self.received_bytes: Counter[NodeId] = Counter()
+        self.failures: Counter[NodeId] = Counter()
+        """Number of streams to each peer that could not be opened or were interrupted."""
+        self.disconnections: Counter[NodeId] = Counter()
+        """Number of streams to each peer that were interrupted."""
+        self.malformed: Counter[NodeId] = Counter()
+        """Number of streams from each peer that ended with malformed data."""
+        self.round_trips: defaultdict[NodeId, Histogram] = defaultdict(lambda: Histogram(doubling(0.0001, 16)))
+        """Duration of pings to each peer (seconds), in etcd's buckets."""
+
+    def start(self) -> None:
+        """Start connecting."""
+        self._started = True
+        for stream in self._streams.values():
+            stream.start()
+
+    def update(self, addresses: AddressBook) -> None:
+        """Replace the list of peers. If the URLs of a peer have changed, its stream is opened again and its queue is
+        lost. If this member's URLs have changed, all streams are opened again to announce them.
+
+        Messages queued for a removed member are still sent for a short time.
+        """
+        if self._closed:
+            return
+        # A member that has rejoined finds its former ID at its own URLs, until it has applied the replacement.
+        self._own_urls = addresses.own.urls or self._own_urls
+        peers = {peer: urls for peer, urls in addresses.urls.items() if tuple(urls) != self._own_urls}
+        moved = addresses.own.urls != self._addresses.own.urls
+        self._addresses = addresses
+        for peer in sorted(self._streams):
+            if peer not in peers:
+                stream = self._streams.pop(peer)
+                timer = asyncio.get_running_loop().call_later(LEAVE_SECONDS, self._leave, stream)
+                self._leaving[stream] = timer
+            elif moved or self._streams[peer].urls != tuple(peers[peer]):
+                self._retire(self._streams.pop(peer))
+        for peer, urls in peers.items():
+            if peer != self._member_id and peer not in self._streams:
+                stream = self._streams[peer] = _Stream(self, peer, tuple(urls))
+                if self._started:
+                    stream.start()
+        self._route_responses()
+
+    def _route_responses(self) -> None:
+        """Keep a stream to the announced address of each caller that knows better than this member where it is."""
+        wanted = self._addresses.moved(self._incoming.values())
+        for peer in sorted(self._responses):
+            if self._responses[peer].urls != wanted.get(peer):
+                self._retire(self._responses.pop(peer))
+        for peer, urls in wanted.items():
+            if peer not in self._responses and not self._closed:
+                logger.info("responding to member %x at %s until this member has caught up", peer, ",".join(urls))
+                self._responses[peer] = _Stream(self, peer, urls)
+
+    def _leave(self, stream: "_Stream") -> None:
+        del self._leaving[stream]
+        self._retire(stream)
+        for reader, (peer, _) in self._incoming.items():
+            if peer == stream.peer and self._is_removed(peer):
+                reader.cancel()
+
+    def _retire(self, stream: "_Stream") -> None:
+        if stream.task is not None:
+            stream.task.cancel()
+            self._closing.add(stream.task)
+            stream.task.add_done_callback(self._closing.discard)
+
+    def metadata(self, peer: NodeId) -> Metadata:
+        """Return the metadata of a stream to a peer."""
+        return call_metadata(self._cluster_id, self._member_id, peer) + announcement_metadata(self._addresses.own)
+
+    @property
+    def connected(self) -> Mapping[NodeId, bool]:
+        """Whether there is a stream to each peer."""
+        return {peer: stream.connected for peer, stream in self._streams.items()}
+
+    def is_connected(self, peer: NodeId) -> bool:
+        """Whether there is a stream to the listed address of a peer."""
+        stream = self._streams.get(peer)
+        return stream is not None and stream.connected
+
+    def url(self, peer: NodeId) -> str | None:
+        """Return the URL that the stream to a peer is connected to or has tried last, or None for an unknown peer."""
+        stream = self._streams.get(peer)
+        return None if stream is None else stream.url
+
+    def send(self, messages: Sequence[Message]) -> None:
+        """Send messages; those without a known address are dropped."""
+        streams: dict[_Stream, None] = {}
+        for message in messages:
+            stream = self._streams.get(message.to)
+            if message.to in self._responses and isinstance(message, RESPONSES):
+                stream = self._responses[message.to]
+                stream.start()
+            if type(message) is InstallSnapshot:
+                self._on_snapshot(message)
+            elif stream is not None and not stream.delay(message):
+                stream.put(message)
+                streams[stream] = None
+        for stream in streams:
+            stream.flush()
+
+    async def close(self) -> None:
+        """Drop queued messages, close the connections and end the streams of other members. Safe to call twice.
+
+        Call it before the server of the peer port is stopped, which waits for streams to end.
+        """
+        self._closed = True
+        for reader in self._incoming:
+            reader.cancel()
+        for stream in (*self._leaving, *self._streams.values(), *self._responses.values()):
+            # A leader that has removed itself has no later chance to announce that commit.
+            stream.send_delayed()
+            self._retire(stream)
+        for timer in self._leaving.values():
+            timer.cancel()
+        self._leaving.clear()
+        self._streams.clear()
+        self._responses.clear()
+        while self._closing:
+            await asyncio.gather(*self._closing, return_exceptions=True)
+
+    async def admit(self, context: Context) -> NodeId:
+        """Return the member that makes this call, and refuse other callers."""
+        sender = self._authenticator.sender(context)
+        self._check_not_removed(sender)
+        await self._admit(sender)
+        return sender
+
+    def announced_urls(self) -> dict[NodeId, tuple[str, ...]]:
+        """Return the newer URLs that callers have announced while they wait to be admitted, by caller."""
+        return self._addresses.moved(self._waiting)
+
+    def _check_not_removed(self, sender: NodeId) -> None:
+        if self._is_removed(sender):
+            raise StatusError(Code.FAILED_PRECONDITION, REMOVED)
+
+    async def receive(self, batches: Requests, context: Context) -> bytes:
+        """Receive the stream of another member: the handler of `MESSAGES`."""
+        caller = self._authenticator.sender(context), announcement(context)
+        self._waiting.append(caller)
+        try:
+            sender = await self.admit(context)
+        finally:
+            self._waiting.remove(caller)
+        # Bitnami's scripts take etcd's phrase as proof of membership. An outgoing stream may still be refused.
+        logger.info("established TCP streaming connection with remote peer %x", sender)
+        reader = asyncio.ensure_future(batches.for_each(lambda batch: self._take_batch(batch, sender, context.peer)))
+        self._incoming[reader] = caller
+        self._route_responses()
+        if sender in self._streams:
+            self._streams[sender].peer_is_up()
+        if self._closed:
+            reader.cancel()
+        try:
+            # The stream ends when the sender closes it or this member stops, so that the server need not wait for it.
+            await asyncio.wait((reader,))
+            self._check_not_removed(sender)
+            if not reader.cancelled():
+                reader.result()
+        finally:
+            del self._incoming[reader]
+            self._route_responses()
+            reader.cancel()
+            self.check_down(sender)
+        return b""
+
+    def check_down(self, peer: NodeId) -> None:
+        """Call `on_down` if a peer has no stream to this member and has refused ours."""
+        stream = self._streams.get(peer)
+        if stream is not None and stream.refused and all(sender != peer for sender, _ in self._incoming.values()):
+            self._on_down(peer)
+
+    def _take_batch(self, batch: bytes, sender: NodeId, address: str) -> None:
+        self.received_bytes[sender] += len(batch)
+        try:
+            messages = [
+                message
+                for message in codec.decode_batch(batch)
+                if message.to == self._member_id and message.sender == sender
+            ]
+        except DecodeError as error:
+            self.malformed[sender] += 1
+            logger.error("malformed messages from member %x at %s: %s", sender, address, error)
+            raise StatusError(Code.INVALID_ARGUMENT, "raftkv: malformed message batch") from error
+        for message in messages:
+            if type(message) is Propose and sender in self._streams:
+                self._streams[sender].forwarded_at = time.monotonic()
+        if messages:
+            self._on_messages(*messages)
+
+
+class _Stream:
+    """The outgoing stream to one peer.
+
+    Invariants:
+    1. `_bulk_bytes` is the size of the messages in `_bulk`; both lanes are limited.
+    2. A message passed to a connection is never sent again.
+    3. `_reported` is true from the first loss until a connection has taken everything that is queued.
+    """
+
+    def __init__(self, transport: PeerTransport, peer: NodeId, urls: tuple[str, ...]) -> None:
+        self._transport = transport
+        self.peer = peer
+        self.urls = urls
+        self.url: str | None = None
+        self.task: asyncio.Task[None] | None = None
+        self._urgent: deque[bytes] = deque()
+        self._bulk: deque[bytes] = deque()
+        self._bulk_bytes = 0
+        self._call: ClientStream | None = None
+        self._reported = False
+        self.refused = False
+        """Whether the last attempt to open the stream has failed, and the peer has not called since."""
+        self._called = asyncio.Event()
+        """Set when the peer opens its own stream."""
+        self._refusals = LogThrottle(REFUSAL_LOG_SECONDS)
+        self.forwarded_at = self._committed_at = -math.inf
+        """Times of the last write that the peer forwarded, and of the last silent append (monotonic, seconds)."""
+        self._in_series = False
+        """Whether the last entries closely followed the previous commit."""
+        self._delayed: tuple[Message, asyncio.TimerHandle] | None = None
+
+    def start(self) -> None:
+        if self.task is None:
+            self.task = asyncio.ensure_future(self._run())
+
+    @property
+    def connected(self) -> bool:
+        return self._call is not None
+
+    def peer_is_up(self) -> None:
+        """End the backoff: an election may need this stream before it is over."""
+        self.refused = False
+        self._called.set()
+
+    def delay(self, message: Message) -> bool:
+        """Keep a silent append that the next append is likely to replace. Return False if the message must be sent."""
+        if not isinstance(message, AppendEntries):
+            self.send_delayed()
+            return False
+        now, replaced = time.monotonic(), self._take_delayed()
+        if not message.silent:
+            self._in_series = now - self._committed_at < COMMIT_DELAY_SECONDS
+            return False
+        self._committed_at = now
+        if replaced is not None or not self._in_series or now - self.forwarded_at < FORWARDING_SECONDS:
+            return False
+        self._delayed = message, asyncio.get_running_loop().call_later(COMMIT_DELAY_SECONDS, self.send_delayed)
+        return True
+
+    def _take_delayed(self) -> Message | None:
+        if self._delayed is None:
+            return None
+        message, timer = self._delayed
+        self._delayed = None
+        timer.cancel()
+        return message
+
+    def send_delayed(self) -> None:
+        """Send the delayed append now, if there is one."""
+        if (message := self._take_delayed()) is not None:
+            self.put(message)
+            self.flush()
+
+    def put(self, message: Message) -> None:
+        """Queue a message, unless its lane is full."""
+        is_bulk = isinstance(message, _BULK)
+        lane = self._bulk if is_bulk else self._urgent
+        if not self.connected:
+            full = len(lane) >= MAX_WAITING_MESSAGES
+        elif is_bulk:
+            # A single message that exceeds the limit must be sent, or the follower would never get it.
+            full = self._bulk_bytes >= MAX_BULK_BYTES
+        else:
+            full = len(lane) >= MAX_URGENT_MESSAGES
+        if full:
+            self._report()
+            if is_bulk or self.connected:
+                return
+            lane.popleft()
+        chunk = codec.encode_framed(message)
+        lane.append(chunk)
+        if is_bulk:
+            self._bulk_bytes += len(chunk)
+
+    def flush(self) -> None:
+        """Pass queued messages to the connection until it is congested."""
+        call = self._call
+        if call is None:
+            return
+        while (self._urgent or self._bulk) and not call.congested:
+            call.write(self._take())
+        if not call.congested:
+            self._reported = False
+
+    def _take(self) -> bytes:
+        """Remove one batch from the front of the lanes: as many messages as fit, and at least one."""
+        taken: list[bytes] = []
+        size = 0
+        for lane in (self._urgent, self._bulk):
+            while lane and (not taken or size + len(lane[0]) <= MAX_BATCH_BYTES):
+                chunk = lane.popleft()
+                taken.append(chunk)
+                size += len(chunk)
+                if lane is self._bulk:
+                    self._bulk_bytes -= len(chunk)
+        self._transport.sent_bytes[self.peer] += size
+        return b"".join(taken)
+
+    def _report(self) -> None:
+        if not self._reported:
+            self._reported = True
+            # Not within `put`: the caller may be in the middle of producing messages.
+            asyncio.get_running_loop().call_soon(self._transport.on_unreachable, self.peer)
+
+    async def _run(self) -> None:
+        transport, attempt = self._transport, 0
+        backoff, longest = BACKOFF_SECONDS
+        last_problems: dict[str, str] = {}
+        while True:
+            url = self.url = self.urls[attempt % len(self.urls)]
+            target = urlsplit(url).netloc
+            attempt += 1
+            began = time.monotonic()
+            self._called.clear()
+            try:
+                problem = await self._connect_and_send(url, target)
+            except Exception as error:
+                # Keep trying after any error: without a stream this member would be cut off.
+                logger.warning("the stream to member %x failed", self.peer, exc_info=True)
+                problem = str(error)
+            was_connected, self._call = self.connected, None
+            # A peer that was down may return with another problem, such as a wrong certificate.
+            level = logging.INFO if was_connected or last_problems.get(url) != problem else logging.DEBUG
+            last_problems[url] = problem
+            logger.log(level, "no stream to member %x at %s: %s", self.peer, target, problem)
+            transport.failures[self.peer] += 1
+            self._report()
+            if was_connected:
+                backoff = BACKOFF_SECONDS[0]
+                transport.disconnections[self.peer] += 1
+                self._forget()
+                self._called.clear()
+                # The next attempt shows whether the peer has died, so only a short-lived stream is followed by a pause.
+                pause = backoff - (time.monotonic() - began)
+            else:
+                self.refused = not self._called.is_set()
+                if self.refused:
+                    # A peer that restarts would conclude from old entries that it needs no snapshot.
+                    self._forget_bulk()
+                transport.check_down(self.peer)
+                pause = backoff * transport.rng.uniform(0.5, 1.5)
+            if pause > 0:
+                await self._pause(pause)
+            backoff = min(backoff * 2, longest)
+
+    async def _pause(self, seconds: float) -> None:
+        """Wait before the next attempt, but only until the peer calls."""
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._called.wait(), seconds)
+
+    def _forget(self) -> None:
+        """Drop messages queued for a lost connection. They are outdated, and Raft repeats them."""
+        self._urgent.clear()
+        self._forget_bulk()
+
+    def _forget_bulk(self) -> None:
+        self._bulk.clear()
+        self._bulk_bytes = 0
+
+    async def _connect_and_send(self, url: str, target: str) -> str:
+        """Send over one connection until it ends, and return the reason."""
+        transport = self._transport
+        observe = transport.round_trips[self.peer].observe
+        call = ClientStream(MESSAGES, target, transport.metadata(self.peer), self.flush, observe)
+        try:
+            await transport.dial.connect(url, call)
+            if not call.ended.done():
+                logger.info("connected to member %x at %s", self.peer, target)
+                self._call = call
+                self.refused = False
+                self.flush()
+            code, details = await call.ended
+        except OSError as error:
+            return str(error)
+        finally:
+            call.close()
+        if code in (Code.FAILED_PRECONDITION, Code.UNAVAILABLE):
+            # The peer is reachable but refuses the stream, perhaps only for now: try again, less and less often.
+            self._call = None
+            self._forget()
+        if (code, details) == (Code.FAILED_PRECONDITION, REMOVED):
+            transport.on_removed()
+        elif code == Code.FAILED_PRECONDITION and self._refusals.allows(target):
+            remedy = f"; {OTHER_CLUSTER_REMEDY}" if details == errors.ClusterIDMismatch.TEXT else ""
+            logger.warning("member %x at %s refuses this member's messages: %s%s", self.peer, target, details, remedy)
+        if code == Code.OK:
+            return "the member closed it, as members do when they stop"
+        return details if code is None else f"{Code(code).name}: {details}"

@@ -1,0 +1,159 @@
+"""Runs the examples of docs/reference/cli.md in order and compares their output. Examples without output are only
+parsed. The Python code and the first commands of README.md are run as well."""
+
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.integration.cli.output import normal
+from tests.support.paths import ROOT
+from tests.support.raftctl import BOUND_SECONDS, environment, run
+from tests.support.servers import serve
+from tests.support.zygote import raftctl
+
+BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+WITHOUT_OUTPUT = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+README = (ROOT / "README.md").read_text()
+README_PYTHON = re.findall(r"^```python\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
+ENDPOINTS = "localhost:2379,localhost:22379,localhost:32379"
+VARYING = [
+    (re.compile(r"\b[0-9a-f]{12,16}\b"), "ID"),
+    (re.compile(r"\b\d{17,20}\b"), "ID"),
+    (re.compile(r"(localhost|127\.0\.0\.1):\d{4,5}"), "ADDRESS"),
+    (re.compile(r"\bm0\b"), "default"),
+    (re.compile(r"─+"), "─"),
+    (re.compile(r" {2,}"), " "),
+]
+
+
+def examples() -> list[tuple[str, str]]:
+    """Return the command lines with their output."""
+    found = []
+    for block in BLOCK.findall((ROOT / "docs" / "reference" / "cli.md").read_text()):
+        for part in block.removeprefix("$ ").split("\n$ "):
+            command, _, printed = part.partition("\n")
+            found.append((command, printed.rstrip("\n")))
+    return found
+
+
+def normalized(text: str) -> str:
+    text = normal(text)
+    for pattern, replacement in VARYING:
+        text = pattern.sub(replacement, text)
+    return text.rstrip("\n")
+
+
+@pytest.fixture
+def live(tmp_path: Path) -> Iterator[str]:
+    with serve("raftkv", tmp_path) as endpoint:
+        yield endpoint
+
+
+def test_examples_with_output(live: str) -> None:
+    assert len(examples()) >= 15
+    start = f'raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}\n'
+    for command, printed in examples():
+        done = subprocess.run(
+            ["sh", "-c", start + command],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            env=environment(RAFTCTL_ENDPOINTS=live) if "--endpoints" not in command else environment(),
+            timeout=BOUND_SECONDS,
+            check=False,
+        )
+        assert normalized(done.stdout) == normalized(printed), command
+
+
+def test_the_readme_starts_and_uses_a_member_without_flags(tmp_path: Path) -> None:
+    """The default ports are free in a new network namespace. Its processes end with the shell."""
+    isolated = ["unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "sh", "-ec"]
+    if not (shutil.which("unshare") and shutil.which("ip")):
+        pytest.skip("unshare or ip is not installed")
+    if run([*isolated, "ip link set lo up"]).status:
+        pytest.skip("not permitted here: a network namespace")
+    server, *commands = re.search(r"^pip install \.\n(.*?)\n```", README, re.MULTILINE | re.DOTALL)[1].splitlines()
+    script = [
+        *(f'{name}() {{ "{sys.executable}" -m {name} "$@"; }}' for name in ("raftkv", "raftctl")),
+        *(f'cd "{tmp_path}"', "ip link set lo up", f"({server}\n) &", *commands),
+    ]
+    done = run([*isolated, "\n".join(script)], RAFTCTL_COMMAND_TIMEOUT="60s")
+    assert (done.status, done.stdout) == (0, b"OK\n/registry/hello\nworld\n"), done.stderr
+    assert [f"./{path.name}" for path in tmp_path.iterdir()] == re.findall(r"data in (\S+)", server)
+
+
+@pytest.mark.parametrize(
+    ("shown", "runs"),
+    [
+        ("make run", "raftkv"),
+        ("make lab", "raftkv lab"),
+        ("make cluster ARGS='--members 5'", "raftkv cluster --members 5"),
+        ("make partition", "python -m pytest tests/integration/partition/test_partition.py -q -m 'soak or not soak'"),
+        (
+            "make partition-compose",
+            "python -m pytest tests/integration/partition/test_compose.py -q -m 'soak or not soak'",
+        ),
+    ],
+)
+def test_the_make_targets_of_the_readme(shown: str, runs: str) -> None:
+    assert shown in README
+    # A make that runs these tests would pass on its own ARGS and COMPILED.
+    done = run([*shlex.split(shown), "--dry-run", "-sC", str(ROOT)], MAKEFLAGS="", ARGS="", COMPILED="")
+    assert done.stdout.decode().rstrip().rpartition(".venv/bin/")[2] == runs
+
+
+def test_the_client_example_of_the_readme(live: str, tmp_path: Path) -> None:
+    code = README_PYTHON[0]
+    assert ENDPOINTS in code
+    script = tmp_path / "example.py"
+    script.write_text(code.replace(ENDPOINTS, live))
+    process = subprocess.Popen(
+        [sys.executable, "-u", str(script)], stdout=subprocess.PIPE, text=True, env=environment()
+    )
+    try:
+        assert process.stdout is not None
+        assert process.stdout.readline() == "b'world'\n"
+        received = threading.Event()
+
+        def write() -> None:
+            # Repeated, because only changes after the start of the watch are shown.
+            while not received.wait(0.2):
+                raftctl("--endpoints", live, "put", "/registry/hello", "again")
+
+        writing = threading.Thread(target=write)
+        writing.start()
+        try:
+            assert process.stdout.readline() == "/registry/hello b'again'\n"
+        finally:
+            received.set()
+            writing.join()
+        assert raftctl("--endpoints", live, "get", "jobs/done", "--print-value-only").stdout == b"1\n"
+    finally:
+        process.kill()
+        process.communicate()
+
+
+def test_examples_without_output_have_valid_commands_and_flags() -> None:
+    """--help prints the help only if all arguments before it are valid."""
+    lines = [
+        line
+        for block in WITHOUT_OUTPUT.findall((ROOT / "docs" / "reference" / "cli.md").read_text())
+        for line in block.splitlines()
+    ]
+    assert len(lines) >= 10
+    for line in lines:
+        name, *arguments = shlex.split(line)
+        end = arguments.index("--") if "--" in arguments else len(arguments)
+        done = raftctl(*arguments[:end], "--help")
+        plain = [word for word in arguments[:end] if not word.startswith("-")]
+        assert (name, done.status, done.stderr) == ("raftctl", 0, ""), line
+        usage = done.stdout.decode().partition("\n")[0]
+        assert usage.startswith("Usage: raftctl "), line
+        assert any(f" {word} " in usage for word in plain), line

@@ -1,0 +1,414 @@
+"""`raftctl revert` with real members of raftkv and etcd."""
+
+import contextlib
+import os
+import pty
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from pyrage.x25519 import Identity
+
+from raftkv.backup.archive import Catalog, Moment, format_time, open_bucket
+from raftkv.client import Client, Put
+from raftkv.testing import until
+from tests.support import secrets, zygote
+from tests.support.interceptor import Interceptor, Send
+from tests.support.paths import ROOT
+from tests.support.processes import CALL_SECONDS
+from tests.support.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment, run
+from tests.support.servers import KINDS, serve
+from tests.support.terminal import run_on_terminal
+
+
+class Keys:
+    """The keys of one test, below a prefix of its own."""
+
+    def __init__(self, endpoint: str, client: Client, prefix: str) -> None:
+        self.endpoint, self.client, self.prefix = endpoint, client, prefix
+
+    def put(self, **values: str | bytes) -> int:
+        """Write each key in a revision of its own, and return the last revision."""
+        for name, value in values.items():
+            self.client.put(self.prefix + name, value)
+        return self.revision()
+
+    def delete(self, name: str = "") -> None:
+        self.client.delete(prefix=self.prefix + name)
+
+    def revision(self) -> int:
+        return self.client.range("none").revision
+
+    def values(self) -> dict[str, bytes]:
+        return {item.key.removeprefix(self.prefix): item.value for item in self.client.scan(prefix=self.prefix)}
+
+    def arguments(self, revision: int, *flags: str, endpoint: str = "") -> list[str]:
+        connection = ("--endpoints", endpoint or self.endpoint, *LONG_TIMEOUTS)
+        return [*connection, "revert", self.prefix, "--prefix", "--rev", str(revision), *flags]
+
+    def revert(self, revision: int, *flags: str, endpoint: str = "") -> Result:
+        return zygote.raftctl(*self.arguments(revision, *flags, endpoint=endpoint))
+
+    def lines(self, result: Result) -> list[str]:
+        assert (result.status, result.stderr) == (0, "")
+        return result.stdout.decode().replace(self.prefix, "").splitlines()
+
+
+@pytest.fixture(scope="module", params=KINDS)
+def live(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with serve(request.param, tmp_path_factory.mktemp("server")) as endpoint:
+        yield endpoint
+
+
+@pytest.fixture
+def keys(live: str) -> Iterator[Keys]:
+    with Client(live, timeout=CALL_SECONDS) as client:
+        keys = Keys(live, client, f"/{client.put('tests', '')}/")
+        yield keys
+        keys.delete()
+
+
+@contextlib.contextmanager
+def asking(arguments: list[str]) -> Iterator[Callable[[str], tuple[int, str]]]:
+    """Run raftctl until it asks. Yield a function that answers, and returns the exit status and the rest of stderr."""
+    ours, theirs = pty.openpty()
+    command = [sys.executable, "-m", "raftctl", *arguments]
+    with (
+        open(ours, "wb", buffering=0) as keyboard,
+        open(theirs, "rb") as terminal,
+        subprocess.Popen(
+            command, stdin=terminal, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, env=environment()
+        ) as process,
+    ):
+
+        def answer(text: str) -> tuple[int, str]:
+            keyboard.write(f"{text}\n".encode())
+            return process.wait(BOUND_SECONDS), process.stderr.read().decode()
+
+        try:
+            shown = b""
+            while not shown.endswith(b"? [y/N] "):
+                data = os.read(process.stderr.fileno(), 4096)
+                assert data, shown
+                shown += data
+            yield answer
+        finally:
+            process.kill()
+
+
+def test_keys_come_back_in_one_new_revision_after_a_diff(keys: Keys) -> None:
+    then = keys.put(gone="1", edited="a\nb", same="2")
+    keys.delete("gone")
+    now = keys.put(same="2", new="3", edited="a\nc")
+    keys.client.put(keys.prefix[:-1] + "0", "beside the prefix")
+    diff = [
+        *("--- gone\tmissing", f"+++ gone\tas at revision {then}", "@@ -0,0 +1 @@", "+1"),
+        *(f"--- edited\tmod revision {now}", f"+++ edited\tas at revision {then}", "@@ -1,2 +1,2 @@", " a", "-c", "+b"),
+        f"kept new: it did not exist at revision {then}; --delete-new deletes it",
+        f"Keys compared with revision {then}: 1 to create, 1 to change, 1 kept, 1 unchanged.",
+    ]
+    assert keys.lines(keys.revert(then, "--dry-run", "--yes")) == diff
+    assert keys.revision() == now + 1
+    assert keys.lines(keys.revert(then, "--yes")) == [*diff, f"Reverted 2 keys at revision {now + 2}."]
+    assert keys.values() == {"gone": b"1", "edited": b"a\nb", "same": b"2", "new": b"3"}
+    assert keys.lines(keys.revert(then, "--yes"))[-1] == "Nothing to revert."
+    assert keys.lines(keys.revert(then, "--yes", "--delete-new"))[1:4] == ["+++ new\tdeleted", "@@ -1 +0,0 @@", "-3"]
+    assert (sorted(keys.values()), keys.revision()) == (["edited", "gone", "same"], now + 3)
+
+
+def test_one_key_and_globs_select_what_is_written_and_deleted(keys: Keys) -> None:
+    then = keys.put(**dict.fromkeys(["a", "ab", "x/y/1.json", "1.json.old", "b1", "b12"], "old"))
+    keys.delete()
+    keys.put(**{"new.json": "", "new.txt": ""})
+    one = zygote.raftctl(
+        "--endpoints", keys.endpoint, *LONG_TIMEOUTS, "revert", keys.prefix + "a", f"--rev={then}", "-y"
+    )
+    assert (one.status, sorted(keys.values())) == (0, ["a", "new.json", "new.txt"])
+    keys.lines(keys.revert(then, "--match", "*.json", "--match", keys.prefix + "[bc]?", "--delete-new", "--yes"))
+    assert sorted(keys.values()) == ["a", "b1", "new.txt", "x/y/1.json"]
+    assert keys.lines(keys.revert(then, "--match", "b12", "--yes"))[0].startswith("No key is selected")
+
+
+def test_keys_that_have_or_had_a_lease_are_skipped(keys: Keys) -> None:
+    old, new = keys.client.lease(600), keys.client.lease(600)
+    for name in ("expired", "released"):
+        keys.client.put(keys.prefix + name, "old", lease=old)
+    then = keys.put(taken="old", plain="old")
+    keys.put(released="new", plain="new")
+    old.revoke()
+    for name in ("taken", "young"):
+        keys.client.put(keys.prefix + name, "new", lease=new)
+    assert [line for line in keys.lines(keys.revert(then, "--yes", "--delete-new")) if "skipped" in line] == [
+        f"skipped expired: it had a lease at revision {then}",
+        f"skipped released: it had a lease at revision {then}",
+        "skipped taken: it has a lease",
+        "skipped young: it has a lease",
+        f"Keys compared with revision {then}: 1 to change, 4 skipped.",
+    ]
+    assert keys.values() == {"plain": b"old", "released": b"new", "taken": b"new", "young": b"new"}
+
+
+def test_binary_keys_and_values_come_back_and_do_not_reach_the_terminal(keys: Keys) -> None:
+    keys.client.put(keys.prefix.encode() + b"\xff\n", b"k8s\0\x1b[2J")
+    then = keys.put(empty="", escapes="\x1b[2J\tä\r", latin=b"\xe4")
+    before = keys.values()
+    keys.delete()
+    lines = keys.lines(keys.revert(then, "--yes"))
+    assert lines[0] == "--- \\xff\\n\tmissing"
+    assert [re.sub("[0-9a-f]{16}", "HASH", line) for line in lines[3:16:4]] == [
+        *("+(binary, 8 B, SHA-256 HASH…)", "+", "+\\x1b[2J\tä\\r", "+(binary, 1 B, SHA-256 HASH…)")
+    ]
+    assert keys.values() == before
+
+
+def test_many_keys_are_written_in_the_order_of_their_creation(keys: Keys) -> None:
+    groups = [[f"{keys.prefix}{group}/{number:03}" for number in range(100)] for group in "cab"]
+    for group in groups:
+        keys.client.txn(then=[Put(key, key) for key in group])
+    # The last change of a key does not count.
+    then = keys.put(**{"c/000": "edited"})
+    before = keys.values()
+    keys.delete()
+    with keys.client.watch(prefix=keys.prefix) as watch:
+        lines = keys.lines(keys.revert(then, "--yes"))
+        events = [watch.next(CALL_SECONDS) for _ in range(300)]
+    assert lines[-2] == "This needs 3 transactions, so clients can see the states in between."
+    assert [event.key for event in events] == [key for group in groups for key in group]
+    assert (len({event.revision for event in events}), keys.values()) == (3, before)
+
+
+def test_large_values_are_divided_among_transactions(keys: Keys) -> None:
+    then = keys.put(a="a" * 700_000, b="b" * 700_000, c="c" * 1_550_000, d="d")
+    before = keys.values()
+    keys.delete()
+    refused = keys.revert(then, "--yes", "--max-txn-bytes", "9000000")
+    assert (refused.status, keys.values()) == (1, {})
+    assert "0 of 4 keys reverted: run the command again with a --max-txn-bytes below" in refused.stderr
+    lines = keys.lines(keys.revert(then, "--yes"))
+    assert lines[3].startswith("+(text, 683.6 KiB, SHA-256 ")
+    assert lines[-2].startswith("This needs 3 transactions")
+    assert keys.values() == before
+
+
+def test_too_many_operations_are_reported_with_the_remedy(keys: Keys) -> None:
+    for group in "ab":
+        keys.client.txn(then=[Put(f"{keys.prefix}{group}{number}", "") for number in range(65)])
+    then = keys.revision()
+    keys.delete()
+    refused = keys.revert(then, "--yes", "--max-txn-ops", "200")
+    assert refused.status == 1
+    assert "0 of 130 keys reverted: run the command again with the --max-txn-ops of the members" in refused.stderr
+
+
+def test_nothing_is_written_without_consent(keys: Keys) -> None:
+    then = keys.put(a="old")
+    keys.put(a="new")
+    piped = zygote.raftctl(*keys.arguments(then), stdin=b"y\n")
+    assert (piped.status, "use --dry-run or --yes" in piped.stderr) == (128, True)
+    with asking(keys.arguments(then)) as answer:
+        assert answer("") == (1, "Error: not confirmed: nothing was changed\n")
+    assert keys.values() == {"a": b"new"}
+    with asking(keys.arguments(then)) as answer:
+        assert answer("y") == (0, "")
+    assert keys.values() == {"a": b"old"}
+
+
+@pytest.mark.parametrize("max_ops", ["128", "4"], ids=["one transaction", "the second transaction"])
+def test_changes_between_the_diff_and_the_answer_stop_the_revert(keys: Keys, max_ops: str) -> None:
+    then = keys.put(**dict.fromkeys([*"abcd", "created", "deleted", "edited"], "old"))
+    keys.delete()
+    keys.put(deleted="wrong", edited="wrong", new="wrong")
+    with asking(keys.arguments(then, "--delete-new", "--max-txn-ops", max_ops)) as answer:
+        keys.delete("deleted")
+        # The value of `edited` stays, so only its revision shows the change.
+        last = keys.put(created="later", edited="wrong", new="later")
+        status, stderr = answer("y")
+    assert stderr.replace(keys.prefix, "").splitlines() == [
+        f"created was written at revision {last - 2}",
+        "deleted was deleted",
+        f"edited was written at revision {last - 1}",
+        f"new was written at revision {last}",
+        "Error: 4 keys changed after the diff, and no such change was overwritten. 0 of 8 keys reverted: "
+        "run the command again to see a new diff",
+    ]
+    assert (status, keys.revision()) == (1, last)
+
+
+def test_a_change_between_two_transactions_is_not_overwritten(keys: Keys) -> None:
+    then = keys.put(a="first", b="second", c="third")
+    keys.delete()
+    with Interceptor(keys.endpoint) as proxy:
+        proxy.before(b"second", lambda: keys.put(b="later"))
+        result = keys.revert(then, "--yes", "--max-txn-ops", "1", endpoint=proxy.endpoint)
+    assert (result.status, keys.values()) == (1, {"a": b"first", "b": b"later"})
+    assert "1 of 3 keys reverted: run the command again to see a new diff" in result.stderr
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+def test_it_can_be_repeated_after_an_unknown_outcome(keys: Keys, arrives: bool) -> None:
+    then = keys.put(a="first", b="second", c="third")
+    keys.delete()
+    with Interceptor(keys.endpoint) as proxy:
+        proxy.intercept(b"second", lambda send: arrives and send())
+        result = keys.revert(then, "--yes", "--max-txn-ops", "1", endpoint=proxy.endpoint)
+    assert (result.status, sorted(keys.values())) == (1, ["a", "b"] if arrives else ["a"])
+    assert "1 of 3 keys reverted; the outcome for the next 1 is unknown: run the command again" in result.stderr
+    keys.lines(keys.revert(then, "--yes"))
+    written = [(item.value, item.version) for item in keys.client.scan(prefix=keys.prefix)]
+    assert written == [(b"first", 1), (b"second", 1), (b"third", 1)]
+
+
+def test_it_can_be_repeated_after_an_interruption(keys: Keys) -> None:
+    then = keys.put(a="first", b="second", c="third")
+    before = keys.values()
+    keys.delete()
+
+    def interrupt(_: Send) -> None:
+        process.send_signal(signal.SIGINT)
+        process.wait(BOUND_SECONDS)
+
+    with Interceptor(keys.endpoint) as proxy:
+        proxy.intercept(b"third", interrupt)
+        arguments = keys.arguments(then, "--yes", "--max-txn-ops", "2", endpoint=proxy.endpoint)
+        with subprocess.Popen(
+            [sys.executable, "-m", "raftctl", *arguments], stderr=subprocess.PIPE, text=True, env=environment()
+        ) as process:
+            stderr = process.communicate(timeout=BOUND_SECONDS)[1]
+    assert (process.returncode, stderr.partition(";")[0]) == (130, "Interrupted. 2 of 3 keys reverted")
+    assert keys.lines(keys.revert(then, "--yes"))[-2].endswith(": 1 to create, 2 unchanged.")
+    assert keys.values() == before
+
+
+def test_a_snapshot_has_what_a_compaction_removed(keys: Keys, tmp_path: Path) -> None:
+    file = str(tmp_path / "backup.db")
+    oldest = keys.put(z="1", deleted="2")
+    keys.client.admin.compact(oldest)
+    keys.delete("deleted")
+    keys.client.put(keys.prefix + "leased", "", lease=keys.client.lease(600))
+    then = keys.put(a="3")
+    newest = keys.put(a="too late", late="4")
+    keys.client.admin.save_snapshot(file)
+    keys.delete()
+    compacted = keys.revision()
+    keys.client.admin.compact(compacted)
+    now = keys.put(new="5")
+
+    def error(revision: int, *flags: str) -> str:
+        result = keys.revert(revision, "--yes", *flags)
+        assert (result.status, keys.revision()) == (1, now)
+        return result.stderr
+
+    assert f"the oldest one left is {compacted}: use --from" in error(then)
+    assert f"the cluster is at revision {now}" in error(now + 1)
+    assert f"{oldest} to {newest}, but not {oldest - 1}: use --rev {oldest}," in error(oldest - 1, "--from", file)
+    assert f"use --rev {newest}," in error(newest + 1, "--from", file)
+    (tmp_path / "cut.db").write_bytes(Path(file).read_bytes()[:-1])
+    assert "it is damaged" in error(then, "--from", str(tmp_path / "cut.db"))
+    lines = keys.lines(keys.revert(then, "--yes", "--from", file))
+    assert [line for line in lines if line.startswith(("---", "skipped"))] == [
+        *("--- z\tmissing", "--- a\tmissing", f"skipped leased: it had a lease at revision {then}")
+    ]
+    assert keys.values() == {"z": b"1", "a": b"3", "new": b"5"}
+
+
+def test_progress_is_shown_on_a_terminal(keys: Keys) -> None:
+    then = keys.put(a="1", b="2")
+    keys.delete()
+    shown = run_on_terminal(*keys.arguments(then, "--yes"))
+    assert shown.status == 0
+    assert re.search(f"reading revision {then} .* 2 of 2", shown.terminal)
+    assert "writing" in shown.terminal
+
+
+@pytest.mark.parametrize(
+    ("flags", "error"),
+    [
+        ((), "give the moment"),
+        (("--rev", "0"), "give the moment"),
+        (("--rev", "2", "--time", "1m ago"), "cannot be used together"),
+        (("--time", "1m ago"), "--time needs an archive"),
+        (("--time", "1m ago", "--from", "backup.db"), "--time needs an archive"),
+        (("--rev", "2", "--identity", "backup.key"), "--identity needs an archive"),
+        (("--rev", "2", "--from", str(ROOT)), f"use --from file://{ROOT}"),
+    ],
+)
+def test_invalid_flags_are_refused_before_connecting(flags: tuple[str, ...], error: str) -> None:
+    result = zygote.raftctl("--endpoints", "127.0.0.1:1", "revert", "key", "--yes", *flags)
+    assert (result.status, error in result.stderr) == (128, True), result.stderr
+
+
+def archived(url: str, revision: int) -> Moment:
+    """Wait until an archive ends with a revision, and return its last moment."""
+
+    def last() -> Moment | None:
+        return next(
+            (span.last for span in Catalog.read(open_bucket(url)).spans if span.last.revision == revision), None
+        )
+
+    return until(last, f"revision {revision} is archived")
+
+
+def test_keys_come_back_from_an_encrypted_archive(tmp_path: Path) -> None:
+    url, identity, scratch = f"file://{tmp_path}/archive", Identity.generate(), tmp_path / "scratch"
+    secrets.register(str(identity))
+    (tmp_path / "key").write_text(f"{identity}\n")
+    scratch.mkdir()
+    flags = ("--backup-url", url, "--backup-recipient", str(identity.to_public()))
+    with serve("raftkv", tmp_path, flags=flags) as endpoint, Client(endpoint, timeout=CALL_SECONDS) as client:
+        keys = Keys(endpoint, client, "/app/")
+        archived(url, 1)
+        then = archived(url, keys.put(b="first", a="second"))
+        keys.delete()
+        client.admin.compact(keys.revision())
+        newest = archived(url, keys.revision())
+
+        def revert(*more: str, at: str = endpoint) -> Result:
+            arguments = ("--endpoints", at, *LONG_TIMEOUTS, "revert", "/app/", "--prefix", "--from", url, "--yes")
+            result = zygote.raftctl(*arguments, *more, TMPDIR=str(scratch))
+            assert not list(scratch.iterdir())
+            return result
+
+        key = ("--identity", str(tmp_path / "key"))
+        assert "is encrypted" in revert("--rev", "2").stderr
+        assert f"can be restored is revision {newest.revision} " in revert("--rev", "1000", *key).stderr
+        assert "has no timeline 0123" in revert("--rev", "2", "--timeline", "0123", *key).stderr
+        assert keys.values() == {}
+
+        with Interceptor(endpoint) as proxy:
+            proxy.intercept(b"second", lambda _: None)
+            cut = revert("--time", format_time(then.time_us), "--max-txn-ops", "1", *key, at=proxy.endpoint)
+        assert (cut.status, keys.values()) == (1, {"b": b"first"})
+        assert cut.stderr.startswith(f"Read revision {then.revision} at ")
+        advice = re.search(r"\(with (--rev \d+ --timeline \w+) instead of --time\)", cut.stderr)
+        assert revert(*advice[1].split(), *key).status == 0
+        assert keys.values() == {"b": b"first", "a": b"second"}
+
+
+def test_the_examples_of_the_guide(tmp_path: Path) -> None:
+    section = (
+        (ROOT / "docs" / "guides" / "backup.md")
+        .read_text()
+        .split("\n## Undo changes of some keys\n")[1]
+        .split("\n## ")[0]
+    )
+    lines = "".join(re.findall(r"^```console\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)).splitlines()
+    commands = [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
+    assert len(commands) >= 10
+    start = f'cd "{tmp_path}"; exec 2>&1; raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}'
+    url = f"file://{tmp_path}/archive"
+    with serve("raftkv", tmp_path, flags=("--backup-url", url)) as endpoint:
+
+        def shell(*script: str) -> list[str]:
+            variables = {"RAFTCTL_ENDPOINTS": endpoint, "RAFTCTL_COMMAND_TIMEOUT": "60s"}
+            return run(["sh", "-c", "\n".join([start, *script])], **variables).stdout.decode().splitlines()
+
+        archived(url, 1)
+        assert shell(*commands) == [line for line in lines if not line.startswith("$ ")]
+        (command,) = re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+        time = format_time(archived(url, 8).time_us)
+        command = command.replace("file:///mnt/backup", url).replace("2026-03-01T14:05:00Z", time)
+        assert shell("raftctl del /app/ --prefix", command)[-1] == "Reverted 2 keys at revision 10."

@@ -1,0 +1,221 @@
+"""Programs whose signal handlers raise exceptions, and whose tasks are cancelled."""
+
+import asyncio
+import contextlib
+import itertools
+import os
+import random
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Coroutine, Generator
+from types import FrameType
+from typing import Any
+
+from raftkv.client import AsyncClient, Client, Put, rpcs
+from tests.integration.client.programs import PATIENCE, eventually
+from tests.integration.client.programs.forks import in_child, use
+
+TTL = 2
+
+
+def _works_in_another_thread(client: Client, prefix: str) -> None:
+    thread = threading.Thread(target=use, args=(client, prefix), daemon=True)
+    thread.start()
+    thread.join(PATIENCE)
+    assert not thread.is_alive()
+
+
+def in_watch(endpoint: str, prefix: str) -> None:
+    """Interrupt the reader of a watch again and again. It still gets every event once."""
+    keys = Client(endpoint, timeout=PATIENCE).namespace(prefix)
+    names, watch = [str(number) for number in range(3000)], keys.watch(prefix="")
+    for first in range(0, len(names), 100):
+        keys.txn(then=[Put(name, "") for name in names[first : first + 100]])
+    events: list[Any] = []
+    signal.signal(signal.SIGALRM, signal.default_int_handler)
+    deadline = time.monotonic() + PATIENCE
+    while len(events) < len(names) and time.monotonic() < deadline:
+        with contextlib.suppress(KeyboardInterrupt):
+            signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-4, 1e-3))
+            events.extend(itertools.islice(watch, len(names) - len(events)))
+            signal.setitimer(signal.ITIMER_REAL, 0)
+    assert [event.key for event in events] == names
+
+
+def at_random(endpoint: str, prefix: str, count: int) -> None:
+    """Interrupt each operation `count` times. Keep the exceptions, as a log or a notebook would."""
+    client = Client(endpoint, timeout=PATIENCE)
+    keys, numbers = client.namespace(prefix), itertools.count()
+    kept: list[object] = []
+    raised: list[BaseException] = []
+
+    def interrupt(_: int, frame: FrameType | None) -> None:
+        # No Python code can handle an exception at the first instruction of these methods, or one in a finalizer.
+        assert frame is not None
+        at_entry = frame.f_lineno == frame.f_code.co_firstlineno and "raftkv" in frame.f_code.co_filename
+        if at_entry and frame.f_code.co_name in ("__enter__", "__exit__", "kept"):
+            return
+        raised.append(random.choice((TimeoutError, KeyboardInterrupt))())
+        raise raised[-1]
+
+    def lock() -> None:
+        kept.append(shared := keys.lock(f"held/{next(numbers)}", ttl=TTL))
+        with shared:
+            pass
+
+    def lease() -> None:
+        with keys.lease(TTL) as granted:
+            keys.put(f"held/{next(numbers)}", "", lease=granted)
+
+    def campaign() -> None:
+        with keys.election(f"held/{next(numbers)}", ttl=TTL).campaign("me"):
+            pass
+
+    def watch() -> None:
+        with keys.watch("watched") as changes:
+            changes.wait(0.001)
+
+    def read() -> None:
+        keys.get("k")
+
+    def snapshot() -> None:
+        for _ in client.call_stream(rpcs.SNAPSHOT, rpcs.SNAPSHOT.request()):
+            pass
+
+    in_finalizers: list[object] = []
+    sys.unraisablehook = lambda report: in_finalizers.append(report.exc_value)
+    signal.signal(signal.SIGALRM, interrupt)
+    for operation in (lock, lease, campaign, watch, read, snapshot):
+        durations = []
+        for _ in range(3):
+            begun = time.monotonic()
+            operation()
+            durations.append(time.monotonic() - begun)
+        for _ in range(count):
+            before, caught = len(raised), None
+            try:
+                signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-6, min(durations)))
+                operation()
+                signal.setitimer(signal.ITIMER_REAL, 0)
+            except (TimeoutError, KeyboardInterrupt) as error:
+                caught = error
+            assert raised[before:] == [caught] * (caught is not None) or raised[-1] in in_finalizers, operation
+        _works_in_another_thread(client, prefix)
+    assert len(raised) > count
+    assert all(error in raised for error in in_finalizers), in_finalizers
+    eventually(lambda: keys.count("held/") == 0, lambda: list(keys.keys("held/")))
+    assert in_child(lambda: use(client, prefix)) == 0
+    client.close()
+
+
+def in_grpc(endpoint: str, prefix: str) -> None:
+    """Interrupt a call wherever grpcio and the client enter or leave a function, one place at a time."""
+    client = Client(endpoint, timeout=PATIENCE)
+    client.get(prefix)
+    kept = []
+    for place in itertools.count():
+        events = itertools.count()
+
+        def interrupt(frame: FrameType, event: str, _: object, place: int = place, events: Any = events) -> None:
+            # Python runs signal handlers when a function is entered, and after a function in C has returned.
+            if event in ("call", "c_return") and frame.f_code.co_name != "in_grpc" and next(events) == place:
+                raise TimeoutError
+
+        try:
+            sys.setprofile(interrupt)
+            client.get(prefix)
+        except TimeoutError as error:
+            kept.append(error)
+        else:
+            assert next(events) <= place, "the exception was swallowed"
+            break
+        finally:
+            sys.setprofile(None)
+        thread = threading.Thread(target=client.get, args=(prefix,), daemon=True)
+        thread.start()
+        thread.join(PATIENCE)
+        if thread.is_alive():
+            sys.excepthook(TimeoutError, kept[-1], kept[-1].__traceback__)
+            os._exit(1)
+    assert len(kept) > 30
+    client.close()
+
+
+class _CancelledAt:
+    """Runs a coroutine, and cancels its task when it waits for the nth time, or when that wait is over."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, None], nth: int, *, late: bool) -> None:
+        self._coroutine, self._nth, self._late = coroutine, nth, late
+
+    def __await__(self) -> Generator[Any, None, None]:
+        task, error = asyncio.current_task(), None
+        assert task is not None
+        for wait in itertools.count():
+            try:
+                future = self._coroutine.send(None) if error is None else self._coroutine.throw(error)
+            except StopIteration:
+                return
+            if wait == self._nth and self._late and future is not None:
+                future.add_done_callback(lambda _: task.cancel())
+            elif wait == self._nth:
+                task.cancel()
+            try:
+                error = yield future
+            except BaseException as thrown:
+                error = thrown
+
+
+def cancelled(endpoint: str, prefix: str) -> None:
+    """Cancel each operation at every `await`."""
+    asyncio.run(_cancelled(AsyncClient(endpoint, timeout=PATIENCE), prefix))
+
+
+async def _cancelled(client: AsyncClient, prefix: str) -> None:
+    keys, kept = client.namespace(prefix), list[object]()
+    shared = keys.lock("held/lock", ttl=TTL)
+
+    async def lock() -> None:
+        async with shared:
+            await asyncio.sleep(0)
+
+    async def wait_for_lock() -> None:
+        with contextlib.suppress(TimeoutError):
+            await keys.lock("taken", ttl=TTL, timeout=0.1).acquire()
+
+    async def lease() -> None:
+        async with keys.lease(TTL) as granted:
+            await keys.put(f"held/{granted.id}", "", lease=granted)
+
+    async def campaign() -> None:
+        async with keys.election(f"held/{len(kept)}", ttl=TTL).campaign("me") as term:
+            await term.proclaim("still me")
+
+    async def register() -> None:
+        async with keys.register(f"held/{len(kept)}", "", ttl=TTL):
+            pass
+
+    async def watch() -> None:
+        async with keys.watch("watched") as changes:
+            await keys.put("watched", "")
+            await changes.next(PATIENCE)
+
+    async def attempt(operation: Callable[[], Coroutine[Any, Any, None]], nth: int, *, late: bool) -> bool:
+        task = asyncio.ensure_future(_CancelledAt(operation(), nth, late=late))
+        kept.append(task)
+        await asyncio.wait([task])
+        assert task.cancelled() == bool(task.cancelling()), (operation, nth, late, task)
+        return task.cancelled() or bool(task.result())
+
+    async with client, keys.lock("taken", ttl=60):
+        for operation, late in itertools.product(
+            (lock, wait_for_lock, lease, campaign, register, watch), (False, True)
+        ):
+            for nth in itertools.count():
+                if not await attempt(operation, nth, late=late):
+                    break
+            assert nth > 1
+        async with asyncio.timeout(PATIENCE):
+            while await keys.count("held/") or await keys.count("taken/") > 1:
+                await asyncio.sleep(0.1)

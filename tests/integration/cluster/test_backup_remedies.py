@@ -1,0 +1,130 @@
+"""A backup fails, or cannot be checked. It works once the advice has been followed."""
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.backup.archive import Catalog, Target, open_bucket
+from raftkv.backup.archive.retention import MERGED
+from tests.integration.cluster.archives import exported_keys, wait_archived
+from tests.integration.cluster.store_files import flip_bit
+from tests.support.processes import Cluster, cluster, free_ports, wait_log
+from tests.support.raftctl import run as run_program
+from tests.support.remedies import KEY, VALUE, attempt, one, quoted, run, write
+from tests.support.s3_server import BUCKET, CREDENTIALS, S3Server, s3_server
+from tests.support.small_disk import fill, mounted
+
+__all__ = ["one"]
+"""A fixture, which pytest finds by its name."""
+soak = pytest.mark.soak
+
+
+def put(running: Cluster, key: str, value: bytes = b"") -> int:
+    with running.client() as client:
+        return client.put(key, value)
+
+
+def check_archived(running: Cluster, url: str, directory: Path) -> None:
+    """Check that the archive gets a new write, and that the key of `write` can be restored."""
+    bucket = open_bucket(url)
+    wait_archived(bucket, put(running, "latest"))
+    assert exported_keys(bucket, Target(), directory).items() >= {(KEY.encode(), VALUE), (b"latest", b"")}
+
+
+@soak
+@pytest.mark.parametrize("remedy", ["replace it with an intact copy", "move the object out of the archive"])
+def test_a_damaged_object_is_replaced_or_moved_away(tmp_path: Path, remedy: str) -> None:
+    url = f"file://{tmp_path}/archive"
+    bucket = open_bucket(url)
+    with cluster(tmp_path, 1, "--backup-url", url) as members:
+        member = members.members[0]
+        write(members)
+        for number in range(MERGED + 1):
+            span = wait_archived(bucket, put(members, f"key-{number}"))
+        member.stop()
+        path = tmp_path / "archive" / Catalog.read(bucket).timeline(span.timeline).changes[-2].name
+        intact = path.read_bytes()
+        flip_bit(path, -1)
+        # A leader merges objects at once, and then every minute.
+        member.start()
+        wait_log(member, f"{path.name} is damaged")
+        (line,) = re.findall(".* is damaged.*", member.log())
+        assert remedy in line
+        verify = f"{quoted(line, 'raftctl backup verify')} {url}"
+        assert path.name in attempt(members, verify).stderr
+        if remedy == "replace it with an intact copy":
+            path.write_bytes(intact)
+        else:
+            path.rename(tmp_path / "damaged")
+            wait_log(member, "archived a full copy", 2)
+        check_archived(members, url, tmp_path)
+        member.stop()
+        run(members, verify)
+
+
+@soak
+@pytest.mark.parametrize("trouble", ["read-only", "full"])
+def test_the_directory_of_an_archive_is_made_writable(tmp_path: Path, trouble: str) -> None:
+    with mounted(tmp_path / "disk") as disk, Cluster(tmp_path, 1, "--backup-url", f"file://{disk}") as members:
+        if trouble == "full":
+            fill(disk, 0)
+        else:
+            subprocess.run(["mount", "-o", "remount,ro", disk], check=True)
+        members.start()
+        write(members)
+        wait_log(members.members[0], "check that it is mounted, writable and not full")
+        subprocess.run(["mount", "-o", "remount,rw", disk], check=True)
+        (disk / "ballast").unlink(missing_ok=True)
+        check_archived(members, f"file://{disk}", tmp_path)
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
+    with s3_server(tmp_path_factory.mktemp("s3")) as running:
+        yield running
+
+
+@soak
+@pytest.mark.parametrize(
+    ("setting", "wrong", "advice"),
+    [
+        ("AWS_SECRET_ACCESS_KEY", "s3cret-wrong", "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY"),
+        ("AWS_SECRET_ACCESS_KEY", "s3cret-key\n", "a line break or another unusual character: remove it"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:{port}", "check that the server is running, and that AWS_ENDPOINT_URL"),
+        ("AWS_ENDPOINT_URL", "127.0.0.1:{port}", "use https://HOST:PORT or http://HOST:PORT"),
+        ("RAFTKV_BACKUP_URL", "s3://misspelled/folder", "create the bucket, or correct its name"),
+        ("RAFTKV_BACKUP_URL", f"s3://id:s3cret@{BUCKET}/folder", "and set AWS_ACCESS_KEY_ID"),
+        ("RAFTKV_BACKUP_URL", f"s3://{BUCKET}/a folder", "with only letters, digits and"),
+    ],
+    ids=["secret", "line break", "server", "scheme", "bucket", "credentials in the URL", "folder"],
+)
+def test_a_setting_for_s3_is_corrected(
+    server: S3Server, new_one: Cluster, tmp_path: Path, setting: str, wrong: str, advice: str
+) -> None:
+    member, url = new_one.members[0], f"s3://{BUCKET}/{tmp_path.name}"
+    right = {"AWS_ENDPOINT_URL": server.endpoint, "RAFTKV_BACKUP_URL": url, **CREDENTIALS}
+    for name, value in (right | {setting: wrong.format(port=free_ports(1)[0])}).items():
+        member.set_variable(name, value)
+    member.start()
+    wait_log(member, advice)
+    member.kill()
+    member.set_variable(setting, right[setting])
+    new_one.start()
+    write(new_one)
+    check_archived(new_one, url, tmp_path)
+
+
+@soak
+def test_a_snapshot_is_hashed_once_tmpdir_has_room(one: Cluster, tmp_path: Path) -> None:
+    for number in range(4):
+        put(one, f"large-{number}", bytes(1 << 20))
+    run(one, f"raftctl snapshot save {tmp_path}/backup.db")
+    command = [sys.executable, "-m", "raftctl", "hashkv", str(tmp_path / "backup.db")]
+    with mounted(tmp_path / "disk") as disk:
+        fill(disk, 1 << 20)
+        assert "set TMPDIR to a directory with room for it" in run_program(command, TMPDIR=str(disk)).stderr
+    assert run_program(command, TMPDIR=str(tmp_path)).status == 0

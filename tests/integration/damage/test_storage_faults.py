@@ -1,0 +1,73 @@
+"""Random storage faults in one member of three, on real processes with --auto-rejoin (docs/explanations/guarantees.md).
+
+`TEST_SEED` repeats the choice of faults, and `TEST_FAULTS` changes their number in the soak test.
+"""
+
+import itertools
+import multiprocessing
+import os
+import random
+import statistics
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from raftkv.testing.damage import FAULTS, FILES
+from tests.integration.damage.campaign import OUTCOMES, Fault, Result, run
+
+FAULTS_PER_CLUSTER = 25
+
+
+def choose(number: int, seed: str) -> list[Fault]:
+    """Return faults in random order. Each combination of file and fault comes once before any comes again."""
+    rng = random.Random(seed)
+    # The log and the segments hold nearly all bytes, and can be damaged in the most ways.
+    pairs = list(itertools.product([*FILES, "log", "segment"], FAULTS))
+    chosen = [pair for _ in range(0, number, len(pairs)) for pair in rng.sample(pairs, len(pairs))]
+    states = ("running", "running", "stopped", "killed")
+    return [Fault(*pair, rng.choice(("leader", "follower")), rng.choice(states)) for pair in chosen[:number]]
+
+
+def report(results: list[Result]) -> str:
+    counts = Counter((*one.fault[:2], one.outcome) for one in results)
+    totals = Counter(one.outcome for one in results)
+    rows: list[tuple[object, ...]] = [("file", "fault", *OUTCOMES)]
+    rows += [(*pair, *(counts[*pair, one] or "" for one in OUTCOMES)) for pair in itertools.product(FILES, FAULTS)]
+    rows += [("all", len(results), *(totals[one] for one in OUTCOMES))]
+    lines = ["".join(f"{cell:>10}" for cell in row) for row in rows if any(row[2:])]
+    for outcome in filter(totals.get, OUTCOMES):
+        seconds = [one.seconds for one in results if one.outcome == outcome]
+        lines.append(f"{outcome}: healthy after {statistics.median(seconds):.1f} s, at most {max(seconds):.1f} s")
+    slowest = max(one.slowest_write_seconds for one in results)
+    return "\n".join([*lines, f"{sum(one.elections for one in results)} elections; slowest write: {slowest:.2f} s"])
+
+
+def inject(directory: Path, seed: str, number: int, *, parallel: int) -> set[str]:
+    """Spread the faults over several clusters, print their outcomes, and return those that occurred."""
+    faults, clusters = choose(number, seed), max(parallel, number // FAULTS_PER_CLUSTER)
+    results: list[Result] = []
+    with ProcessPoolExecutor(parallel, multiprocessing.get_context("spawn")) as pool:
+        runs = [pool.submit(run, directory / str(n), f"{seed}/{n}", faults[n::clusters]) for n in range(clusters)]
+        for one in runs:
+            if (error := one.exception()) is None:
+                results += one.result()[0]
+            print(error or one.result()[1], flush=True)
+    for one in runs:
+        one.result()
+    excused = [one.fault for one in results if one.excused]
+    print(report(results), f"outages during a stall of the machine: {excused or 'none'}", sep="\n")
+    assert len(excused) <= number // 10, "this machine is too busy to show that there is no outage"
+    return {one.outcome for one in results}
+
+
+def test_20_faults(tmp_path: Path) -> None:
+    assert inject(tmp_path, os.environ.get("TEST_SEED", "0"), 20, parallel=2) >= {"mended", "repaired", "rejoined"}
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(2 * 3600)
+def test_500_faults(tmp_path: Path) -> None:
+    seed = os.environ.get("TEST_SEED") or str(random.getrandbits(32))
+    assert inject(tmp_path, seed, int(os.environ.get("TEST_FAULTS", 500)), parallel=3) == set(OUTCOMES)

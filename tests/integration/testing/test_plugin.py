@@ -1,0 +1,133 @@
+"""The pytest plugin, as a project that has installed raftkv sees it, and the examples in the documentation."""
+
+import os
+import re
+import shutil
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from raftkv.testing import EmbeddedMember
+from tests.support.paths import ROOT
+
+ASYNC_RUNNER = """
+import asyncio, inspect
+
+def pytest_pyfunc_call(pyfuncitem):
+    test = pyfuncitem.obj
+    if inspect.iscoroutinefunction(test):
+        asyncio.run(test(*(pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters)))
+        return True
+"""
+
+
+def run_pytest(directory: Path, code: str, *wrapper: str) -> str:
+    """Run tests in a project of their own, in which every warning is an error, and return the output."""
+    (directory / "conftest.py").write_text(ASYNC_RUNNER)
+    (directory / "test_project.py").write_text(code)
+    command = [*wrapper, sys.executable, "-m", "pytest", "-q", "--strict-markers", "-W", "error"]
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=600)
+    assert done.returncode == ("1 failed" in done.stdout), done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.mark.parametrize(("page", "tests"), [("README.md", 1), ("docs/guides/testing.md", 11)])
+def test_the_examples_pass(page: str, tests: int, tmp_path: Path) -> None:
+    blocks = re.findall(r"^```python\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+    output = run_pytest(tmp_path, "\n".join(block for block in blocks if "def test_" in block))
+    assert f"\n{tests} passed in" in output, output
+
+
+def test_no_fault_needs_root_and_other_programs_find_the_cluster(tmp_path: Path) -> None:
+    """Root cannot mount, trace or change the network without its capabilities. Another user may be unable to read this
+    installation."""
+    code = """
+import os, pathlib, pytest
+from raftkv.client import ClientError
+from raftkv.testing import until
+
+def test_faults(raftkv_cluster):
+    assert "CapEff:\\t0000000000000000" in pathlib.Path("/proc/self/status").read_text()
+    cluster, (a, b, c) = raftkv_cluster, raftkv_cluster.members
+    assert os.environ["ETCD_ENDPOINTS"].split(",") == [member.client_url for member in cluster.members]
+    for cut_off in (lambda: cluster.partition({a}, {b, c}), lambda: cluster.pause(a), cluster.lose_messages):
+        with cut_off(), a.client(timeout=0.3) as client, pytest.raises(ClientError):
+            client.get("key")
+    client = cluster.client()
+    with cluster.delay(0.01), cluster.reorder_messages(), cluster.slow_disk(a, 0.01):
+        until(lambda: client.put("key", "value"))
+    with cluster.full_disk(a):
+        assert until(client.admin.alarms)
+"""
+    wrapper = ("setpriv", "--bounding-set=-all", "--inh-caps=-all") if os.geteuid() == 0 else ()
+    if wrapper and not shutil.which("setpriv"):
+        pytest.skip("setpriv is not installed")
+    output = run_pytest(tmp_path, code, *wrapper)
+    assert "\n1 passed" in output, output
+
+
+def test_a_project_that_uses_no_fixture_imports_only_the_plugin(tmp_path: Path) -> None:
+    code = """
+import pytest, sys
+
+def test_modules():
+    loaded = {name for name in sys.modules if name.startswith(("raftkv", "grpc"))}
+    assert loaded == {"raftkv", "raftkv.pytest_plugin"}
+
+def test_no_rewriting():
+    # As pytest does itself, unless the installation is editable.
+    pytest.register_assert_rewrite("raftkv.protocol.status")
+    import raftkv.protocol.status
+    assert "@pytest_ar" not in vars(raftkv.protocol.status)
+"""
+    assert "\n2 passed" in run_pytest(tmp_path, code)
+
+
+def test_a_failure_is_reported_with_faults_and_logs(tmp_path: Path) -> None:
+    code = """
+import pytest
+
+@pytest.mark.raftkv_cluster(members=1)
+def test_fails(raftkv_cluster):
+    raftkv_cluster.kill_leader()
+    assert False
+"""
+    output = run_pytest(tmp_path, code)
+    assert "0.000 s  kill m0" in output
+    assert "member m0 (" in output
+
+
+@pytest.mark.parametrize("run", [1, 2])
+def test_each_test_has_an_empty_member_that_other_programs_find(raftkv: EmbeddedMember, run: int) -> None:
+    client = raftkv.client(timeout=60)
+    assert client.range("key").revision == 1
+    subprocess.run([sys.executable, "-m", "raftctl", "--command-timeout=60s", "put", "key", "value"], check=True)
+    assert client.get("key").value == b"value"
+    assert client.admin.members()[0].client_urls == [os.environ["ETCD_ENDPOINTS"]]
+
+
+def test_an_embedded_member_leaves_no_thread_behind() -> None:
+    before = set(threading.enumerate())
+    with EmbeddedMember():
+        started = set(threading.enumerate()) - before
+    assert started
+    for thread in started:
+        thread.join(60)
+        assert not thread.is_alive()
+
+
+@pytest.mark.soak
+def test_an_embedded_member_accepts_a_write_within_300_ms() -> None:
+    seconds = []
+    for _ in range(20):
+        began = time.perf_counter()
+        with EmbeddedMember() as member:
+            member.client().put("key", "value")
+            seconds.append(time.perf_counter() - began)
+    print(f"median {statistics.median(seconds):.3f} s, maximum {max(seconds):.3f} s")
+    assert max(seconds) < 0.3

@@ -1,0 +1,186 @@
+"""Real members are upgraded to a version with a newer log operation, and rolled back in time or too late."""
+
+import contextlib
+import itertools
+import shutil
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from raftkv import __version__
+from raftkv.client import Client, ClientError
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.raft import EntryKind
+from raftkv.store.cluster_version import SUPPORTED_LEVEL as OLD
+from raftkv.testing import Program, until
+from raftkv.testing.program import RAFTKV
+from raftkv.tools.doctor.pages import Metrics
+from raftkv.tools.doctor.remedies import Remedy
+from tests.integration.cluster.http_pages import get
+from tests.integration.cluster.store_files import append_to_log
+from tests.integration.upgrade.newer import KEY, VERSION
+from tests.support.paths import ROOT
+from tests.support.processes import START_SECONDS, Cluster, Process, cluster
+from tests.support.remedies import advised, wait_gone
+
+NEWER = Program.python("tests.integration.upgrade.newer", PYTHONPATH=str(ROOT))
+NEW = OLD + 1
+READY = "ready to serve client requests"
+TOO_NEW = f"has protocol level {NEW}, but this version of raftkv supports only levels up to {OLD}"
+
+
+@contextlib.contextmanager
+def load(running: Cluster) -> Iterator[dict[str, int]]:
+    """Write through every member, and yield the revision of each acknowledged key."""
+    acknowledged: dict[str, int] = {}
+    ended = threading.Event()
+
+    def write(member: Process) -> None:
+        with Client(member.endpoint, timeout=2.0) as client:
+            for number in itertools.takewhile(lambda _: not ended.wait(0.005), itertools.count()):
+                key = f"load/{member}/{number}"
+                with contextlib.suppress(ClientError):
+                    acknowledged[key] = client.put(key, key)
+
+    with ThreadPoolExecutor(len(running.members)) as pool:
+        writers = [pool.submit(write, member) for member in running.members]
+        try:
+            yield acknowledged
+        finally:
+            ended.set()
+    for writer in writers:
+        writer.result()
+
+
+def metrics(member: Process) -> Metrics:
+    return Metrics(get(member, "/metrics")[1])
+
+
+def level(member: Process) -> float:
+    return metrics(member).total("raftkv_protocol_level")
+
+
+def versions(member: Process) -> list[str]:
+    return sorted(labels["version"] for labels, _ in metrics(member).samples("raftkv_member_protocol_level"))
+
+
+def run(member: Process, program: Program) -> None:
+    """Start a member with a program, and wait until it has published its version."""
+    if member.running():
+        member.stop()
+    starts = member.log().count(READY)
+    member.start(program)
+    until(lambda: member.log().count(READY) > starts or not member.running(), f"{member} is ready", START_SECONDS)
+    assert member.running(), member.log()
+
+
+def check_refused(member: Process) -> None:
+    with member.client() as client, pytest.raises(ClientError, match=f"append needs protocol level {NEW}"):
+        client.put(KEY, "too early")
+
+
+def refusal(member: Process) -> str:
+    """Start a member with this version, which must exit. Return what it has printed."""
+    known = len(member.log())
+    member.start(RAFTKV)
+    assert member.wait() == 1
+    assert "Traceback" not in member.log()
+    return member.log()[known:]
+
+
+def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3) as running:
+        first, second, third = running.members
+        with load(running) as acknowledged:
+
+            def step(member: Process, program: Program) -> None:
+                run(member, program)
+                count = len(acknowledged)
+                until(lambda: len(acknowledged) > count + 30, "writes are acknowledged", START_SECONDS)
+
+            step(first, NEWER)
+            step(second, NEWER)
+            check_refused(first)
+            assert versions(second) == sorted([__version__, VERSION, VERSION])
+            doctor = " ".join(advised(running.endpoints, "versions", Remedy.FINISH_UPGRADE)["evidence"])
+            assert f"m0 runs raftkv {VERSION}" in doctor
+            assert f"m2 runs raftkv {__version__}" in doctor
+
+            # The last member is upgraded while the first is down for its rollback, so all have published the new level.
+            first.stop()
+            step(third, NEWER)
+            applied = "etcd_server_apply_duration_seconds_count"
+            until(lambda: metrics(third).total(applied, op="LevelConfirmation") >= 2, "two confirm", START_SECONDS)
+            assert versions(third) == [VERSION] * 3
+            check_refused(third)
+            step(first, RAFTKV)
+            assert versions(first) == sorted([__version__, VERSION, VERSION])
+            check_refused(third)
+
+            step(first, NEWER)
+            for member in running.members:
+                until(lambda member=member: level(member) == NEW, f"{member} has the new level", START_SECONDS)
+                with member.client() as client:
+                    client.put(KEY, member.name)
+            wait_gone(running.endpoints, "versions")
+
+        for member in running.members:
+            with member.client() as client:
+                found = {item.key: (item.value.decode(), item.revision) for item in client.scan()}
+            assert found[KEY][0] == "m0m1m2"
+            assert [key for key, revision in acknowledged.items() if found.get(key) != (key, revision)] == []
+            # Members compare their state at each start, also with those of the other version.
+            assert "differ" not in member.log()
+            assert not (member.data / "member/kept").exists()
+
+
+def files(member: Process) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in member.data.rglob("*") if path.is_file()}
+
+
+def test_an_older_version_refuses_the_data_and_the_cluster_and_destroys_nothing(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, "--auto-rejoin", program=NEWER) as running:
+        member, other, _ = running.members
+        until(lambda: level(member) == level(other) == NEW, "the new level is in force", START_SECONDS)
+        with other.client() as client:
+            ids = [one.id for one in client.admin.members()]
+            member.stop()
+            before = files(member)
+            assert f"store/manifest {TOO_NEW}" in refusal(member)
+            assert files(member) == before
+
+            shutil.move(member.data / "member/store", tmp_path / "store")
+            assert f"the manifest of the snapshot {TOO_NEW}" in refusal(member)
+            shutil.rmtree(member.data / "member/store", ignore_errors=True)
+            shutil.move(tmp_path / "store", member.data / "member/store")
+
+            shutil.move(member.data, tmp_path / "data")
+            assert TOO_NEW in refusal(member)
+            assert {path.name for path in member.data.rglob("*") if path.is_file()} == {"took-part"}
+            shutil.rmtree(member.data)
+            shutil.move(tmp_path / "data", member.data)
+            run(member, NEWER)
+            assert [one.id for one in client.admin.members()] == ids
+
+            added = running.new_member("added")
+            client.admin.add_member(added.peer_url, learner=True)
+            assert TOO_NEW in refusal(added)
+            assert not added.data.exists()
+
+
+@pytest.mark.soak
+def test_a_member_that_meets_an_unknown_entry_applies_it_after_an_upgrade(tmp_path: Path) -> None:
+    request = rpc_pb2.PutRequest(key=KEY.encode(), value=b"new").SerializeToString()
+    # Field 9999, which only the newer version has.
+    append = log_pb2.Proposal.FromString(b"\xfa\xf0\x04" + bytes([len(request)]) + request)
+    with cluster(tmp_path, 1) as running:
+        (member,) = running.members
+        member.stop()
+        append_to_log(member, EntryKind.NORMAL, log_pb2.Batch(proposals=[append]).SerializeToString())
+        assert "upgrade this member, and start it with the same data directory" in refusal(member)
+        run(member, NEWER)
+        with member.client() as client:
+            assert client.get(KEY).value == b"new"

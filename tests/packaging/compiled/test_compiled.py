@@ -1,0 +1,57 @@
+"""The list of compiled modules, the version of the compiler, and the compiled simulator."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from scripts import compile as script
+from tests.packaging.compiled.compiler import needs_compiler
+from tests.support.paths import ROOT
+
+COMPILE = ROOT / "scripts" / "compile.py"
+
+
+@pytest.mark.parametrize(
+    ("body", "lines"),
+    [
+        ("    try:\n        await work()\n    finally:\n        await close()\n", [5]),
+        ("    async with lock:\n        work()\n", [2]),
+        ("    try:\n        await work()\n    finally:\n        close()\n", []),
+    ],
+)
+def test_code_that_mypyc_miscompiles_is_found(body: str, lines: list[int]) -> None:
+    assert script.unsafe(f"async def run():\n{body}") == lines
+
+
+def test_all_compiled_modules_exist_and_are_safe() -> None:
+    modules = [module for line in (*script.MODULES, *script.SIMULATOR) for module in line.split()]
+    assert len(set(modules)) == len(modules) > 30
+    for module in modules:
+        source = (ROOT / "raftkv" / f"{module}.py").read_text()
+        assert script.unsafe(source) == [], module
+        assert "__weakref__" not in source, "mypyc ignores __weakref__, so weak references raise TypeError"
+
+
+@pytest.mark.parametrize("lock", ["requirements/dev.lock", "requirements/build.lock"])
+def test_users_get_the_compiler_that_is_tested(lock: str) -> None:
+    assert "mypy" in script.pinned()
+    for name, version in script.pinned().items():
+        assert f"{name}=={version}" in (ROOT / lock).read_text().split()
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(3600)
+@needs_compiler
+def test_the_compiled_simulation_has_the_same_results() -> None:
+    subprocess.run(["make", "-C", ROOT, "build/simulator/made"], check=True)
+    command = [sys.executable, "-m", "raftkv", "sim", "--seeds", "200", "--first", "20000", "--seconds", "8"]
+    output = []
+    for tree in (ROOT, ROOT / "build" / "simulator"):
+        environment = {**os.environ, "PYTHONPATH": str(tree)}
+        done = subprocess.run(command, cwd=tree, env=environment, capture_output=True, text=True, check=True)
+        output.append(json.loads(done.stdout))
+        del output[-1]["elapsed_seconds"], output[-1]["cpu_seconds"]
+    assert output[0] == output[1]

@@ -1,0 +1,101 @@
+"""What users install: both wheels of `make wheel`, and a build from source with and without a C compiler."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from scripts import compile as script
+from tests.packaging.compiled.compiler import needs_compiler
+from tests.support.installation import PIP, install
+from tests.support.paths import ROOT
+
+UNPACKED = str(ROOT / "build" / "compiled")
+
+
+def run(*command: str | Path, **variables: str) -> "subprocess.CompletedProcess[str]":
+    """Run a command that must succeed, without access to the terminal."""
+    done = subprocess.run(
+        command, env=os.environ | variables, input="", capture_output=True, text=True, start_new_session=True
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done
+
+
+@pytest.fixture(autouse=True)
+def away_from_the_sources(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("PYTHONPATH", "RAFTKV_PURE"):
+        monkeypatch.delenv(name, raising=False)
+
+
+@pytest.fixture(scope="module")
+def wheels() -> dict[str, Path]:
+    run("make", "-C", ROOT, "wheel")
+    (compiled,), (plain,) = ROOT.glob("dist/*-cp3*.whl"), ROOT.glob("dist/*-py3-none-any.whl")
+    return {"compiled": compiled, "plain Python": plain}
+
+
+def check_cluster(package: Path, form: str) -> None:
+    """Install a package, start three members, write to one and read from another."""
+    installation = install(Path.cwd() / "venv", package)
+    assert f" ({form})\n" in installation.run("raftkv", "--version")
+    with installation.cluster(Path.cwd()) as running:
+        first, _, last = (member.endpoint for member in running.members)
+        assert installation.raftctl(first, "put", "hello", "world") == "OK\n"
+        assert installation.raftctl(last, "get", "hello") == "hello\nworld\n"
+        assert all(f"({form})" in member.log() for member in running.members)
+
+
+@needs_compiler
+@pytest.mark.parametrize("form", ["compiled", pytest.param("plain Python", marks=pytest.mark.soak)])
+def test_a_wheel_runs_a_cluster(wheels: dict[str, Path], form: str) -> None:
+    """The plain wheel runs only in `make soak`, because tests/packaging/installation also uses it."""
+    check_cluster(wheels[form], form)
+
+
+@needs_compiler
+@pytest.mark.usefixtures("wheels")
+def test_raftkv_pure_ignores_every_extension_module() -> None:
+    names = [f"raftkv.{module.replace('/', '.')}" for line in script.MODULES for module in line.split()]
+    program = f"from importlib import import_module as load; print(*{{load(n).__file__[-3:] for n in {names}}})"
+    for pure, suffix in (("", ".so\n"), ("1", ".py\n")):
+        assert run(sys.executable, "-c", program, PYTHONPATH=UNPACKED, RAFTKV_PURE=pure).stdout == suffix
+
+
+@needs_compiler
+@pytest.mark.usefixtures("wheels")
+def test_both_forms_behave_identically_in_simulations() -> None:
+    command = (sys.executable, "-m", "raftkv", "sim", "--seeds", "20", "--first", "1", "--seconds", "8", "--jobs", "1")
+    compiled, plain = (json.loads(run(*command, PYTHONPATH=tree).stdout) for tree in (UNPACKED, str(ROOT)))
+    for summary in (compiled, plain):
+        del summary["elapsed_seconds"], summary["cpu_seconds"]
+    assert compiled == plain
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Path:
+    """The source distribution."""
+    program = f"import os, setuptools.build_meta as b; os.chdir({str(ROOT)!r}); b.build_sdist({str(tmp_path)!r})"
+    run(sys.executable, "-c", program)
+    return next(tmp_path.glob("*.tar.gz"))
+
+
+def test_a_build_without_a_compiler_is_plain_and_says_so_on_the_terminal(source: Path) -> None:
+    in_terminal = (sys.executable, "-c", "import pty, sys; pty.spawn(sys.argv[1:])")
+    done = run(*in_terminal, *PIP, "wheel", "--no-deps", "--no-build-isolation", "--no-cache-dir", source, CC="no-cc")
+    assert "built as plain Python, which is slower. To compile it, install a C compiler (no-cc)" in done.stdout
+    assert list(Path.cwd().glob("raftkv-*-py3-none-any.whl")), done.stdout
+
+
+def test_an_editable_installation_leaves_no_extension_module_in_the_sources() -> None:
+    assert not [*ROOT.glob("*.so"), *ROOT.glob("raftkv/**/*.so")]
+
+
+@needs_compiler
+@pytest.mark.soak
+def test_an_installation_from_source_is_compiled(source: Path) -> None:
+    check_cluster(source, "compiled")

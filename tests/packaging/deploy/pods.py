@@ -1,0 +1,209 @@
+"""Runs the pods of the rendered chart as local processes, in place of a kubelet.
+
+Commands, variables and probes come from the StatefulSet. Only addresses and paths are replaced: each declared port of a
+pod becomes a free port of this machine, and each mount becomes a directory.
+"""
+
+import contextlib
+import http.client
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from raftkv.testing import until
+from raftkv.testing.program import RAFTKV, spawn
+from tests.packaging.deploy.chart import NAMESPACE, render, the
+from tests.support.paths import PYTHONPATH
+from tests.support.processes import START_SECONDS, free_ports
+from tests.support.raftctl import BOUND_SECONDS, environment
+
+
+class Pod:
+    """One pod, whose volume and addresses outlast its processes."""
+
+    def __init__(self, name: str, pods: "Pods") -> None:
+        self.name = name
+        self._pods = pods
+        self._log = pods.directory / f"{name}.log"
+        self._process: subprocess.Popen[bytes] | None = None
+        declared = [port["containerPort"] for port in pods.container["ports"]]
+        self._ports = dict(zip(declared, free_ports(len(declared)), strict=True))
+
+    def address(self, port: int) -> str:
+        """Return the local address that stands for a port of this pod."""
+        return f"127.0.0.1:{self._ports[port]}"
+
+    def path(self, mounted: str) -> Path:
+        """Return the local path that stands for one in the container."""
+        return Path(self._local(mounted))
+
+    def _mounts(self) -> dict[str, Path]:
+        spec, directory = self._pods.spec, self._pods.directory
+        sources = {claim["metadata"]["name"]: f"data-{self.name}" for claim in spec["volumeClaimTemplates"]}
+        for volume in spec["template"]["spec"]["volumes"]:
+            shared = volume.get("secret", {}).get("secretName") or volume.get("persistentVolumeClaim", {}).get(
+                "claimName"
+            )
+            sources[volume["name"]] = shared or f"{volume['name']}-{self.name}"
+        return {
+            mount["mountPath"]: directory / sources[mount["name"]] for mount in self._pods.container["volumeMounts"]
+        }
+
+    def _local(self, text: str) -> str:
+        hosts, mounts = {"0.0.0.0": self, **self._pods.by_host()}, self._mounts()
+        text = re.sub(r"(?<=://)([\w.-]+):(\d+)", lambda found: hosts[found[1]].address(int(found[2])), text)
+        return re.sub(rf"(?:^|(?<=[= ])|(?<=file://))({'|'.join(mounts)})\b", lambda found: str(mounts[found[1]]), text)
+
+    def _variables(self) -> dict[str, str]:
+        found: dict[str, str] = {}
+        for one in self._pods.container["env"]:
+            source = one.get("valueFrom", {})
+            if reference := source.get("configMapKeyRef"):
+                if data := self._pods.config_maps.get(reference["name"]):
+                    found[one["name"]] = data[reference["key"]]
+                else:
+                    assert reference["optional"]
+                continue
+            value = {"metadata.name": self.name}[source["fieldRef"]["fieldPath"]] if source else one["value"]
+            found[one["name"]] = self._local(_expand(value, found))
+        return found
+
+    def start(self) -> None:
+        """Start the container with an empty log."""
+        container, variables = self._pods.container, self._variables()
+        assert container["command"] == ["raftkv"]
+        for directory in self._mounts().values():
+            directory.mkdir(exist_ok=True)
+        (self.path("/data") / "lost+found").mkdir(exist_ok=True)
+        arguments = [self._local(_expand(argument, variables)) for argument in container["args"]]
+        with self._log.open("wb") as log:
+            self._process = spawn([*RAFTKV.command, *arguments], {"PYTHONPATH": PYTHONPATH, **variables}, log)
+
+    def execute(self, script: str, **variables: str) -> str:
+        """Run a shell script as `kubectl exec` would, and return its output."""
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        done = subprocess.run(
+            ["sh", "-ec", self._local(script)],
+            env=environment(PATH=path, RAFTCTL_COMMAND_TIMEOUT="60s", RAFTCTL_DIAL_TIMEOUT="30s")
+            | self._variables()
+            | variables,
+            capture_output=True,
+            text=True,
+            timeout=BOUND_SECONDS,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def passes(self, kind: str) -> bool:
+        """Run the `startup`, `liveness` or `readiness` probe once. The container must not have exited."""
+        assert self._process is not None
+        assert self._process.poll() is None, self.log()
+        container = self._pods.container
+        probe = container[f"{kind}Probe"]
+        (port,) = (one["containerPort"] for one in container["ports"] if one["name"] == probe["httpGet"]["port"])
+        connection = http.client.HTTPConnection(self.address(port), timeout=probe["timeoutSeconds"])
+        with contextlib.closing(connection), contextlib.suppress(OSError, http.client.HTTPException):
+            connection.request("GET", probe["httpGet"]["path"])
+            return connection.getresponse().status == 200
+        return False
+
+    def wait_for(self, kind: str) -> None:
+        """Wait until a probe passes."""
+        until(lambda: self.passes(kind), f"the {kind} probe passes (see {self._log})", START_SECONDS, pause=0.2)
+
+    def signal(self, number: int) -> None:
+        """Send a signal to the process."""
+        assert self._process is not None
+        self._process.send_signal(number)
+
+    def stop(self) -> None:
+        """Delete the pod. The member must end by itself within the grace period."""
+        assert self._process is not None
+        self._process.terminate()
+        grace = self._pods.spec["template"]["spec"]["terminationGracePeriodSeconds"]
+        assert self._process.wait(grace) == 0, self.log()
+
+    def kill(self) -> None:
+        """Kill the process, if there is one."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+
+    def lose_volume(self) -> None:
+        """Kill the process, and delete its volume."""
+        self.kill()
+        shutil.rmtree(self.path("/data"))
+
+    def has_data(self) -> bool:
+        """Return whether the volume holds a log."""
+        return any(self.path("/data").rglob("*.wal"))
+
+    def log(self) -> str:
+        """Return the output since the last start."""
+        return self._log.read_text()
+
+
+def _expand(text: str, variables: dict[str, str]) -> str:
+    return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
+
+
+class Pods:
+    """The pods of a release. A Secret or a shared claim is the subdirectory with its name."""
+
+    def __init__(self, directory: Path, **values: Any) -> None:
+        self.directory = directory
+        self.config_maps: dict[str, dict[str, str]] = {}
+        self.upgrade(**values)
+        self.all = [Pod(f"raftkv-{ordinal}", self) for ordinal in range(self.spec["replicas"])]
+
+    def upgrade(self, **values: Any) -> None:
+        """Render the chart again. Each pod uses the result from its next start."""
+        self._objects = render(**values)
+        self.spec = the("StatefulSet", self._objects)["spec"]
+        (self.container,) = self.spec["template"]["spec"]["containers"]
+
+    def run_hooks(self) -> None:
+        """Run the command of the Job, with the first pod in place of the Service, and then create the ConfigMap."""
+        for job in (one for one in self._objects if one["kind"] == "Job"):
+            self._run_job(job)
+        config_map = the("ConfigMap", self._objects)
+        self.config_maps[config_map["metadata"]["name"]] = config_map["data"]
+
+    def _run_job(self, job: Any) -> None:
+        (container,) = job["spec"]["template"]["spec"]["containers"]
+        assert all(mount in self.container["volumeMounts"] for mount in container.get("volumeMounts", ()))
+        host, pod = next(iter(self.by_host().items()))
+        # The Service leads only to pods that are ready.
+        pod.wait_for("readiness")
+        command = " ".join([*container["command"], *container["args"]])
+        # The Job has none of the variables of a member.
+        clean = "unset RAFTCTL_ENDPOINTS RAFTCTL_CACERT RAFTCTL_CERT RAFTCTL_KEY RAFTCTL_COMMAND_TIMEOUT"
+        pod.execute(f"{clean}; exec {command.replace(f'//raftkv.{NAMESPACE}.svc.cluster.local:', f'//{host}:')}")
+
+    def by_host(self) -> dict[str, Pod]:
+        """Return the pods by the names that Kubernetes' DNS gives them."""
+        return {f"{pod.name}.{self.spec['serviceName']}.{NAMESPACE}.svc.cluster.local": pod for pod in self.all}
+
+    def start(self) -> None:
+        """Start all pods in parallel, and wait until they are ready."""
+        for pod in self.all:
+            pod.start()
+        for pod in self.all:
+            pod.wait_for("readiness")
+
+
+@contextlib.contextmanager
+def installed(directory: Path, **values: Any) -> Iterator[Pods]:
+    """Yield the pods of a new release, which have not started yet, and kill them at the end."""
+    pods = Pods(directory, **values)
+    try:
+        yield pods
+    finally:
+        for pod in pods.all:
+            pod.kill()

@@ -1,0 +1,218 @@
+"""What the Helm chart renders and rejects, and what a real API server says about it."""
+
+import json
+import re
+import subprocess
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+import yaml
+
+from raftkv import __version__
+from raftkv.server.config import Config
+from raftkv.server.config.flags import parse
+from raftkv.testing import until
+from tests.packaging.deploy.chart import EVERYTHING, GUIDE, HELM, NAMESPACE, helm, needs_helm, render, the
+from tests.support.control_plane import ControlPlane
+from tests.support.processes import START_SECONDS
+from tests.support.servers import serve
+
+pytestmark = needs_helm
+
+
+def settings(objects: list[Any]) -> Config:
+    (container,) = the("StatefulSet", objects)["spec"]["template"]["spec"]["containers"]
+    assert container["command"] == ["raftkv"]
+    return parse([argument.replace("$(POD_NAME)", "raftkv-0") for argument in container["args"]], {})
+
+
+def test_the_defaults_keep_a_quorum() -> None:
+    objects = render()
+    spec = the("StatefulSet", objects)["spec"]
+    pod, selector = spec["template"]["spec"], spec["selector"]
+    assert (spec["replicas"], spec["podManagementPolicy"]) == (3, "Parallel")
+    assert "initContainers" not in pod
+    services = {one["metadata"]["name"]: one["spec"] for one in objects if one["kind"] == "Service"}
+    assert [service["selector"] for service in services.values()] == [selector["matchLabels"]] * 2
+    peers = services[spec["serviceName"]]
+    assert (peers["clusterIP"], peers["publishNotReadyAddresses"]) == ("None", True)
+    assert "publishNotReadyAddresses" not in services["raftkv"]
+    assert the("PodDisruptionBudget", objects)["spec"] == {"maxUnavailable": 1, "selector": selector}
+    apart = [{"topologyKey": "kubernetes.io/hostname", "labelSelector": selector}]
+    assert pod["affinity"]["podAntiAffinity"] == {"requiredDuringSchedulingIgnoredDuringExecution": apart}
+
+
+def test_compaction_and_rejoining_are_on_by_default() -> None:
+    config = settings(render())
+    assert config.auto_rejoin
+    assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", "1h")
+
+
+def test_the_default_tag_is_the_version_of_raftkv() -> None:
+    (container,) = the("StatefulSet", render())["spec"]["template"]["spec"]["containers"]
+    assert container["image"] == f"registry.example.com/raftkv:{__version__}"
+
+
+def test_values_reach_the_flags() -> None:
+    """Helm reads numbers as floats, and would print large ones with an exponent."""
+    config = settings(render(**EVERYTHING))
+    assert config.initial_cluster[4] == ("raftkv-4", ("https://raftkv-4.raftkv-peers.store.svc.example.internal:2380",))
+    assert config.initial_cluster_token == "a: token"
+    assert (config.quota_backend_bytes, config.auto_compaction_retention) == (8 << 30, "5000000")
+    assert (config.backup_url, config.backup_recipient) == ("s3://backups/a", ("age1a", "age1b"))
+    assert (config.client_cert_auth, config.peer_client_cert_auth, config.log_format) == (True, True, "json")
+
+
+def test_client_certificates_can_be_optional() -> None:
+    config = settings(render(tls={"client": {"secretName": "a", "requireCertificates": False}}))
+    assert config.cert_file
+    assert not config.trusted_ca_file
+    assert not config.client_cert_auth
+
+
+@pytest.mark.parametrize(
+    ("values", "reason"),
+    [
+        *(({"members": number}, "members.*3, 5") for number in (0, 1, 2, 4, 6)),
+        ({"replicas": 5}, "replicas"),
+        ({"image": {}}, "no image is published"),
+        ({"compaction": {"retention": 0}}, "retention"),
+        ({"compaction": {"retention": "0h"}}, "retention"),
+        ({"compaction": {"mode": "revision"}}, "give a number of revisions"),
+        ({"backup": {"url": "file:///tmp/backup"}}, "url"),
+        ({"backup": {"url": "file:///backup"}}, "backup.claimName is empty"),
+        ({"extraArgs": ["--force-new-cluster"]}, "separate clusters"),
+        ({"extraArgs": ["--auto-rejoin=false"]}, "the chart sets this flag"),
+    ],
+    ids=str,
+)
+def test_unsafe_values_are_rejected(values: dict[str, Any], reason: str) -> None:
+    done = helm("template", "raftkv", values=values)
+    assert done.returncode == 1
+    assert re.search(reason, done.stderr), done.stderr
+
+
+def test_the_chart_passes_lint_with_the_values_of_the_guide() -> None:
+    blocks = re.findall(r"^```yaml\n(.*?)^```$", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
+    values = yaml.safe_load("".join(blocks))
+    assert {"image", "tls", "backup"} <= set(values)
+    done = helm("lint", "--strict", "--kube-version=1.34.3", values=values)
+    assert done.returncode == 0, done.stdout
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    """An API server whose namespace for the chart enforces the restricted Pod Security Standard."""
+    with serve("raftkv", tmp_path_factory.mktemp("store")) as endpoints:
+        plane = ControlPlane(tmp_path_factory.mktemp("plane"), endpoints)
+        with plane.api_server():
+            labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
+            namespace = {"kind": "Namespace", "metadata": {"name": NAMESPACE, "labels": labels}}
+            account = {"kind": "ServiceAccount", "metadata": {"name": "default", "namespace": NAMESPACE}}
+            objects = [{"apiVersion": "v1", **one} for one in (namespace, account)]
+            plane.kubectl("create", "--filename=-", stdin=yaml.safe_dump_all(objects))
+            yield plane
+
+
+def refusal(plane: ControlPlane, *objects: Any) -> str:
+    """Return the errors and warnings of a dry run on the server."""
+    flags = ("--dry-run=server", "--validate=strict", "--filename=-")
+    done = plane.attempt("create", *flags, stdin="\n".join(map(json.dumps, objects)))
+    assert done.returncode == 0 or done.stderr
+    return done.stderr
+
+
+def first_pod(objects: list[Any]) -> Any:
+    """Return a pod like those of the StatefulSet. Pod Security is enforced only on pods."""
+    template = the("StatefulSet", objects)["spec"]["template"]
+    volumes = [*template["spec"]["volumes"], {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+    metadata = {**template["metadata"], "name": "first", "namespace": NAMESPACE}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {**template["spec"], "volumes": volumes}}
+
+
+@pytest.mark.parametrize(
+    ("release", "values"),
+    [("default", {}), ("n" * 53, EVERYTHING), ("true", {"maintenance": True})],
+    ids=["defaults", "everything", "maintenance"],
+)
+def test_the_api_server_accepts_all_objects(plane: ControlPlane, release: str, values: dict[str, Any]) -> None:
+    objects = render(release, **values)
+    # For the pod of the Job, a violation of Pod Security would be a warning.
+    assert refusal(plane, *objects, first_pod(objects)) == ""
+
+
+def test_the_api_server_would_refuse_a_misspelled_field_and_root(plane: ControlPlane) -> None:
+    objects = render("wrong")
+    pod = first_pod(objects)
+    pod["spec"]["securityContext"]["runAsUser"] = 0
+    the("PodDisruptionBudget", objects)["spec"]["maxUnavailible"] = 1
+    errors = refusal(plane, *objects, pod)
+    assert 'unknown field "spec.maxUnavailible"' in errors
+    assert 'violates PodSecurity "restricted' in errors
+
+
+def test_an_upgrade_changes_the_members_only_in_maintenance(plane: ControlPlane) -> None:
+    done = helm("install", "kept", "--no-hooks", values={}, variables=plane.variables)
+    assert done.returncode == 0, done.stderr
+    assert "Clients connect to http://kept-raftkv.store.svc.cluster.local:2379." in done.stdout
+    assert "Warning: there is no backup" in done.stdout
+
+    def upgrade(**values: Any) -> str:
+        done = helm("upgrade", "kept", "--no-hooks", values=values, variables=plane.variables)
+        return done.stderr if done.returncode else ""
+
+    assert upgrade(quotaBytes=1 << 30) == ""
+    assert "restore a snapshot" in upgrade(members=5)
+    assert "restore a snapshot" in upgrade(tls={"peer": {"secretName": "a"}})
+    assert upgrade(members=5, maintenance=True) == ""
+    assert upgrade(members=5) == ""
+
+
+def test_helm_records_the_cluster_after_the_job_and_keeps_the_record(plane: ControlPlane) -> None:
+    def exists(name: str) -> bool:
+        return bool(plane.kubectl("get", name, f"--namespace={NAMESPACE}", "--ignore-not-found"))
+
+    job, record = "job/hooked-raftkv-founding", "configmap/hooked-raftkv-founded"
+    with ThreadPoolExecutor(1) as pool:
+        installing = pool.submit(helm, "install", "hooked", values={}, variables=plane.variables)
+        until(lambda: installing.done() or exists(job), "the Job exists", START_SECONDS, pause=0.3)
+        assert not installing.done(), installing.result().stderr
+        assert not exists(record)
+        # No controller runs here.
+        now = "2026-01-01T00:00:00Z"
+        conditions = [{"type": one, "status": "True"} for one in ("SuccessCriteriaMet", "Complete")]
+        status = {"status": {"startTime": now, "completionTime": now, "succeeded": 1, "conditions": conditions}}
+        flags = (f"--namespace={NAMESPACE}", "--subresource=status", "--type=merge", f"--patch={json.dumps(status)}")
+        plane.kubectl("patch", job, *flags)
+        assert installing.result().returncode == 0, installing.result().stderr
+    assert exists(record)
+
+    # A second Job would never end, like one in a cluster without a quorum.
+    done = helm("upgrade", "hooked", values={}, variables=plane.variables)
+    assert done.returncode == 0, done.stderr
+    uninstall = [str(HELM), "uninstall", "hooked", f"--namespace={NAMESPACE}"]
+    subprocess.run(uninstall, env=plane.variables, capture_output=True, timeout=START_SECONDS, check=True)
+    assert exists(record)
+
+
+@pytest.mark.soak
+def test_the_controller_creates_all_pods_at_once_and_replaces_deleted_ones(plane: ControlPlane) -> None:
+    """No pod ever becomes ready here, as in a cluster that has lost its quorum."""
+    selected = ("pods", f"--namespace={NAMESPACE}", "--selector=app.kubernetes.io/instance=raftkv")
+
+    def wait_for(*command: str) -> None:
+        def commands() -> list[list[str]]:
+            return [pod["spec"]["containers"][0]["command"] for pod in plane.get(*selected)["items"]]
+
+        until(lambda: commands() == [list(command)] * 3, f"three pods run {command}", START_SECONDS, pause=1)
+
+    with plane.controller_manager():
+        assert helm("install", "raftkv", "--no-hooks", values={}, variables=plane.variables).returncode == 0
+        wait_for("raftkv")
+        for maintenance, command in ((True, ("sleep", "infinity")), (False, ("raftkv",))):
+            done = helm("upgrade", "raftkv", values={"maintenance": maintenance}, variables=plane.variables)
+            assert done.returncode == 0, done.stderr
+            plane.kubectl("delete", *selected)
+            wait_for(*command)

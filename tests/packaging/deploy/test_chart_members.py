@@ -1,0 +1,186 @@
+"""The command lines and probes of the Helm chart, as real processes, through restarts and lost volumes."""
+
+import re
+import shutil
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.client._core.tls import ClientTls
+from raftkv.testing import until
+from tests.packaging.deploy.chart import GUIDE, TLS, needs_helm
+from tests.packaging.deploy.pods import Pod, Pods, installed
+from tests.support.certificates import Authority
+from tests.support.processes import CALL_SECONDS, START_SECONDS
+
+pytestmark = needs_helm
+
+
+def connect(pod: Pod, tls: ClientTls | None = None) -> Client:
+    return Client([pod.address(2379)], timeout=CALL_SECONDS, tls=tls)
+
+
+def put(pod: Pod, key: str, tls: ClientTls | None = None) -> None:
+    with connect(pod, tls) as client:
+        until(lambda: client.put(f"/{key}", ""), f"{key} is written", START_SECONDS)
+
+
+def keys(pod: Pod, tls: ClientTls | None = None) -> set[str]:
+    with connect(pod, tls) as client:
+        return {str(one.key)[1:] for one in client.range(prefix="/").items}
+
+
+def voters(pod: Pod, tls: ClientTls | None = None) -> dict[str, int]:
+    with connect(pod, tls) as client:
+        return {one.name: one.id for one in client.admin.members() if not one.is_learner}
+
+
+def wait_log(pod: Pod, pattern: str) -> None:
+    """Wait for a log line of a pod that must not create any data meanwhile."""
+
+    def logged() -> bool:
+        assert not pod.has_data(), f"{pod.name} has founded or joined a cluster"
+        return re.search(pattern, pod.log()) is not None
+
+    until(logged, f"{pod.name} logs {pattern!r}", START_SECONDS, pause=0.2)
+
+
+def check_waiting(pods: Sequence[Pod]) -> None:
+    """Check that Kubernetes would neither restart these pods nor send clients to them."""
+    for pod in pods:
+        pod.wait_for("startup")
+        assert pod.passes("liveness")
+        assert not pod.passes("readiness")
+
+
+def create_secret(directory: Path) -> Authority:
+    authority = Authority(directory)
+    certificate, _ = authority.issue("member", file="tls")
+    certificate.rename(directory / "tls.crt")
+    shutil.copy(authority.file, directory / "ca.crt")
+    return authority
+
+
+def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Path) -> None:
+    tls = create_secret(tmp_path / "client-secret").client_tls("application")
+    create_secret(tmp_path / "peer-secret")
+    values = {"tls": TLS, "backup": {"url": "file:///backup", "claimName": "archive"}}
+    with installed(tmp_path, **values) as pods:
+        pods.start()
+        pods.run_hooks()
+        first, second, third = pods.all
+        first.execute("raftctl put /hello world")
+        until(lambda: len(voters(first, tls)) == 3 and "" not in voters(first, tls), "all members have names")
+        before = voters(first, tls)
+
+        pods.upgrade(**values, extraArgs=["--log-format=json"])
+        for pod, other in ((third, first), (second, third), (first, second)):
+            pod.stop()
+            put(other, pod.name, tls)
+            pod.start()
+            pod.wait_for("startup")
+            pod.wait_for("readiness")
+            assert '"msg"' in pod.log()
+        assert voters(first, tls) == before
+
+        first.lose_volume()
+        first.start()
+        put(second, "meanwhile", tls)
+        first.wait_for("readiness")
+        after = voters(first, tls)
+        assert {name: after[name] == before[name] for name in after} == {pod.name: pod is not first for pod in pods.all}
+        # The readiness probe has promised that the next pod may stop.
+        third.stop()
+        assert keys(first, tls) == {"hello", "meanwhile", *before}
+        until(lambda: "full cop" in first.execute("raftctl backup list file:///backup || true"), "a backup", pause=1)
+
+
+def restore(pods: Pods, survivor: Pod) -> None:
+    """Follow the section "Restore" of the guide."""
+    guide = GUIDE.read_text()
+    (save,) = re.findall(r"kubectl exec raftkv-2 -- (.*)", guide)
+    (script,) = re.findall(r"sh -ec '(.*?)'", guide, re.DOTALL)
+    survivor.execute(save)
+    snapshot = survivor.path("/tmp/backup.db").read_bytes()
+    pods.upgrade(members=len(pods.all), maintenance=True)
+    pods.run_hooks()
+    for pod in pods.all:
+        pod.kill()
+    for pod in pods.all:
+        pod.path("/tmp/backup.db").write_bytes(snapshot)
+        pod.execute(script, TOKEN="restored", BUMP="1000000000")
+    pods.upgrade(members=len(pods.all), clusterToken="restored")
+    pods.start()
+
+
+@pytest.mark.parametrize(
+    ("members", "hangs"),
+    [(3, False), pytest.param(3, True, marks=pytest.mark.soak), pytest.param(5, False, marks=pytest.mark.soak)],
+)
+def test_empty_volumes_found_no_cluster_while_the_last_member_is_unreachable(
+    tmp_path: Path, members: int, hangs: bool
+) -> None:
+    """This holds even before the hooks have recorded that the cluster exists."""
+    with installed(tmp_path, members=members) as pods:
+        pods.start()
+        *lost, survivor = pods.all
+        put(survivor, "acknowledged")
+        if hangs:
+            survivor.signal(signal.SIGSTOP)
+        else:
+            survivor.stop()
+        for pod in lost:
+            pod.lose_volume()
+        for pod in lost:
+            pod.start()
+        for pod in lost:
+            # All the others have answered that they are blank.
+            wait_log(
+                pod, rf"no answer yet from \w+ at http://{survivor.address(2380)}: [^;\n]*needs all initial members"
+            )
+        check_waiting(lost)
+
+        if hangs:
+            survivor.signal(signal.SIGCONT)
+        else:
+            survivor.start()
+        for pod in lost:
+            wait_log(pod, "Nothing has been deleted")
+        check_waiting(lost)
+        survivor.wait_for("liveness")
+
+        restore(pods, survivor)
+        assert [keys(pod) for pod in pods.all] == [{"acknowledged"}] * members
+        if members == 5:
+            # The IDs of a restored cluster still allow a rejoin, also of two members at once.
+            for pod in lost[:2]:
+                pod.lose_volume()
+            for pod in lost[:2]:
+                pod.start()
+            for pod in lost[:2]:
+                pod.wait_for("readiness")
+                assert keys(pod) == {"acknowledged"}
+
+
+def test_after_the_loss_of_all_volumes_no_cluster_is_founded(tmp_path: Path) -> None:
+    with installed(tmp_path) as pods:
+        pods.start()
+        pods.run_hooks()
+        put(pods.all[0], "acknowledged")
+        for pod in pods.all:
+            pod.lose_volume()
+        # One at a time, so that the last one asks members that already run.
+        for pod in pods.all:
+            pod.start()
+            wait_log(pod, "no member responds")
+        check_waiting(pods.all)
+
+        # Without the ConfigMap, it is a new installation.
+        pods.config_maps.clear()
+        for pod in pods.all:
+            pod.stop()
+        pods.start()
+        assert keys(pods.all[0]) == set()

@@ -1,0 +1,122 @@
+"""The unit in deploy/systemd: what systemd-analyze says about it, and real members with its command and variables."""
+
+import contextlib
+import os
+import re
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import uuid
+from pathlib import Path
+
+import pytest
+
+from raftkv.client import Client
+from raftkv.server.config.flags import parse
+from raftkv.testing import until
+from raftkv.testing.program import spawn
+from tests.support.paths import ROOT
+from tests.support.processes import CALL_SECONDS, START_SECONDS, free_ports
+
+pytestmark = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
+
+UNIT = (ROOT / "deploy/systemd/raftkv.service").read_text().replace("=/opt/raftkv/", f"={sys.prefix}/")
+SETTINGS = (ROOT / "deploy/systemd/raftkv.env").read_text()
+
+
+def directive(name: str) -> list[str]:
+    return re.findall(rf"^{name}=(.*)$", UNIT, re.MULTILINE)
+
+
+def variables(settings: str) -> dict[str, str]:
+    """Return the environment that systemd builds from the unit and a file of settings."""
+    lines = [*directive("Environment"), *(line for line in settings.splitlines() if line and line[0] != "#")]
+    return dict(line.split("=", 1) for line in lines)
+
+
+def analyze(*arguments: str | Path) -> str:
+    done = subprocess.run(["systemd-analyze", *arguments], capture_output=True, text=True, timeout=START_SECONDS)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def allowed_calls() -> set[str]:
+    """Return the system calls that pass the unit's filter."""
+    groups = {
+        name: re.findall(r"^ +([@\w-]+)$", body, re.MULTILINE)
+        for name, body in re.findall(r"^(@[\w-]+)\n((?: .*\n)+)", analyze("syscall-filter"), re.MULTILINE)
+    }
+
+    def expand(names: list[str]) -> set[str]:
+        return {call for name in names for call in (expand(groups[name]) if name in groups else [name])}
+
+    allowed, denied = directive("SystemCallFilter")
+    return expand(allowed.split()) - expand(denied.removeprefix("~").split())
+
+
+@pytest.fixture
+def unit(tmp_path: Path) -> Path:
+    (tmp_path / "raftkv.service").write_text(UNIT)
+    return tmp_path / "raftkv.service"
+
+
+def test_systemd_accepts_every_line(unit: Path) -> None:
+    # Unknown directives and invalid values are only warnings. Other units of this machine may have some too.
+    assert "raftkv.service" not in analyze("verify", unit)
+
+
+def test_the_sandbox_is_tight(unit: Path) -> None:
+    """The threshold is in tenths. A service without a sandbox has an exposure of 9.6."""
+    analyze("security", "--offline=true", "--threshold=20", unit)
+
+
+def test_history_is_compacted_and_the_data_is_where_the_member_may_write() -> None:
+    config = parse([], variables(SETTINGS) | {"RAFTKV_CONFIG_FILE": os.devnull})
+    assert (config.auto_compaction_mode, config.auto_compaction_retention) == ("periodic", "1h")
+    assert Path(config.data_dir) == Path("/var/lib", *directive("StateDirectory"))
+
+
+@pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
+def test_three_members_notify_serve_and_stop_within_the_filters(tmp_path: Path) -> None:
+    assert directive("Type") == ["notify"]
+    hosts = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
+    wanted = [f"{host}:{port}" for host in hosts for port in (2379, 2380, 2381)]
+    addresses = {old: f"localhost:{port}" for old, port in zip(wanted, free_ports(len(wanted)), strict=True)}
+    own, separator, shared = SETTINGS.partition("# The same on all machines")
+    trace, address = tmp_path / "trace", f"raftkv-{uuid.uuid4().hex}"
+    members = []
+    with contextlib.ExitStack() as stack:
+        manager = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        manager.bind(f"\0{address}")
+        manager.settimeout(START_SECONDS)
+        for number, host in enumerate(hosts, 1):
+            settings = own.replace(hosts[0], host).replace("n1", f"n{number}") + separator + shared
+            settings = re.sub(r"10\.0\.0\.\d:\d+", lambda found: addresses[found[0]], settings)
+            environment = variables(f"{settings}RAFTKV_DATA_DIR={tmp_path}/n{number}\nNOTIFY_SOCKET=@{address}")
+            # With -D, the member remains the child of this process.
+            tracer = ["strace", "-D", "-f", "-o", str(trace)] if number == 1 else []
+            log = stack.enter_context((tmp_path / f"n{number}.log").open("wb"))
+            member = spawn([*tracer, *shlex.split(*directive("ExecStart"))], environment, log)
+            stack.callback(member.wait)
+            stack.callback(member.kill)
+            members.append(member)
+        assert [manager.recv(100) for _ in hosts] == [b"READY=1"] * 3
+        with Client(addresses[wanted[0]], timeout=CALL_SECONDS) as client:
+            assert sorted(member.name for member in client.admin.members()) == ["n1", "n2", "n3"]
+            until(lambda: client.put("key", "value"), "a write succeeds")
+            assert client.get("key").value == b"value"
+            client.admin.defragment()
+        for member in members:
+            member.send_signal(signal.SIGTERM)
+            assert member.wait(START_SECONDS) == 0
+    traced = trace.read_text()
+    calls = set(re.findall(r"^\d+ +(\w+)\(", traced, re.MULTILINE))
+    assert {"fdatasync", "listen"} <= calls
+    # strace shows calls that are newer than itself as numbers.
+    assert {call for call in calls - allowed_calls() if not call.startswith("syscall_")} == set()
+    assert set(re.findall(r" socket(?:pair)?\((AF_\w+)", traced)) <= set(
+        directive("RestrictAddressFamilies")[0].split()
+    )

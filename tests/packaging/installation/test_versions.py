@@ -1,0 +1,84 @@
+"""The wheel runs with the lowest versions that it declares, and on the oldest and the newest Python."""
+
+import json
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from tests.support.installation import Installation, install, interpreter, pins
+from tests.support.paths import ROOT
+from tests.support.processes import CALL_SECONDS
+
+OLDEST_PYTHON = "3.11"
+NEWEST_PYTHON = "3.15"
+"""`.ci/run` installs these two."""
+IMPORT_EVERYTHING = """
+import importlib, pkgutil, raftctl, raftkv
+for package in (raftctl, raftkv):
+    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        if not module.name.endswith(("__main__", "pytest_plugin")):
+            importlib.import_module(module.name)
+"""
+TESTS_OF_LIBRARIES = (
+    "integration/cli/test_discovery.py",
+    "integration/cli/test_encrypted_key.py",
+    "integration/cli/test_parsing.py",
+    "integration/cli/test_printers.py",
+    "integration/cli/test_progress.py",
+    "unit/backup/archive/test_s3.py",
+    "unit/backup/archive/test_block_codec.py",
+    "unit/store/auth/test_tokens.py",
+    "unit/store/auth/test_store.py",
+    "unit/server/config",
+    "unit/server/gateway",
+    "unit/transport/http/test_http1.py",
+    "unit/transport/http/test_tls.py",
+    "unit/transport/http/test_websocket.py",
+    "unit/raftctl/kubernetes",
+    "unit/store/engine",
+    "unit/pb/test_proto.py",
+)
+"""Tests of the code that calls the libraries which a plain cluster leaves unused, or uses only in part."""
+
+
+@pytest.fixture(scope="module")
+def lowest(pure_wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installation:
+    return install(tmp_path_factory.mktemp("lowest"), pure_wheel, python=interpreter(OLDEST_PYTHON), lock="lowest")
+
+
+def check(installation: Installation, directory: Path) -> None:
+    """Import every module, and use three members with both clients and raftctl."""
+    installation.run("python", "-W", "error", "-c", IMPORT_EVERYTHING)
+    with installation.cluster(directory) as running:
+        program = Path(__file__).with_name("use_client.py")
+        assert installation.run("python", "-I", "-W", "error", program, running.endpoints) == "OK\n"
+        first, _, last = (member.endpoint for member in running.members)
+        assert installation.raftctl(first, "put", "hello", "world") == "OK\n"
+        assert json.loads(installation.raftctl(last, "get", "hello", "-w", "json"))["kvs"][0]["value"] == "d29ybGQ="
+        with urllib.request.urlopen(f"http://{first}/metrics", timeout=CALL_SECONDS) as metrics:
+            assert b"\nprocess_cpu_seconds_total " in metrics.read()
+        running.stop()
+        for member in running.members:
+            assert member.wait() == 0, member.log()
+            assert "Warning" not in member.log()
+            assert "Traceback" not in member.log()
+
+
+def test_the_lowest_versions_run_a_cluster(lowest: Installation, tmp_path: Path) -> None:
+    check(lowest, tmp_path)
+
+
+@pytest.mark.soak
+def test_the_lowest_versions_pass_the_tests_of_their_callers(lowest: Installation, tmp_path: Path) -> None:
+    tools = [pin for pin in pins("dev") if pin.startswith(("pytest==", "pytest-timeout==", "hypothesis=="))]
+    # Later versions of h2 may require a later hpack.
+    lowest.add(*tools, "h2==4.2.0", "obstore", "pyrage", lock="lowest")
+    tests = (ROOT / "tests" / name for name in TESTS_OF_LIBRARIES)
+    lowest.run("pytest", "-q", "-p", "no:cacheprovider", "--basetemp", tmp_path / "tests", *tests)
+
+
+@pytest.mark.parametrize("version", [pytest.param(OLDEST_PYTHON, marks=pytest.mark.soak), NEWEST_PYTHON])
+def test_a_version_of_python_runs_a_cluster(version: str, pure_wheel: Path, tmp_path: Path) -> None:
+    """The oldest Python runs only in `make soak`, because the tests of the lowest versions also use it."""
+    check(install(tmp_path / "venv", pure_wheel, python=interpreter(version)), tmp_path)

@@ -1,0 +1,170 @@
+"""Removes from this process what the system in $EMULATED_SYSTEM lacks, and adds what it has instead.
+
+Python imports this module when it starts. Only `raftkv.system` sees the other value of `sys.platform`: the standard
+library and the dependencies are built for Linux. On `darwin`, two more variables control F_FULLFSYNC. $SYNCS names a
+file to which the path of each synced file is added. While the file in $FAILING_SYNCS exists, the call fails for the
+paths that contain its text.
+"""
+
+import asyncio
+import errno
+import fcntl
+import importlib.util
+import os
+import resource
+import select
+import selectors
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import types
+from pathlib import Path
+from typing import Any, NoReturn
+
+_F_PREALLOCATE, _F_GETPATH, _F_FULLFSYNC = 42, 50, 51
+_LINUX_ONLY = {
+    os: "fdatasync posix_fallocate posix_fadvise waitid pidfd_open pipe2 memfd_create eventfd sched_getaffinity "
+    "O_DIRECT O_TMPFILE O_PATH",
+    socket: "AF_NETLINK TCP_INFO TCP_KEEPIDLE TCP_USER_TIMEOUT TCP_CORK TCP_QUICKACK SO_PEERCRED",
+    select: "epoll",
+}
+_UNIX_ONLY = {
+    os: "fork register_at_fork pread pwrite writev chown geteuid getuid killpg setsid major minor statvfs uname "
+    "O_CLOEXEC O_DIRECTORY O_DSYNC O_NONBLOCK",
+    signal: "SIGHUP SIGKILL SIGSTOP SIGCONT SIGPIPE SIGALRM SIGUSR1 SIGQUIT alarm setitimer",
+    socket: "AF_UNIX SO_REUSEPORT",
+    asyncio: "open_unix_connection start_unix_server",
+}
+
+
+def _refuse(number: int) -> NoReturn:
+    raise OSError(number, os.strerror(number))
+
+
+def _remove(missing: dict[types.ModuleType, str]) -> None:
+    for module, names in missing.items():
+        for name in names.split():
+            vars(module).pop(name, None)
+
+
+def _hide_linux_files(event: str, arguments: tuple[Any, ...]) -> None:
+    if event in ("open", "os.listdir", "os.scandir", "os.mkdir") and str(arguments[0]).startswith(
+        ("/proc", "/dev/shm")
+    ):
+        _refuse(errno.ENOENT)
+
+
+def _emulate_darwin() -> None:
+    linux_fcntl, fsync, fallocate, setrlimit = fcntl.fcntl, os.fsync, os.posix_fallocate, resource.setrlimit
+    isdir, bind, run = os.path.isdir, socket.socket.bind, subprocess.run
+
+    def darwin_fcntl(fd: int, command: int, argument: Any = 0) -> Any:
+        if command == _F_PREALLOCATE:
+            flags, mode, offset, length, _ = struct.unpack("Iiqqq", argument)
+            assert (flags, mode, offset) == (4, 3, 0)
+            size = os.fstat(fd).st_size
+            fallocate(fd, size, length)
+            # The call does not change the size.
+            return os.ftruncate(fd, size)
+        if command not in (_F_GETPATH, _F_FULLFSYNC):
+            return linux_fcntl(fd, command, argument)
+        path = os.readlink(f"/dev/fd/{fd}")
+        if command == _F_GETPATH:
+            return os.fsencode(path).ljust(len(argument), b"\0")
+        failing = Path(os.environ.get("FAILING_SYNCS", ""))
+        if failing.is_file() and failing.read_text() in path:
+            _refuse(errno.EIO)
+        fsync(fd)
+        with open(os.environ.get("SYNCS", os.devnull), "a") as syncs:
+            print(path, file=syncs)
+        return 0
+
+    def darwin_run(command: Any, *arguments: Any, **options: Any) -> Any:
+        if command == ["sysctl", "-n", "kern.bootsessionuuid"]:
+            command = ["sh", "-c", "tr a-f A-F < /proc/sys/kernel/random/boot_id"]
+        return run(command, *arguments, **options)
+
+    def weak_fsync(fd: int) -> NoReturn:
+        raise AssertionError("fsync is not durable on macOS")
+
+    def darwin_setrlimit(kind: int, limits: tuple[int, int]) -> None:
+        if limits[0] > 10_240:
+            raise ValueError("current limit exceeds maximum limit")
+        setrlimit(kind, limits)
+
+    def darwin_bind(self: socket.socket, address: Any) -> None:
+        """Refuse long paths, and a port that a socket without a connection has bound, even with SO_REUSEADDR."""
+        if self.family == socket.AF_UNIX and len(address) > 103:
+            raise OSError("AF_UNIX path too long")
+        if self.family == socket.AF_INET and self.type == socket.SOCK_STREAM and not address[1]:
+            # Linux shares a port only if both sockets have the option.
+            self.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+        bind(self, address)
+
+    vars(fcntl).update(fcntl=darwin_fcntl, F_FULLFSYNC=_F_FULLFSYNC, F_GETPATH=_F_GETPATH)
+    vars(os).update(fsync=weak_fsync)
+    vars(subprocess).update(run=darwin_run)
+    vars(os.path).update(isdir=lambda path: path != "/dev/shm" and isdir(path))
+    vars(resource).update(setrlimit=darwin_setrlimit)
+    vars(socket).update(TCP_KEEPALIVE=socket.TCP_KEEPIDLE)
+    socket.socket.bind = darwin_bind  # type: ignore[method-assign,assignment]
+    setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+
+
+def _emulate_windows() -> None:
+    rename, socketpair, unix = os.rename, socket.socketpair, socket.AF_UNIX
+
+    def not_implemented(*_: object) -> NoReturn:
+        raise NotImplementedError
+
+    def windows_rename(source: str, target: str) -> None:
+        if os.path.lexists(target):
+            _refuse(errno.EEXIST)
+        rename(source, target)
+
+    linux_loop = asyncio.SelectorEventLoop
+    without_signals = {"add_signal_handler": not_implemented}
+    proactor = type("Proactor", (linux_loop,), without_signals | {"add_reader": not_implemented})
+    selector = type("Selector", (linux_loop,), without_signals | {"subprocess_exec": not_implemented})
+    vars(asyncio).update(SelectorEventLoop=selector)
+    vars(asyncio.events).update(new_event_loop=proactor)
+    vars(os).update(rename=windows_rename, O_BINARY=0)
+    vars(signal).update(SIGBREAK=signal.SIGQUIT)
+    vars(socket).update(socketpair=lambda: socketpair(unix), SO_EXCLUSIVEADDRUSE=socket.SO_KEEPALIVE)
+    _remove(_UNIX_ONLY)
+    for name in ("fcntl", "resource", "termios", "tty", "pty", "pwd", "grp", "readline", "uvloop"):
+        sys.modules[name] = None  # type: ignore[assignment]
+
+
+def _emulate(system: str) -> None:
+    # These modules of Linux's standard library need the names that are about to be removed.
+    for name in ("multiprocessing.pool", "multiprocessing.popen_fork", "uuid", "getpass"):
+        importlib.import_module(name)
+    vars(selectors).update(DefaultSelector=selectors.SelectSelector)
+    vars(tempfile).update(_O_TMPFILE_WORKS=False)
+    {"darwin": _emulate_darwin, "win32": _emulate_windows}[system]()
+    _remove(_LINUX_ONLY)
+    sys.addaudithook(_hide_linux_files)
+    # Without its package, of which pytest would warn that it is already imported.
+    package = importlib.util.find_spec("raftkv")
+    assert package is not None
+    module = sys.modules["raftkv.system"] = types.ModuleType("raftkv.system")
+    source = Path(str(package.origin)).with_name("system") / "__init__.py"
+    module.__path__ = [str(source.parent)]
+    real, sys.platform = sys.platform, system
+    try:
+        exec(compile(source.read_bytes(), source, "exec"), vars(module))
+        vars(module).update(sys=types.SimpleNamespace(**vars(sys)))
+    finally:
+        sys.platform = real
+
+
+if __name__ == "sitecustomize":
+    try:
+        _emulate(os.environ["EMULATED_SYSTEM"])
+    except BaseException as error:
+        # Python would only print a warning, and the test would pass on plain Linux.
+        sys.exit(f"cannot emulate the system: {error!r}")

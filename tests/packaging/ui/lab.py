@@ -1,0 +1,72 @@
+"""Uses the lab's page, and reads its journal."""
+
+import contextlib
+import http.client
+import json
+import re
+import urllib.request
+from typing import Any
+from urllib.parse import urlsplit
+
+from playwright.sync_api import Page, ViewportSize, expect
+
+from raftkv.tools.lab.stage import Scene
+from tests.packaging.ui.browser import named
+from tests.support.websocket import first_message
+
+Event = dict[str, Any]
+SMALL_LAPTOP: ViewportSize = {"width": 1366, "height": 650}
+"""The part of a screen of 768 rows that a browser leaves to the page."""
+
+
+def journal(url: str) -> list[Event]:
+    """Return all events so far."""
+    return list(first_message(url + "api/events")["events"])
+
+
+def request(url: str, body: object = None, headers: dict[str, str] | None = None) -> http.client.HTTPResponse:
+    """Send a GET, or a POST with a JSON body, and return the response whatever its status."""
+    parts = urlsplit(url)
+    with contextlib.closing(http.client.HTTPConnection(parts.netloc, timeout=120)) as connection:
+        method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
+        connection.request(method, f"{parts.path}?{parts.query}", text, headers or {})
+        return connection.getresponse()
+
+
+def call(url: str, name: str, **arguments: object) -> Any:
+    """Make a call of the page without a browser, and return its result."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"{url}api/{name}", json.dumps(arguments).encode(), timeout=400) as response:
+        return json.load(response)
+
+
+def having(events: list[Event], **fields: object) -> list[Event]:
+    return [event for event in events if fields.items() <= event.items()]
+
+
+def overflowing(page: Page, parts: str = "html, .card, .card header, .side") -> list[str]:
+    """Return those of these parts of the page that would have to be scrolled."""
+    cut = "one => one.scrollHeight > one.clientHeight || one.scrollWidth > one.clientWidth"
+    return list(page.locator(parts).evaluate_all(f"all => all.filter({cut}).map(one => one.ariaLabel ?? one.tagName)"))
+
+
+def press(page: Page, label: str, status: int = 200, key: str = "") -> None:
+    """Click a button, or press a key on it, and wait until its action is complete.
+
+    `relay_requests` only works during calls of Playwright, so a request that is not awaited may never be sent.
+    """
+    button = named(page, "button", label)
+    with page.expect_response(re.compile("/api/(act|undo|play|write|traffic)$"), timeout=400_000) as response:
+        if key:
+            button.press(key)
+        else:
+            button.click()
+    assert response.value.status == status, response.value.text()
+
+
+def play(page: Page, scene: Scene) -> None:
+    """Run a scene, and wait until the page has ticked everything to look for."""
+    named(page, "navigation", "Scenes").get_by_role("button", name=scene.title).click()
+    press(page, scene.action)
+    expect(named(page, "button", "Replay")).to_be_visible()
+    expect(page.locator(".steps .seen")).to_contain_text(list(scene.look_for))

@@ -1,0 +1,39 @@
+"""Helpers for tests that build parts without a replica."""
+
+import asyncio
+import random
+from collections.abc import Callable
+from functools import wraps
+from typing import Any
+
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.raft import Config, ConfState, Entry, EntryKind, HardState, RaftNode
+from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.cooperative import finish
+from raftkv.store.mvcc import Store
+from tests.support import virtual
+
+
+def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
+    return wraps(test)(lambda **fixtures: virtual.run(test(**fixtures)))
+
+
+def new_node(*voters: int) -> RaftNode:
+    return RaftNode(Config(id=1, random=random.Random(1)), ConfState(voters=voters), HardState(), [])
+
+
+def new_state(store: Store) -> ReplicatedState:
+    membership = Membership(store)
+    membership.bootstrap([rpc_pb2.Member(ID=1)])
+    return ReplicatedState(store, membership)
+
+
+def apply(state: ReplicatedState, **operation: Any) -> None:
+    data = log_pb2.Batch(proposals=[log_pb2.Proposal(**operation)]).SerializeToString()
+    finish(state.apply(Entry(1, state.index + 1, EntryKind.NORMAL, data)))
+
+
+async def settle() -> None:
+    """Run everything that waits for no timer."""
+    await asyncio.sleep(0.001)

@@ -1,0 +1,24 @@
+"""Ports of a replica that do nothing, for tests that need only some of them."""
+
+import asyncio
+import random
+from typing import Any
+
+from raftkv.replica.environment import Ports
+
+THREADS = ("wal_thread", "flush_thread", "background_thread", "reclaim_thread", "read_threads", "auth_threads")
+
+
+def make_ports(rng: random.Random, **given: Any) -> Ports:
+    """Return ports that lose messages and never run any work, except for those given."""
+    return Ports(
+        **{
+            "send": lambda messages: None,
+            "call_peer": lambda *_: asyncio.Future(),
+            "send_snapshot": lambda *_: asyncio.Future(),
+            **dict.fromkeys(THREADS, lambda work, done: None),
+            "rng": rng,
+            "clock": asyncio.get_running_loop().time,
+            **given,
+        }
+    )

@@ -1,0 +1,117 @@
+"""A bucket in a directory, and the URLs of buckets."""
+
+import errno
+import os
+import stat
+from pathlib import Path
+
+import pytest
+
+from raftkv import system
+from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
+from raftkv.backup.archive.urls import open_bucket
+from tests.support.buckets import check_bucket
+
+
+def test_a_directory_is_a_bucket(tmp_path: Path) -> None:
+    check_bucket(open_bucket(f"file://{tmp_path}/with space@and%20/"))
+
+
+def test_only_the_first_put_creates_the_directory_and_only_for_its_owner(tmp_path: Path) -> None:
+    bucket = open_bucket(f"file://{tmp_path}/a/b")
+    assert bucket.list() == {}
+    bucket.delete(["x"])
+    assert list(tmp_path.iterdir()) == []
+    bucket.put("x", b"1")
+    assert [stat.S_IMODE((tmp_path / name).stat().st_mode) for name in ("a", "a/b", "a/b/x")] == [0o700, 0o700, 0o600]
+
+
+def test_contents_are_synced_before_the_name_appears_and_then_the_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bucket, synced = open_bucket(f"file://{tmp_path}/a"), []
+    monkeypatch.setattr(system, "sync", lambda fd: synced.append((os.fstat(fd), bucket.list())))
+    bucket.put("x", b"123")
+    assert [(status.st_ino, listed) for status, listed in synced] == [
+        (tmp_path.stat().st_ino, {}),
+        ((tmp_path / "a/x").stat().st_ino, {}),
+        ((tmp_path / "a").stat().st_ino, {"x": 3}),
+    ]
+    assert synced[1][0].st_size == 3
+
+
+def test_a_failed_put_keeps_the_old_object_and_leaves_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(fd: int) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    bucket = open_bucket(f"file://{tmp_path}")
+    bucket.put("x", b"old")
+    monkeypatch.setattr(system, "sync", full)
+    with pytest.raises(ArchiveError, match=r"cannot write x to .* \(No space left on device\): check"):
+        bucket.put("x", b"new")
+    assert (os.listdir(tmp_path), bucket.get("x")) == (["x"], b"old")
+
+
+def test_a_listing_hides_other_entries_and_deletes_only_abandoned_files(tmp_path: Path) -> None:
+    (tmp_path / "lost+found").mkdir()
+    for name in (".unfinished-old", ".nfs0001", "old"):
+        (tmp_path / name).touch()
+        os.utime(tmp_path / name, (0, 0))
+    (tmp_path / ".unfinished-new").touch()
+    assert open_bucket(f"file://{tmp_path}").list() == {"old": 0}
+    assert sorted(os.listdir(tmp_path)) == [".nfs0001", ".unfinished-new", "lost+found", "old"]
+
+
+def test_an_unusable_directory_is_not_taken_for_an_empty_one(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    bucket = open_bucket(f"file://{tmp_path}/file")
+    for call in (bucket.list, lambda: bucket.get("x"), lambda: bucket.put("x", b""), lambda: bucket.delete(["x"])):
+        with pytest.raises(ArchiveError, match="Not a directory") as raised:
+            call()
+        assert not isinstance(raised.value, ObjectMissing)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "",
+        "/backup",
+        "file://backup",
+        "file:///a\nb",
+        "gs://b/p",
+        "s3://",
+        "s3://b//p",
+        "s3://b/../p",
+        "s3://host:9000/b",
+    ],
+)
+def test_an_invalid_url_is_refused(url: str) -> None:
+    with pytest.raises(ArchiveError, match="is not the URL of an archive: use "):
+        open_bucket(url)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        *("s3://key:s3cret@b/p", "s3://key:a/s3cret@b", "s3://key:s3cret", "s3://b/p?secret=s3cret"),
+        *("https://key:s3cret@host/b", "file://key:s3cret@host/b", "key:s3cret@b"),
+    ],
+)
+def test_credentials_in_a_url_are_refused_without_showing_them(url: str) -> None:
+    with pytest.raises(ArchiveError, match="must not contain credentials") as raised:
+        open_bucket(url)
+    assert "s3cret" not in str(raised.value)
+
+
+def test_a_merge_during_a_listing_does_not_look_like_a_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    bucket, listdir = open_bucket(f"file://{tmp_path}"), os.listdir
+    bucket.put("part", b"1")
+
+    def list_and_merge(path: Path) -> list[str]:
+        names = listdir(path)
+        bucket.put("whole", b"12")
+        bucket.delete(["part"])
+        return names
+
+    monkeypatch.setattr(os, "listdir", list_and_merge)
+    assert bucket.list() == {"whole": 2}

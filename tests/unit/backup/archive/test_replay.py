@@ -1,0 +1,225 @@
+"""Reading an archive: which moment a target means, and which errors it meets."""
+
+import asyncio
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from raftkv.backup.archive import ArchiveError, Opener, Sealer, Target, export, replay, verify
+from raftkv.backup.archive.maintenance import merge
+from raftkv.backup.archive.names import Stretch
+from raftkv.backup.snapshot import examine
+from raftkv.pb import archive_pb2
+from raftkv.store.lease import stored_leases
+from tests.support.replica.alone import in_virtual_time
+from tests.unit.backup.archive.world import World, keys_of
+
+HOUR_US = 3_600_000_000
+
+
+def put(key: bytes, **fields: object) -> dict[str, object]:
+    return {"put": {"key": key, **fields}}
+
+
+def holding(world: World, revision: int) -> Stretch:
+    return next(changes for changes in world.timeline.changes if changes.last.revision >= revision)
+
+
+def rewritten(data: bytes, change: Callable[[archive_pb2.ArchivedChanges], None]) -> bytes:
+    (block,) = map(archive_pb2.ArchivedChanges.FromString, Opener().open("", data))
+    change(block)
+    return Sealer().seal(block.SerializeToString())
+
+
+def change_value(block: archive_pb2.ArchivedChanges) -> None:
+    next(entry for entry in block.entries if entry.kvs).kvs[0].value = b"other"
+
+
+@in_virtual_time
+async def test_a_cut_inside_an_entry_keeps_transactions_and_leases_whole(tmp_path: Path) -> None:
+    async with World(tmp_path) as world:
+        txn = {"txn": {"success": [{"request_put": {"key": b"x"}}, {"request_put": {"key": b"y"}}]}}
+        grant = {"lease_grant": {"ID": 7, "TTL": 600}}
+        await world.entry(put(b"a"), txn, grant, put(b"b", lease=7), {"lease_revoke": {"ID": 7}}, put(b"c"))
+        await asyncio.sleep(1)
+        indexes = set()
+        for revision, leases in {2: [], 3: [7], 4: [7], 5: [], 6: []}.items():
+            with world.restored(revision=revision) as found:
+                assert keys_of(found.store) == keys_of(world.store, revision)
+                assert [lease.id for lease in stored_leases(found.store.backend)] == leases
+                indexes.add(found.moment.index if revision < 6 else min(indexes))
+        assert len(indexes) == 1
+
+
+@in_virtual_time
+async def test_a_time_means_the_writes_until_then_and_no_lease_expires_in_a_replay(tmp_path: Path) -> None:
+    async with World(tmp_path) as world:
+        await world.entry({"lease_grant": {"ID": 7, "TTL": 20}}, put(b"leased", lease=7))
+        times = {}
+        for _ in range(5):
+            await world.write(1, pause=0.001)
+            times[world.store.revision] = world.now_us()
+            await asyncio.sleep(0.001)
+        await asyncio.sleep(100)
+        assert not world.store.newest(b"leased")
+        for revision, time_us in times.items():
+            with world.restored(time_us=time_us) as found:
+                assert (found.moment.revision, bool(found.store.newest(b"leased"))) == (revision, True)
+                assert found.moment.time_us <= time_us
+
+
+@in_virtual_time
+async def test_late_times_in_one_object_hide_no_writes_that_another_has_in_time(tmp_path: Path) -> None:
+    """A member that catches up an hour after a new leader has asked for help still uploads those entries."""
+
+    def delay(block: archive_pb2.ArchivedChanges) -> None:
+        for entry in block.entries:
+            entry.time_us += HOUR_US
+
+    async with World(tmp_path) as world:
+        await world.write(6, pause=1)
+        revision, time_us = world.store.revision, world.now_us()
+        await world.write(2, pause=1)
+        helped = holding(world, 3)
+        data = rewritten(world.bucket.objects[helped.name], delay)
+        merge(world.bucket, [one for one in world.timeline.changes if helped.first <= one.first][:4])
+        late = helped._replace(last=helped.last._replace(time_us=helped.last.time_us + HOUR_US))
+        world.bucket.objects[late.name] = data
+        with world.restored(time_us=time_us - 1) as found:
+            assert found.moment.revision == revision
+        flip(world, holding(world, revision).name)
+        with pytest.raises(ArchiveError, match="is damaged"), world.restored(time_us=time_us - 1):
+            pass
+
+
+@pytest.mark.plain_python("replaces a constant")
+@in_virtual_time
+async def test_a_replay_compacts_as_the_cluster_did(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replay, "FLUSH_BYTES", 50_000)
+    async with World(tmp_path, hash_seconds=0, upkeep_seconds=1000) as world:
+        for _ in range(20):
+            await world.write(10, pause=0.1, value_bytes=5000)
+            await world.entry({"delete_range": {"key": b"k1"}}, {"compaction": {"revision": world.store.revision}})
+        await asyncio.sleep(5)
+        with world.restored() as found:
+            assert found.store.compacted_revision == world.store.compacted_revision
+            assert found.store.backend.size_bytes < 200_000
+        assert verify(world.bucket, Opener(), directory=str(tmp_path)).hashes > 10
+        with world.restored(revision=30) as found:
+            assert found.store.revision == 30 < world.store.compacted_revision
+
+
+def remove(world: World, name: str) -> None:
+    del world.bucket.objects[name]
+
+
+def flip(world: World, name: str) -> None:
+    data = world.bucket.objects[name]
+    world.bucket.objects[name] = data[:-3] + bytes([data[-3] ^ 1]) + data[-2:]
+
+
+def exchange(world: World, name: str) -> None:
+    world.bucket.objects[name] = world.bucket.objects[world.timeline.changes[0].name]
+
+
+def alienate(world: World, name: str) -> None:
+    world.bucket.objects[name] = rewritten(world.bucket.objects[name], lambda one: setattr(one, "timeline", "0" * 16))
+
+
+def shorten(world: World, name: str) -> None:
+    world.bucket.objects[name] = rewritten(world.bucket.objects[name], lambda one: one.entries.pop() and None)
+
+
+@pytest.mark.parametrize("fault", [remove, flip, exchange, alienate, shorten])
+@pytest.mark.parametrize("target", [Target(), Target(revision=10)])
+@in_virtual_time
+async def test_an_error_names_a_moment_that_can_be_restored(
+    tmp_path: Path, fault: Callable[[World, str], None], target: Target
+) -> None:
+    async with World(tmp_path) as world:
+        await world.write(10, pause=1)
+        fault(world, holding(world, 6).name)
+        (out := tmp_path / "out").mkdir()
+        with pytest.raises(ArchiveError, match="nearest moment") as error:
+            export(world.bucket, Opener(), target, str(out / "file"))
+        assert not list(out.iterdir())
+        (revision,) = map(int, re.findall(r"--rev (\d+)", str(error.value)))
+        assert revision in (5, 6)
+        world.check_restores(revision)
+        with pytest.raises(ArchiveError, match="nearest moment"):
+            verify(world.bucket, Opener(), directory=str(tmp_path))
+
+
+@in_virtual_time
+async def test_an_earlier_full_copy_stands_in_for_a_damaged_one(tmp_path: Path) -> None:
+    async with World(tmp_path, copy_seconds=50) as world:
+        await world.write(7, pause=10)
+        flip(world, world.timeline.copies[1].names[0])
+        with world.restored() as found:
+            assert keys_of(found.store) == keys_of(world.store)
+            assert "an earlier full copy was used" in found.notes[0]
+        with pytest.raises(ArchiveError, match="is damaged"):
+            verify(world.bucket, Opener(), directory=str(tmp_path))
+
+
+@in_virtual_time
+async def test_objects_that_contradict_each_other_are_refused(tmp_path: Path) -> None:
+    async with World(tmp_path) as world:
+        world.bucket.fail("after put")
+        await world.write(5)
+        world.bucket.fail()
+        await asyncio.sleep(10)
+        name = holding(world, 2).name
+        world.bucket.objects[name] = rewritten(world.bucket.objects[name], change_value)
+        with pytest.raises(ArchiveError, match="contradicts another object"):
+            world.check_restores()
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [({}, "differs from the hash that the cluster recorded"), ({"hash_seconds": 1000}, "differs from the changes")],
+)
+@in_virtual_time
+async def test_verify_finds_a_wrong_value_with_a_valid_checksum(
+    tmp_path: Path, options: dict[str, int], message: str
+) -> None:
+    async with World(tmp_path, copy_seconds=50, **options) as world:
+        await world.write(4, pause=10)
+        name = holding(world, 3).name
+        world.bucket.objects[name] = rewritten(world.bucket.objects[name], change_value)
+        world.bucket.fail("get")
+        await asyncio.sleep(20)
+        await world.write(1, pause=5)
+        world.bucket.fail()
+        with pytest.raises(ArchiveError, match=message):
+            verify(world.bucket, Opener(), directory=str(tmp_path))
+
+
+@in_virtual_time
+async def test_objects_may_be_merged_during_a_restore(tmp_path: Path) -> None:
+    async with World(tmp_path) as world:
+        await world.write(10)
+        run, trigger = world.timeline.changes, holding(world, 6).name
+
+        def merge_once(operation: str, name: str) -> None:
+            if name == trigger:
+                world.bucket.fail()
+                merge(world.bucket, run)
+
+        world.bucket.fault = merge_once
+        world.check_restores()
+        assert len(world.timeline.changes) == 1
+
+
+@in_virtual_time
+async def test_the_bump_exceeds_all_that_clients_have_seen(tmp_path: Path) -> None:
+    """Even if the exporting machine's clock is far behind that of the cluster."""
+    world = World(tmp_path)
+    world.offset_us = 10**15
+    async with world:
+        await world.write(10)
+        exported = export(world.bucket, Opener(), Target(revision=4), str(tmp_path / "file"))
+        assert examine(str(tmp_path / "file")).revision == 4
+        assert 4 + exported.bump_revision >= world.timeline.end.time_us

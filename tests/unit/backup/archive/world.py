@@ -1,0 +1,174 @@
+"""A sole member with an archiver under virtual time, and a bucket in memory that fails on request."""
+
+import asyncio
+import contextlib
+import random
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from raftkv.backup.archive import ArchiveError, ArchiveOptions, ArchivePorts, Archiver, Catalog, Opener, Sealer, Target
+from raftkv.backup.archive.catalog import Timeline
+from raftkv.backup.archive.errors import ObjectMissing
+from raftkv.backup.archive.replay import Replay, restore
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.replica.environment import ReplicaOptions
+from raftkv.replica.state.membership import Membership
+from raftkv.server.assembly import assemble
+from raftkv.server.datadir.identity import Identity
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal
+from raftkv.system.disk import OsDisk
+from tests.support.replica.environment import THREADS, make_ports
+from tests.support.replica.threads import Thread
+from tests.support.store_steps import open_backend
+
+EPOCH_US = 1_800_000_000_000_000
+
+
+class MemoryBucket:
+    """A `Bucket`. `fault` is called with the operation and the name, before and after each operation."""
+
+    url = "memory:"
+
+    def __init__(self) -> None:
+        self.objects: dict[str, bytes] = {}
+        self.fault: Callable[[str, str], None] = lambda operation, name: None
+
+    def put(self, name: str, data: bytes) -> None:
+        self.fault("put", name)
+        self.objects[name] = data
+        self.fault("after put", name)
+
+    def get(self, name: str) -> bytes:
+        self.fault("get", name)
+        if name not in self.objects:
+            raise ObjectMissing(f"{name} is missing")
+        return self.objects[name]
+
+    def delete(self, names: Sequence[str]) -> None:
+        for name in names:
+            self.fault("delete", name)
+            self.objects.pop(name, None)
+
+    def list(self, after: str = "") -> dict[str, int]:
+        self.fault("list", after)
+        return {name: len(data) for name, data in self.objects.items() if name > after}
+
+    def fail(self, *operations: str) -> None:
+        """Let these operations fail from now on, and no others."""
+
+        def fault(operation: str, name: str) -> None:
+            if operation in operations:
+                raise ArchiveError(f"cannot {operation}")
+
+        self.fault = fault
+
+
+class World:
+    """The member, once started, and its archive."""
+
+    def __init__(self, directory: Path, **options: Any) -> None:
+        self.data = directory / "data"
+        self.bucket = MemoryBucket()
+        self.options = ArchiveOptions(**{"retention_seconds": 1e6, **options})
+        self.upload_thread = Thread()
+        self.offset_us = 0
+        """Added to the member's clock."""
+        self._directory = directory
+        self._rng = random.Random(1)
+
+    def now_us(self) -> int:
+        return EPOCH_US + round(asyncio.get_running_loop().time() * 1e6) + self.offset_us
+
+    async def start(self) -> None:
+        """Start the member, and wait until it has had time for a full copy."""
+        self.data.mkdir(exist_ok=True)
+        store, log = Store(open_backend(self.data / "store")), str(self.data / "wal")
+        membership, contents = Membership(store), None
+        if membership.members:
+            self._wal, contents = Wal.open(OsDisk(), log)
+            self._wal.repair()
+        else:
+            membership.bootstrap([rpc_pb2.Member(ID=1)])
+            store.flush()
+            self._wal = Wal.create(OsDisk(), log, b"")
+        ports = make_ports(self._rng, **{name: Thread().run for name in THREADS})
+        options = ReplicaOptions(tick_seconds=0.5, election_ticks=10)
+        identity = Identity(cluster_id=1, member_id=1, cluster_token="")
+        self.replica = assemble(identity, self._wal, contents, store, membership, ports, options)
+        own = ArchivePorts(
+            upload_thread=self.upload_thread.run,
+            upkeep_thread=Thread().run,
+            store_thread=Thread().run,
+            now_us=self.now_us,
+            rng=self._rng,
+        )
+        self.archiver = Archiver(self.replica.parts.feed, self.bucket, Sealer(), self.options, own)
+        self.archiver.start()
+        self.replica.start()
+        # Writes should not coincide with uploads.
+        await asyncio.sleep(5.1)
+
+    async def stop(self, *, upload: bool = True) -> None:
+        await self.replica.close()
+        await self.archiver.close(upload=upload)
+        self._wal.close()
+        self.store.backend.close()
+
+    async def __aenter__(self) -> "World":
+        await self.start()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.stop()
+
+    @property
+    def store(self) -> Store:
+        return self.replica.state.store
+
+    @property
+    def timeline(self) -> Timeline:
+        """The objects of the member's timeline."""
+        return Catalog(self.listing()).timeline(self.replica.parts.feed.mark.timeline)
+
+    def listing(self) -> dict[str, int]:
+        return {name: len(data) for name, data in self.bucket.objects.items()}
+
+    async def entry(self, *operations: dict[str, Any]) -> None:
+        """Apply operations, each a field of a proposal with its request, as one entry."""
+        calls = []
+        for operation in operations:
+            (name,) = operation
+            request = getattr(log_pb2.Proposal(**operation), name).SerializeToString()
+            calls.append(self.replica.api.consensus.propose(name, request))
+        index = self.replica.state.index
+        await asyncio.gather(*calls)
+        assert self.replica.state.index <= index + 2
+
+    async def write(self, count: int, *, pause: float = 0.5, value_bytes: int = 20) -> None:
+        """Put values that cannot be compressed, one per entry."""
+        for _ in range(count):
+            key = b"k%d" % self._rng.randrange(5)
+            await self.entry({"put": {"key": key, "value": self._rng.randbytes(value_bytes)}})
+            await asyncio.sleep(pause)
+
+    @contextlib.contextmanager
+    def restored(self, **target: Any) -> Iterator[Replay]:
+        directory = tempfile.mkdtemp(dir=self._directory)
+        with contextlib.closing(restore(self.bucket, Opener(), Target(**target), OsDisk(), directory)) as replay:
+            yield replay
+        shutil.rmtree(directory)
+
+    def check_restores(self, revision: int | None = None) -> None:
+        """Check that a revision, by default the newest moment, is restored as the member has it."""
+        with self.restored(revision=revision) as replay:
+            assert replay.store.revision == (revision or self.store.revision)
+            assert keys_of(replay.store) == keys_of(self.store, revision or 0)
+
+
+def keys_of(store: Store, revision: int = 0) -> bytes:
+    """Return all keys with their values and revisions, encoded."""
+    return b"".join(store.range(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", revision=revision)))

@@ -1,0 +1,140 @@
+"""Fuzz targets for the archive of a continuous backup: the framing of its blocks, and their contents and names."""
+
+import contextlib
+import struct
+import tarfile
+import tempfile
+from collections.abc import Callable
+from pathlib import Path, PurePosixPath
+
+from google.protobuf.message import Message
+from google_crc32c import value as crc32c
+
+from raftkv.backup import archive
+from raftkv.backup.archive import ArchiveError, Catalog, Opener, Sealer, export, verify
+from raftkv.backup.archive.block_codec import check_blocks
+from raftkv.pb import archive_pb2
+from tests.support.released.samples import DIRECTORY
+from tests.unit.backup.archive.world import MemoryBucket
+from tests.unit.fuzz.bytestream import Choices
+from tests.unit.fuzz.files import MEMORY
+from tests.unit.fuzz.target import Target
+
+HEADER = struct.Struct("<4sBBII")
+"""Magic, version, whether the block is encrypted, length of the payload, and checksum."""
+
+
+def recorded(directory: str) -> dict[str, bytes]:
+    """Return the files in a directory of the data that a real member wrote."""
+    with tarfile.open(DIRECTORY / "1.0.0rc1.tar.xz") as packed:
+        files = {PurePosixPath(one.name): packed.extractfile(one) for one in packed}
+        return {
+            path.name: file.read() for path, file in sorted(files.items()) if file and str(path.parent) == directory
+        }
+
+
+PLAIN, ENCRYPTED = recorded("plain"), recorded("encrypted")
+OPENER = Opener([recorded(".")["key"].decode().strip()])
+WRITTEN = {block for name, data in (PLAIN | ENCRYPTED).items() for block in OPENER.open(name, data)}
+
+
+def sealed(data: bytes) -> bytes:
+    """Return an object with valid checksums, because a wrong checksum would hide all other damage."""
+    found, offset = bytearray(data), 0
+    while offset + HEADER.size <= len(data):
+        start = offset + HEADER.size
+        payload = data[start : start + HEADER.unpack_from(data, offset)[3]]
+        struct.pack_into("<I", found, start - 4, crc32c(data[offset : start - 4] + payload))
+        offset = start + len(payload)
+    return bytes(found)
+
+
+def blocks(data: bytes) -> None:
+    """An object is rejected with a clear error, or opened. Without a corrected checksum, no block has changed."""
+    choices = Choices(data)
+    corrected = choices.byte() & 1
+    content = sealed(choices.rest()) if corrected else choices.rest()
+    with contextlib.suppress(ArchiveError):
+        check_blocks("object", content)
+    with contextlib.suppress(ArchiveError):
+        for block in OPENER.open("object", content):
+            assert corrected or block in WRITTEN
+
+
+def example() -> tuple[str, bytes, str, bytes]:
+    """Return name and contents of the first full copy, and of one object with all changes after it."""
+    (timeline,) = Catalog({name: len(data) for name, data in PLAIN.items()}).timelines.values()
+    copy = timeline.copies[0]
+    (name,) = copy.names
+    (piece,) = OPENER.open(name, PLAIN[name])
+    merged = archive_pb2.ArchivedChanges()
+    for changes in timeline.changes:
+        for block in OPENER.open(changes.name, PLAIN[changes.name]):
+            merged.MergeFromString(block)
+    stretch = timeline.changes[-1]._replace(first=merged.entries[0].index)
+    return name, piece, stretch.name, merged.SerializeToString()
+
+
+COPY_NAME, PIECE, CHANGES_NAME, CHANGES = example()
+NAMES = f"{COPY_NAME}\n{CHANGES_NAME}".encode()
+NUMBERS = (0, 1, 2, 5, 12, -1, 1 << 31, (1 << 63) - 1, -1 << 63)
+
+
+def altered(data: bytes) -> bytes:
+    """Return the changes with other values in some fields. Most changes of their bytes only break the encoding."""
+    block, choices = archive_pb2.ArchivedChanges.FromString(CHANGES), Choices(data)
+    parts: list[Message] = [*block.hashes]
+    for entry in block.entries:
+        parts += [entry, *entry.kvs, *entry.items]
+    for _ in range(len(data) // 4):
+        part = choices.choose(parts)
+        name = choices.choose([field.name for field in part.DESCRIPTOR.fields])
+        old, number, size = getattr(part, name), choices.choose(NUMBERS), choices.byte()
+        if isinstance(old, bytes):
+            like = [getattr(other, name) for other in parts if type(other) is type(part)]
+            setattr(part, name, like[size % len(like)] if number > 1 else old[: size % 16])
+        elif isinstance(old, int):
+            with contextlib.suppress(ValueError):
+                setattr(part, name, number)
+        else:
+            part.ClearField(name)
+    return block.SerializeToString()
+
+
+OBJECTS: tuple[Callable[[bytes], dict[str, bytes]], ...] = (
+    lambda data: {COPY_NAME: PIECE, CHANGES_NAME: data},
+    lambda data: {COPY_NAME: data, CHANGES_NAME: CHANGES},
+    lambda data: dict(zip(data.decode("latin-1").split("\n"), (PIECE, CHANGES, CHANGES, PIECE), strict=False)),
+    lambda data: {COPY_NAME: PIECE, CHANGES_NAME: altered(data)},
+)
+"""Functions that return an archive's contents by name, given its changes, its full copy, its names or other fields."""
+MOMENTS = (archive.Target(), archive.Target(revision=5))
+SEEDS = (b"\0\0" + CHANGES, b"\0\1" + CHANGES, b"\1\0" + PIECE, b"\2\0" + NAMES)
+
+
+def contents(data: bytes) -> None:
+    """Whatever blocks with valid checksums contain, an export and a verification succeed or fail with a clear error.
+
+    A failed export leaves no file.
+    """
+    choices = Choices(data)
+    objects, moment = choices.choose(OBJECTS), choices.choose(MOMENTS)
+    bucket = MemoryBucket()
+    bucket.objects = {name: Sealer().seal(block) for name, block in objects(choices.rest()).items()}
+    with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as directory:
+        try:
+            str(export(bucket, OPENER, moment, f"{directory}/snapshot").moment)
+        except ArchiveError:
+            assert data not in SEEDS
+            assert not any(Path(directory).iterdir())
+        try:
+            verify(bucket, OPENER, directory=directory)
+        except ArchiveError:
+            assert data not in SEEDS
+
+
+FRAMED = [b"".join(data for name, data in one.items() if "-changes-" in name) for one in (PLAIN, ENCRYPTED)]
+TARGETS = (
+    Target("archive_blocks", blocks, tuple(bytes([corrected]) + one for corrected in (0, 1) for one in FRAMED), 8192),
+    Target("archive", contents, (*SEEDS, b"\3\0abcd", b"\3\1efghijkl"), 8192),
+)

@@ -1,0 +1,104 @@
+"""Which proposals are handed to a leader."""
+
+import asyncio
+
+import pytest
+
+from raftkv import errors
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.protocol.status import Code, StatusError
+from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.state.entries import encode_proposal
+
+
+class Fixed:
+    """A random number generator that returns a single ID."""
+
+    def getrandbits(self, bits: int) -> int:
+        return 7
+
+
+def put(key: bytes, depth: int = 0) -> bytes:
+    """Return an encoded PutRequest with an unknown field of nested groups (number 100)."""
+    return rpc_pb2.PutRequest(key=key).SerializeToString() + b"\xa3\x06" * depth + b"\xa4\x06" * depth
+
+
+def test_a_request_that_could_not_be_decoded_from_the_log_is_not_proposed() -> None:
+    """The request can be decoded by itself, but not inside an entry. Applying the entry would stop every member, again
+    after each restart."""
+    deepest = next(depth for depth in range(1, 1000) if not decodes(put(b"k", depth + 1)))
+
+    async def main() -> None:
+        proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+        assert proposals.prepare("put", put(b"a", 1)).request.key == b"a"
+        with pytest.raises(StatusError) as refused:
+            proposals.prepare("put", put(b"b", deepest))
+        assert refused.value.code is Code.INTERNAL
+        assert not proposals.queued
+        assert proposals.pending_bytes == 0
+
+    asyncio.run(main())
+
+
+def test_only_the_same_entry_reuses_the_decoded_requests() -> None:
+    async def main() -> None:
+        proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+        own = proposals.prepare("put", put(b"own"))
+        proposals.add(own)
+        entries: list[bytes] = []
+        proposals.hand_over(3, 1 << 20, entries.append)
+        assert proposals.take_decoded(encode_proposal(own.id, "put", put(b"not"))) is None
+        assert proposals.take_decoded(entries[0]) == [own]
+
+    asyncio.run(main())
+
+
+def test_a_proposal_that_a_snapshot_may_contain_is_not_repeated() -> None:
+    """The snapshot may contain the entry, so proposing it again might apply it twice."""
+
+    async def main() -> None:
+        proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+        handed_over = proposals.add(proposals.prepare("put", put(b"a")))
+        proposals.hand_over(3, 1 << 20, lambda _: None)
+        queued = proposals.add(proposals.prepare("put", put(b"b")))
+        proposals.entries_skipped(errors.Timeout)
+        proposals.term_applied(4)
+        with pytest.raises(errors.Timeout):
+            await handed_over
+        entries: list[bytes] = []
+        proposals.hand_over(4, 1 << 20, entries.append)
+        batch = log_pb2.Batch.FromString(b"".join(entries))
+        assert [proposal.put.key for proposal in batch.proposals] == [b"b"]
+        assert not queued.done()
+
+    asyncio.run(main())
+
+
+def decodes(request: bytes) -> bool:
+    try:
+        rpc_pb2.PutRequest.FromString(request)
+    except Exception:
+        return False
+    return True
+
+
+def test_cancelled_proposals_are_not_handed_to_a_leader() -> None:
+    """After a time without a leader, most queued proposals may belong to clients that have given up."""
+
+    async def main() -> None:
+        proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
+        lost = proposals.add(proposals.prepare("put", put(b"lost")))
+        proposals.hand_over(3, 1 << 20, lambda _: None)
+        queued = [proposals.add(proposals.prepare("put", put(key))) for key in (b"a", b"b", b"c")]
+        lost.cancel()
+        queued[1].cancel()
+        assert len(proposals) == 4, "the cancelled proposal that the leader has may still be applied"
+        proposals.term_applied(4)
+        entries: list[bytes] = []
+        proposals.hand_over(4, 1 << 20, entries.append)
+        batch = log_pb2.Batch.FromString(b"".join(entries))
+        assert [proposal.put.key for proposal in batch.proposals] == [b"a", b"c"]
+        assert len(proposals) == 2
+        assert proposals.pending_bytes == len(entries[0])
+
+    asyncio.run(main())

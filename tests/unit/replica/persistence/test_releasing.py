@@ -1,0 +1,107 @@
+"""Replaced files give their space back without the garbage collector, which a member rarely runs."""
+
+import asyncio
+import gc
+import os
+import random
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from raftkv.pb import rpc_pb2
+from raftkv.raft import Config, HardState, RaftNode
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.environment import ReplicaOptions
+from raftkv.replica.replica import Replica
+from raftkv.replica.state.membership import Membership
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal
+from raftkv.system.disk import OsDisk
+from tests.support.replica.environment import THREADS, make_ports
+
+
+@pytest.fixture(autouse=True)
+def without_garbage_collection() -> Iterator[None]:
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def at_once(work: Callable[[], None], done: Callable[[BaseException | None], None]) -> None:
+    work()
+    asyncio.get_running_loop().call_soon(done, None)
+
+
+def open_files(directory: Path) -> set[str]:
+    targets = (Path(os.path.realpath(link)) for link in Path("/proc/self/fd").iterdir())
+    return {target.name for target in targets if target.parent == directory.resolve()}
+
+
+def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Path) -> None:
+    directory = tmp_path / "store"
+
+    async def scenario() -> None:
+        store, rng = Store(Backend(str(directory))), random.Random(1)
+        store.backend.tidy()
+        membership = Membership(store)
+        membership.bootstrap([rpc_pb2.Member(ID=1)])
+        wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"")
+        parts = Replica(
+            node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=wal,
+            store=store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            ports=make_ports(rng, **dict.fromkeys(THREADS, at_once)),
+            options=ReplicaOptions(tick_seconds=1e6, election_ticks=10),
+        ).parts
+        for key in (b"a", b"a", b"b"):
+            store.put(rpc_pb2.PutRequest(key=key, value=b"value"))
+        await parts.flusher.flushed()
+        before = open_files(directory)
+        store.compact(store.revision)
+        while store.compaction_step():
+            pass
+        await parts.reclaimer.defragment()
+        after = open_files(directory)
+        store.backend.close()
+        wal.close()
+        assert after == {path.name for path in directory.glob("*.seg")} != before
+
+    asyncio.run(scenario())
+
+
+def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        store, rng, held = Store(Backend(str(tmp_path / "store"))), random.Random(1), []
+        store.backend.tidy()
+        membership = Membership(store)
+        membership.bootstrap([rpc_pb2.Member(ID=1)])
+        wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"", 4096)
+        threads = dict.fromkeys(THREADS, at_once) | {"reclaim_thread": lambda *job: held.append(job)}
+        replica = Replica(
+            node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=wal,
+            store=store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            ports=make_ports(rng, **threads),
+            options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, snapshot_count=1, catch_up_entries=0),
+        )
+        replica.start()
+        put = rpc_pb2.PutRequest(key=b"k", value=bytes(3000)).SerializeToString()
+        for _ in range(3):
+            await replica.api.consensus.propose("put", put)
+        await replica.parts.flusher.flushed()
+        for _ in range(2):
+            await replica.api.consensus.propose("put", put)
+        assert any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))
+        for job in held:
+            at_once(*job)
+        assert not any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))
+        store.backend.close()
+        wal.close()
+
+    asyncio.run(scenario())

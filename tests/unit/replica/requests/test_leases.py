@@ -1,0 +1,512 @@
+"""Renewals, queries and expiry of leases across members. The test controls consensus."""
+
+import asyncio
+import random
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+from google.protobuf.message import DecodeError
+
+from raftkv import errors
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.raft import Entry, EntryKind, Role
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.driver.proposals import Proposals
+from raftkv.replica.driver.responder import Responder
+from raftkv.replica.environment import ReplicaOptions
+from raftkv.replica.requests.leases import PEER_RENEW, SLICE_KEYS, LeaseManager
+from raftkv.replica.runtime.read_scheduler import ReadScheduler
+from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.cooperative import finish
+from raftkv.store.engine import Backend
+from raftkv.store.lease import Lessor
+from raftkv.store.lease.lessor import LOOK_LEASES
+from raftkv.store.mvcc import Store
+from tests.support import virtual
+
+OPTIONS = ReplicaOptions(tick_seconds=0.1, election_ticks=10)
+
+
+@dataclass
+class Node:
+    """The parts of a Raft node that `LeaseManager` uses."""
+
+    id: int
+    term: int = 0
+    role: Role = Role.FOLLOWER
+    leader: int = 0
+
+
+class Member:
+    """A member whose lease handling is real. `Group` replaces Raft."""
+
+    def __init__(self, group: "Group", member_id: int, election_seconds: float = OPTIONS.election_seconds) -> None:
+        self.group = group
+        self.node = Node(member_id)
+        self.store = Store(Backend())
+        self.lessor = Lessor(
+            clock=lambda: asyncio.get_running_loop().time() + group.iteration_seconds,
+            slack_seconds=election_seconds,
+        )
+        self.proposals = Proposals(asyncio.get_running_loop(), member_id, random.Random(1), timeout_seconds=5.0)
+        self.state = ReplicatedState(
+            self.store,
+            Membership(self.store),
+            Responder(self.proposals, HeaderEncoder(1, member_id)),
+            lease_observer=self.lessor,
+        )
+        self.reads: list[asyncio.Future[None]] = []
+        self.leases = LeaseManager(
+            self.node,
+            self.state.leases,
+            self.lessor,
+            propose=self.propose,
+            linearizable=self.linearizable,
+            call_peer=group.call_peer,
+            scheduler=ReadScheduler(),
+            between_entries=self.state.between_entries,
+            counts=self.store.counts,
+            rng=random.Random(1),
+            election_seconds=election_seconds,
+            timeout_seconds=OPTIONS.request_seconds,
+        )
+
+    def propose(self, operation: str, request: bytes) -> "asyncio.Future[list[bytes]]":
+        if self.group.refuses:
+            raise errors.RequestTooManyRequests
+        proposal = self.proposals.prepare(operation, request)
+        future = self.proposals.add(proposal)
+        self.group.proposed(proposal.framed)
+        return future
+
+    def linearizable(self) -> "asyncio.Future[None]":
+        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.reads.append(future)
+        self.group.read_asked(self)
+        return future
+
+    def catch_up(self) -> None:
+        for entry in self.group.log[self.state.index :]:
+            finish(self.state.apply(entry))
+        self.leases.observe(self.state.term)
+
+
+class Group:
+    """Three members and a log. By default, proposals are committed and reads are confirmed immediately."""
+
+    def __init__(self) -> None:
+        self.log: list[Entry] = []
+        self.term = 0
+        self.commits = True
+        self.confirms = True
+        self.refuses = False
+        self.garbled = b""
+        self.iteration_seconds = 0.0
+        """Seconds by which real time is ahead of the event loop's time, which does not advance during an iteration."""
+        self.queue: list[bytes] = []
+        self.calls: list[tuple[int, str]] = []
+        self.cut: set[int] = set()
+        self.lagging: set[int] = set()
+        self.members = {member_id: Member(self, member_id) for member_id in (1, 2, 3)}
+        self.elect(1)
+
+    def elect(self, leader: int, *, unaware: tuple[int, ...] = ()) -> None:
+        """Start a new term. The members in `unaware` do not learn of it."""
+        self.term += 1
+        self.leader = leader
+        self._append(b"")
+        for member in self.members.values():
+            if member.node.id not in unaware:
+                member.node.term, member.node.leader = self.term, leader
+                member.node.role = Role.LEADER if member.node.id == leader else Role.FOLLOWER
+                member.catch_up()
+
+    def _append(self, data: bytes) -> None:
+        self.log.append(Entry(self.term, len(self.log) + 1, EntryKind.NORMAL, data))
+
+    def proposed(self, framed: bytes) -> None:
+        self.queue.append(framed)
+        if self.commits:
+            asyncio.get_running_loop().call_soon(self.commit)
+
+    def commit(self) -> None:
+        """Commit the queued proposals in the current term. Members that know this term apply them, unless they are
+        lagging."""
+        for framed in self.queue:
+            self._append(framed)
+        self.queue.clear()
+        for member in self.members.values():
+            if member.node.term == self.term and member.node.id not in self.lagging:
+                member.catch_up()
+
+    def read_asked(self, member: Member) -> None:
+        if self.confirms:
+            asyncio.get_running_loop().call_soon(self.confirm, member)
+
+    def confirm(self, member: Member) -> None:
+        """Confirm the reads of a member, unless it does not know the current leader."""
+        if member.node.term == self.term:
+            member.catch_up()
+            reads, member.reads = member.reads, []
+            for read in reads:
+                if not read.done():
+                    read.set_result(None)
+
+    async def call_peer(self, peer: int, path: str, request: bytes, timeout: float) -> bytes:
+        self.calls.append((peer, path))
+        if peer in self.cut:
+            await asyncio.sleep(timeout)
+            raise ConnectionError("no answer")
+        if self.garbled:
+            return self.garbled
+        leases = self.members[peer].leases
+        if path == PEER_RENEW:
+            ids = peer_pb2.LeaseRenewRequest.FromString(request).ids
+            return peer_pb2.LeaseRenewResponse(ttls=await leases.renew_here(ids)).SerializeToString()
+        return await leases.time_to_live_here(rpc_pb2.LeaseTimeToLiveRequest.FromString(request))
+
+    # Operations
+
+    async def grant(self, lease_id: int, ttl: int) -> None:
+        request = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl)
+        await self.members[self.leader].propose("lease_grant", request.SerializeToString())
+
+    async def put(self, key: bytes, lease_id: int) -> None:
+        request = rpc_pb2.PutRequest(key=key, lease=lease_id)
+        await self.members[self.leader].propose("put", request.SerializeToString())
+
+    def remaining(self, lease_id: int) -> float:
+        leader = self.members[self.leader]
+        lease = leader.state.leases.get(lease_id)
+        assert lease is not None
+        return leader.lessor.remaining(lease)
+
+    async def run(self, seconds: float) -> None:
+        """Advance the time. All members tick."""
+        end = asyncio.get_running_loop().time() + seconds
+        while asyncio.get_running_loop().time() < end:
+            for member in self.members.values():
+                member.leases.tick()
+            await asyncio.sleep(0.1)
+
+
+def scenario(test: Callable[[Group], Coroutine[Any, Any, None]]) -> Callable[[], None]:
+    """Run a test in virtual time with its own group."""
+
+    def run() -> None:
+        async def main() -> None:
+            await test(Group())
+
+        virtual.run(main())
+
+    run.__name__, run.__doc__ = test.__name__, test.__doc__
+    return run
+
+
+@scenario
+async def test_a_renewal_waits_until_leadership_is_confirmed(group: Group) -> None:
+    await group.grant(7, 10)
+    group.confirms = False
+    renewal = group.members[1].leases.renew(7)
+    await group.run(2)
+    assert not renewal.done()
+    group.confirm(group.members[1])
+    assert await renewal == 10
+
+
+@scenario
+async def test_a_lease_can_be_renewed_before_the_leader_has_applied_its_grant(group: Group) -> None:
+    """etcd 13932: the member that was asked for the renewal had applied the grant before the leader."""
+    group.lagging = {1}
+    request = rpc_pb2.LeaseGrantRequest(ID=7, TTL=10)
+    await group.members[2].propose("lease_grant", request.SerializeToString())
+    assert group.members[1].state.leases.get(7) is None
+    assert await group.members[2].leases.renew(7) == 10
+
+
+@scenario
+async def test_a_renewal_counts_from_the_time_of_its_request(group: Group) -> None:
+    await group.grant(7, 10)
+    await group.run(4)
+    group.confirms = False
+    renewal = group.members[1].leases.renew(7)
+    await group.run(3)
+    group.confirm(group.members[1])
+    await renewal
+    assert group.remaining(7) == pytest.approx(7, abs=0.5)
+
+
+@scenario
+async def test_a_renewal_counts_from_its_real_time_within_a_long_iteration(group: Group) -> None:
+    await group.grant(7, 2)
+    await group.run(1)
+    group.iteration_seconds = 0.9
+    renewal = group.members[1].leases.renew(7)
+    assert await renewal == 2
+    assert group.remaining(7) == pytest.approx(2, abs=0.01)
+    # The loop's time has caught up.
+    group.iteration_seconds = 0.0
+    await asyncio.sleep(0.9)
+    await group.run(1.8)
+    assert group.members[1].state.leases.exists(7)
+
+
+@scenario
+async def test_many_renewed_leases_are_checked_in_slices(group: Group) -> None:
+    leader = group.members[1]
+    for lease_id in range(1, 4 * LOOK_LEASES):
+        await group.grant(lease_id, 20)
+    await group.grant(1 << 30, 20)
+    await group.run(10)
+    for lease_id in range(1, 4 * LOOK_LEASES):
+        leader.lessor.renew(lease_id)
+    await group.run(10.15)
+    assert not leader.state.leases.exists(1 << 30)
+    assert len(leader.state.leases) == 4 * LOOK_LEASES - 1
+
+
+@scenario
+async def test_refused_checkpoints_are_proposed_again(group: Group) -> None:
+    await group.grant(7, 100)
+    group.refuses = True
+    await group.run(51)
+    group.refuses = False
+    # The log contains no checkpoint that a renewal would have to reset.
+    assert group.members[1].lessor.renew(7) is False
+    length = len(group.log)
+    await group.run(90)
+    marks = [log_pb2.Batch.FromString(entry.data).proposals[0] for entry in group.log[length:]]
+    assert [mark.remaining_TTL for one in marks for mark in one.lease_checkpoints.checkpoints] == [50, 25, 13]
+
+
+@scenario
+async def test_a_replaced_leader_does_not_confirm_renewals_by_itself(group: Group) -> None:
+    await group.grant(7, 10)
+    group.elect(2, unaware=(1,))
+    old = group.members[1]
+    renewal = old.leases.renew(7)
+    await group.run(3)
+    assert not renewal.done()
+    # It learns of its successor, which confirms the read and also receives the renewal.
+    old.node.term, old.node.leader, old.node.role = group.term, 2, Role.FOLLOWER
+    before = group.remaining(7)
+    group.confirm(old)
+    assert await renewal == 10
+    assert group.remaining(7) > before
+
+
+@scenario
+async def test_a_replaced_leader_learns_that_a_lease_has_expired(group: Group) -> None:
+    await group.grant(7, 3)
+    group.elect(2, unaware=(1,))
+    old = group.members[1]
+    renewal = old.leases.renew(7)
+    group.cut.add(1)
+    await group.run(5.5)
+    assert group.members[2].state.leases.get(7) is None
+    assert old.state.leases.get(7) is not None
+    old.node.term, old.node.leader, old.node.role = group.term, 2, Role.FOLLOWER
+    group.confirm(old)
+    assert await renewal == 0
+
+
+@scenario
+async def test_a_renewal_without_a_response_times_out(group: Group) -> None:
+    await group.grant(7, 30)
+    group.elect(2, unaware=(1,))
+    started = asyncio.get_running_loop().time()
+    with pytest.raises(errors.Timeout):
+        await group.members[1].leases.renew(7)
+    assert asyncio.get_running_loop().time() - started == pytest.approx(OPTIONS.request_seconds)
+
+
+@scenario
+async def test_calls_fail_without_a_leader(group: Group) -> None:
+    for member in group.members.values():
+        member.node.leader, member.node.role = 0, Role.FOLLOWER
+    with pytest.raises(errors.NoLeader):
+        await group.members[3].leases.renew(7)
+    with pytest.raises(errors.NoLeader):
+        await group.members[3].leases.time_to_live(rpc_pb2.LeaseTimeToLiveRequest(ID=7))
+
+
+@scenario
+async def test_a_follower_forwards_renewals_in_one_call(group: Group) -> None:
+    for lease_id in range(1, 101):
+        await group.grant(lease_id, 10)
+    await group.run(3)
+    leases = group.members[2].leases
+    answers = await asyncio.gather(*(leases.renew(lease_id) for lease_id in range(1, 103)))
+    assert answers == [10] * 100 + [0, 0]
+    assert len(group.calls) == 1
+    assert group.remaining(50) == pytest.approx(10, abs=0.3)
+
+
+@scenario
+async def test_an_invalid_response_ends_a_renewal(group: Group) -> None:
+    await group.grant(7, 10)
+    for group.garbled in (b"\xff", peer_pb2.LeaseRenewResponse(ttls=[1, 2]).SerializeToString()):
+        with pytest.raises((ValueError, DecodeError)):
+            await asyncio.wait_for(group.members[2].leases.renew(7), 20)
+
+
+@scenario
+async def test_a_renewal_is_forwarded_to_the_next_leader(group: Group) -> None:
+    await group.grant(7, 20)
+    group.cut.add(1)
+    renewal = group.members[2].leases.renew(7)
+    await group.run(1)
+    group.elect(3)
+    assert await renewal == 20
+    assert [peer for peer, _ in group.calls] == [1, 3]
+
+
+@scenario
+async def test_a_new_leader_renews_leases_only_after_its_first_entry(group: Group) -> None:
+    await group.grant(7, 20)
+    follower = group.members[2]
+    # The member is elected, but has not applied an entry of its own term yet.
+    group.term += 1
+    group.leader = 2
+    group._append(b"")
+    for member in group.members.values():
+        member.node.term, member.node.leader = group.term, 2
+        member.node.role = Role.LEADER if member is follower else Role.FOLLOWER
+    assert not follower.lessor.term
+    assert await follower.leases.renew(7) == 20
+    assert follower.lessor.term == group.term
+
+
+@scenario
+async def test_a_new_leader_starts_timers_only_after_applying_earlier_renewals(group: Group) -> None:
+    """The entry that resets a checkpoint is committed, but the next leader applies it only after its election."""
+    await group.grant(7, 40)
+    await group.run(25)
+    group.lagging.add(2)
+    assert await group.members[1].leases.renew(7) == 40
+    follower = group.members[2]
+    lease = follower.state.leases.get(7)
+    assert lease is not None
+    assert lease.remaining_ttl
+    group.term += 1
+    group.leader = 2
+    follower.node.term, follower.node.role, follower.node.leader = group.term, Role.LEADER, 2
+    follower.leases.observe(follower.state.term)
+    group._append(b"")
+    for entry in group.log[follower.state.index :]:
+        finish(follower.state.apply(entry))
+        follower.leases.observe(follower.state.term)
+    assert group.remaining(7) >= 40
+
+
+@scenario
+async def test_a_renewal_after_a_checkpoint_waits_for_the_log(group: Group) -> None:
+    await group.grant(7, 40)
+    await group.run(25)
+    lease = group.members[1].state.leases.get(7)
+    assert lease is not None
+    assert lease.remaining_ttl
+    group.commits = False
+    renewal = group.members[1].leases.renew(7)
+    await group.run(1)
+    assert not renewal.done()
+    group.commit()
+    assert await renewal == 40
+    assert not lease.remaining_ttl
+    for member in group.members.values():
+        copy = member.state.leases.get(7)
+        assert copy is not None
+        assert copy.last_known_ttl == 40
+
+
+@scenario
+async def test_a_renewal_of_an_expiring_lease_waits_for_the_expiry_to_be_applied(group: Group) -> None:
+    await group.grant(7, 2)
+    await group.run(1.8)
+    group.commits = False
+    await group.run(0.5)
+    assert group.members[1].lessor.is_expiring(7)
+    renewal = group.members[1].leases.renew(7)
+    await group.run(1)
+    assert not renewal.done()
+    group.commit()
+    assert await renewal == 0
+
+
+@scenario
+async def test_a_lease_whose_expiry_is_void_is_renewed_by_the_next_leader(group: Group) -> None:
+    await group.grant(7, 2)
+    await group.run(1.8)
+    group.commits = False
+    await group.run(0.5)
+    renewal = group.members[1].leases.renew(7)
+    group.elect(2)
+    # The expiry that the old leader proposed is committed in the new term.
+    group.commits = True
+    group.commit()
+    assert await renewal == 2
+    assert group.remaining(7) > 1.5
+
+
+@scenario
+async def test_many_leases_expire_in_slices_one_at_a_time(group: Group) -> None:
+    for lease_id in range(1, 201):
+        await group.grant(lease_id, 2)
+        for number in range(10):
+            await group.put(b"%d/%d" % (lease_id, number), lease_id)
+    await group.put(b"stays", 0)
+    length = len(group.log)
+    group.commits = False
+    await group.run(3.5)
+    assert len(group.queue) == 1
+    group.commits = True
+    group.commit()
+    await group.run(0.5)
+    slices = [log_pb2.Batch.FromString(entry.data).proposals[0].lease_expiry for entry in group.log[length:]]
+    assert sum(len(one.ids) for one in slices) == 200
+    assert max(len(one.ids) for one in slices) <= SLICE_KEYS // 11
+    for member in group.members.values():
+        assert not member.state.leases
+        assert member.store.count((b"", None)) == 1
+
+
+@scenario
+async def test_a_follower_asks_the_leader_for_the_remaining_time(group: Group) -> None:
+    await group.grant(7, 10)
+    await group.put(b"b", 7)
+    await group.put(b"a", 7)
+    await group.run(2.5)
+
+    async def ask(lease_id: int, *, keys: bool) -> rpc_pb2.LeaseTimeToLiveResponse:
+        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
+        return rpc_pb2.LeaseTimeToLiveResponse.FromString(await group.members[3].leases.time_to_live(request))
+
+    expected = rpc_pb2.LeaseTimeToLiveResponse(ID=7, TTL=7, grantedTTL=10)
+    assert await ask(7, keys=False) == expected
+    expected.keys[:] = [b"a", b"b"]
+    assert await ask(7, keys=True) == expected
+    assert await ask(8, keys=True) == rpc_pb2.LeaseTimeToLiveResponse(ID=8, TTL=-1)
+
+
+@scenario
+async def test_stopping_ends_renewals(group: Group) -> None:
+    await group.grant(7, 10)
+    group.confirms = False
+    renewals = [group.members[1].leases.renew(7)]
+    await group.run(0.3)
+    renewals.append(group.members[1].leases.renew(7))
+    group.members[1].leases.close()
+    for renewal in renewals:
+        with pytest.raises(errors.Stopped):
+            await renewal
+
+
+@pytest.mark.parametrize(("election", "seconds"), [(1.0, 2), (0.5, 1), (2.0, 3), (5.0, 8)])
+def test_the_minimum_ttl_is_one_and_a_half_election_timeouts(election: float, seconds: int) -> None:
+    async def main() -> int:
+        return Member(Group(), 1, election).leases.min_ttl_seconds
+
+    assert virtual.run(main()) == seconds

@@ -1,0 +1,243 @@
+"""Who may end a NOSPACE alarm, and when a member raises and clears its own."""
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from raftkv import errors
+from raftkv.pb import log_pb2, rpc_pb2
+from raftkv.raft import Entry, EntryKind
+from raftkv.replica.persistence.quota import MEASURE_SECONDS, Quota
+from raftkv.replica.runtime.background import BackgroundJobs
+from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.state.alarms import ACTIVATE, CORRUPT, DEACTIVATE, NOSPACE, Alarms, stored_alarms
+from raftkv.replica.state.entries import encode_proposal
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store.auth import MEMBER, Caller
+from raftkv.store.cooperative import finish
+from raftkv.store.engine import Backend
+from raftkv.store.lease import LeaseStore
+from raftkv.store.mvcc import Store
+from tests.support.replica.alone import in_virtual_time, new_state, settle
+from tests.support.replica.controlled import FixedVolume
+from tests.support.replica.threads import Thread
+from tests.support.store_steps import open_backend
+
+OPERATOR = None
+MIB = 1 << 20
+
+
+def commit(state: ReplicatedState, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> None:
+    finish(state.apply(Entry(1, state.index + 1, kind, data)))
+
+
+def request(state: ReplicatedState, caller: Caller | None, action: Any, member: int = 1, kind: Any = NOSPACE) -> None:
+    encoded = rpc_pb2.AlarmRequest(action=action, memberID=member, alarm=kind).SerializeToString()
+    commit(state, encode_proposal(0, "alarm", encoded, caller))
+
+
+def change_members(state: ReplicatedState, **change: Any) -> None:
+    commit(state, log_pb2.ConfChange(**change).SerializeToString(), EntryKind.CONF_CHANGE)
+
+
+# The replicated state
+
+
+@pytest.mark.parametrize(
+    ("history", "stays"),
+    [
+        ([(MEMBER, ACTIVATE)], False),
+        ([(MEMBER, ACTIVATE), (MEMBER, ACTIVATE)], False),
+        ([(OPERATOR, ACTIVATE)], True),
+        ([(MEMBER, ACTIVATE), (OPERATOR, ACTIVATE)], True),
+        ([(OPERATOR, ACTIVATE), (MEMBER, ACTIVATE)], True),
+        ([(MEMBER, ACTIVATE), (OPERATOR, DEACTIVATE), (OPERATOR, ACTIVATE)], True),
+        ([(OPERATOR, ACTIVATE), (OPERATOR, DEACTIVATE), (MEMBER, ACTIVATE)], False),
+    ],
+)
+def test_a_member_clears_only_an_alarm_that_no_operator_has_raised(history: list[Any], stays: bool) -> None:
+    state, follower = new_state(Store(Backend())), new_state(Store(Backend()))
+    for caller, action in history:
+        request(state, caller, action)
+    received = Store(state.store.backend)
+    follower.restore(received, LeaseStore(received))
+    for one in (state, follower):
+        request(one, MEMBER, DEACTIVATE)
+        assert (one.alarms.is_on(NOSPACE, 1), one.alarms.is_automatic(1)) == (stays, False)
+
+
+def test_who_raised_an_alarm_survives_a_restart_and_is_not_part_of_backups(tmp_path: Path) -> None:
+    backend = open_backend(tmp_path / "store")
+    state = new_state(Store(backend))
+    request(state, MEMBER, ACTIVATE, 1)
+    request(state, OPERATOR, ACTIVATE, 2)
+    snapshot = state.snapshot()
+    snapshot.changes.write()
+    backend.end_flush(snapshot.changes)
+    backend.close()
+    backend = open_backend(tmp_path / "store")
+    alarms = Alarms(Store(backend))
+    assert (alarms.is_automatic(1), alarms.is_automatic(2)) == (True, False)
+    assert [one.SerializeToString() for one in stored_alarms(backend)] == [b"\x08\x01\x10\x01", b"\x08\x02\x10\x01"]
+    alarms.forget()
+    alarms.load()
+    assert (alarms.get(), alarms.is_automatic(1)) == ([], False)
+    backend.close()
+
+
+def test_a_client_cannot_pose_as_the_member_by_appending_a_caller_to_its_request() -> None:
+    state = new_state(Store(Backend()))
+    forged = log_pb2.Proposal(caller=log_pb2.Caller(member=True)).SerializeToString()
+    encoded = rpc_pb2.AlarmRequest(action=ACTIVATE, memberID=1, alarm=NOSPACE).SerializeToString()
+    commit(state, encode_proposal(0, "alarm", encoded + forged))
+    assert (state.alarms.is_on(NOSPACE, 1), state.alarms.is_automatic(1)) == (True, False)
+
+
+@pytest.mark.parametrize("removal", [{"remove": 2}, {"sole": rpc_pb2.Member(ID=1)}], ids=["remove", "sole"])
+@pytest.mark.parametrize(
+    ("caller", "kind", "stays"), [(MEMBER, NOSPACE, False), (OPERATOR, NOSPACE, True), (MEMBER, CORRUPT, True)]
+)
+def test_a_removal_drops_only_the_automatic_alarm_of_that_member(
+    removal: dict[str, Any], caller: Caller | None, kind: Any, stays: bool
+) -> None:
+    state = new_state(Store(Backend()))
+    change_members(state, add=rpc_pb2.Member(ID=2, peerURLs=["http://n2:2380"]))
+    request(state, MEMBER, ACTIVATE, 1)
+    request(state, caller, ACTIVATE, 2, kind)
+    change_members(state, **removal)
+    for alarms in (state.alarms, Alarms(state.store)):
+        assert (alarms.is_on(kind, 2), alarms.is_automatic(1)) == (stays, True)
+    # The member may have proposed this before its removal.
+    request(state, caller, ACTIVATE, 2, kind)
+    assert state.alarms.is_on(kind, 2) == stays
+
+
+# Quota
+
+
+class Member:
+    """A quota whose sizes the test sets. Its proposals are applied at once, unless they are `delayed`."""
+
+    def __init__(self, max_bytes: int = 1000, used_bytes: int = 0, free_bytes: int = 1 << 40) -> None:
+        self.state = new_state(Store(Backend()))
+        self.store = Store(Backend())
+        self.store.history.live_bytes = used_bytes
+        self.volume = FixedVolume(free_bytes)
+        self.thread = Thread()
+        self.proposed: list[int] = []
+        self.delayed = False
+        self.future: asyncio.Future[list[bytes]]
+        lifecycle = Lifecycle(1)
+        self.quota = Quota(
+            cast("Any", SimpleNamespace(id=1, leader=1)),
+            self.store,
+            self.state.alarms,
+            propose=self._propose,
+            may_raise=lambda: True,
+            max_bytes=max_bytes,
+            volume=self.volume,
+            jobs=BackgroundJobs(lifecycle),
+            thread=self.thread.run,
+            lifecycle=lifecycle,
+        )
+
+    def _propose(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
+        self.proposed.append(rpc_pb2.AlarmRequest.FromString(request).action)
+        self.future = asyncio.get_running_loop().create_future()
+        if not self.delayed:
+            commit(self.state, encode_proposal(0, operation, request, caller))
+            self.future.set_result([])
+        return self.future
+
+    async def alarmed(self) -> bool:
+        """Let some measurements pass, and return whether the alarm is active then."""
+        for _ in range(3):
+            await asyncio.sleep(MEASURE_SECONDS)
+            self.quota.tick()
+            await settle()
+        return self.state.alarms.is_on(NOSPACE, 1)
+
+
+@pytest.mark.parametrize("sizes", [{"used_bytes": 900}, {"max_bytes": -1, "free_bytes": 64 * MIB + 100}])
+@in_virtual_time
+async def test_a_request_that_exceeds_the_quota_or_the_disk_raises_the_alarm_once(sizes: dict[str, int]) -> None:
+    member = Member(**sizes)
+    assert not await member.alarmed()
+    await member.quota.admit(99)
+    for _ in range(2):
+        with pytest.raises(errors.NoSpace):
+            await member.quota.admit(100)
+    assert await member.alarmed()
+    assert member.proposed == [ACTIVATE]
+
+
+@pytest.mark.parametrize("sizes", [{"used_bytes": 899}, {"max_bytes": -1, "free_bytes": 161 * MIB}])
+@in_virtual_time
+async def test_a_request_that_is_too_large_for_a_member_with_room_raises_no_alarm(sizes: dict[str, int]) -> None:
+    member = Member(**sizes)
+    assert not await member.alarmed()
+    with pytest.raises(errors.NoSpace):
+        await member.quota.admit(100 * MIB)
+    assert member.proposed == []
+
+
+@in_virtual_time
+async def test_the_alarm_is_cleared_below_90_percent_of_the_quota() -> None:
+    member = Member(used_bytes=1000)
+    member.quota.raise_alarm()
+    for used_bytes, alarmed in ((900, True), (899, False), (999, False)):
+        member.store.history.live_bytes = used_bytes
+        assert await member.alarmed() == alarmed
+    assert member.proposed == [ACTIVATE, DEACTIVATE]
+
+
+@pytest.mark.parametrize("max_bytes", [1000, -1])
+@in_virtual_time
+async def test_the_disk_raises_the_alarm_at_64_mib_and_clears_it_above_160_mib(max_bytes: int) -> None:
+    member = Member(max_bytes)
+    for free_mib, alarmed in ((65, False), (64, True), (160, True), (161, False), (65, False)):
+        member.volume.free = free_mib * MIB
+        assert await member.alarmed() == alarmed
+    assert member.proposed == [ACTIVATE, DEACTIVATE]
+
+
+@in_virtual_time
+async def test_fast_writes_do_not_use_up_the_reserve_between_two_measurements() -> None:
+    member = Member(max_bytes=-1, free_bytes=200 * MIB)
+    member.quota.tick()
+    while member.volume.free > 0 and member.quota.admits(MIB):
+        member.volume.free -= 2 * MIB
+    assert member.volume.free == 64 * MIB
+
+
+@in_virtual_time
+async def test_a_restarted_member_keeps_its_alarm_until_it_has_measured_its_disk() -> None:
+    member = Member()
+    request(member.state, MEMBER, ACTIVATE)
+    member.thread.held = True
+    assert await member.alarmed()
+    member.thread.resume()
+    assert not await member.alarmed()
+
+
+@in_virtual_time
+async def test_a_member_does_not_try_to_clear_the_alarm_of_an_operator() -> None:
+    member = Member()
+    request(member.state, OPERATOR, ACTIVATE)
+    assert await member.alarmed()
+    assert member.proposed == []
+
+
+@in_virtual_time
+async def test_clearing_is_proposed_again_only_after_the_previous_proposal_has_failed() -> None:
+    member = Member()
+    request(member.state, MEMBER, ACTIVATE)
+    member.delayed = True
+    assert await member.alarmed()
+    assert member.proposed == [DEACTIVATE]
+    member.delayed = False
+    member.future.set_exception(errors.Timeout())
+    assert not await member.alarmed()

@@ -1,0 +1,225 @@
+"""When the protocol level rises, and what a version refuses that does not support it."""
+
+import asyncio
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.backup.archive import ArchiveError
+from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
+from raftkv.protocol.status import StatusError
+from raftkv.raft import Entry, EntryKind, InstallSnapshot
+from raftkv.replica.persistence.snapshot_files import StoreCopy
+from raftkv.replica.runtime.failures import UnknownEntry, explain
+from raftkv.replica.state.changes import hash_state
+from raftkv.replica.state.membership import Membership
+from raftkv.replica.state.state_machine import ReplicatedState
+from raftkv.store import cluster_version
+from raftkv.store.cooperative import finish
+from raftkv.store.engine import Backend, UnsupportedFormat
+from raftkv.store.mvcc import Store
+from tests.support.replica.alone import in_virtual_time
+from tests.support.store_steps import open_backend
+from tests.unit.backup.archive.world import World
+
+TOO_NEW = "has protocol level 2, but this version of raftkv supports only levels up to 1"
+
+
+@pytest.fixture(autouse=True)
+def _newer_version(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster_version, "SUPPORTED_LEVEL", 2)
+
+
+def roll_back() -> None:
+    cluster_version.SUPPORTED_LEVEL = 1
+
+
+class Log:
+    """The state of members 1, 2 and 3. It is loaded anew for each entry, so nothing may be kept only in memory."""
+
+    def __init__(self) -> None:
+        self.store, self.term = Store(Backend()), 1
+        Membership(self.store).bootstrap([rpc_pb2.Member(ID=number) for number in (1, 2, 3)])
+
+    @property
+    def state(self) -> ReplicatedState:
+        return ReplicatedState(self.store, Membership(self.store))
+
+    @property
+    def level(self) -> int:
+        return Membership(self.store).versions.level
+
+    def apply(self, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> None:
+        state = self.state
+        finish(state.apply(Entry(self.term, state.index + 1, kind, data)))
+
+    def propose(self, **operation: Any) -> None:
+        self.apply(log_pb2.Batch(proposals=[operation]).SerializeToString())
+
+    def change(self, **change: Any) -> None:
+        self.apply(log_pb2.ConfChange(**change).SerializeToString(), EntryKind.CONF_CHANGE)
+
+    def publish(self, *members: int, level: int = 2) -> None:
+        for member in members:
+            self.propose(member_attributes={"member_id": member, "version": f"v{level}", "level": level})
+
+    def confirm(self, *members: int, level: int = 2) -> None:
+        for member in members:
+            self.propose(level_confirmation={"member_id": member, "level": level})
+
+
+@pytest.fixture
+def log() -> Log:
+    """All members have published level 2, and all but member 3 have confirmed it."""
+    log = Log()
+    log.publish(1, 2, 3)
+    log.confirm(1, 2)
+    return log
+
+
+def test_every_operation_has_a_level() -> None:
+    kinds = log_pb2.Proposal.DESCRIPTOR.oneofs[0], log_pb2.ConfChange.DESCRIPTOR.oneofs[0]
+    assert sorted(cluster_version.OPERATION_LEVELS) == sorted(field.name for kind in kinds for field in kind.fields)
+
+
+def test_the_last_confirmation_raises_the_level_for_good(log: Log) -> None:
+    log.confirm(1, 2, 9)
+    assert log.level == 1
+    assert [Membership(log.store).versions.awaits(member, 1) for member in (1, 2, 3)] == [False, False, True]
+    log.confirm(3)
+    assert log.level == 2
+    log.publish(1, 2, 3, level=1)
+    log.confirm(1, 2, 3, level=1)
+    log.change(add={"ID": 4})
+    assert log.level == 2
+
+
+def test_the_level_rises_to_that_of_the_oldest_member(log: Log) -> None:
+    log.publish(1, 2, level=3)
+    log.confirm(1, 2, 3, level=3)
+    assert log.level == 1
+    log.confirm(1, 2, 3)
+    assert log.level == 2
+
+
+def test_a_late_confirmation_does_not_undo_a_rollback(log: Log) -> None:
+    log.publish(3, level=1)
+    log.confirm(1, 2, 3)
+    assert log.level == 1
+
+
+@pytest.mark.parametrize("event", ["restart", "election", "membership change"])
+def test_all_members_confirm_again(log: Log, event: str) -> None:
+    """The others may have been rolled back meanwhile, and be unable to publish that yet."""
+    if event == "restart":
+        log.publish(3)
+    elif event == "election":
+        log.term += 1
+    else:
+        log.change(update={"ID": 1, "peerURLs": ["http://moved:2380"]})
+    assert Membership(log.store).versions.awaits(1, log.term)
+    log.confirm(3)
+    assert log.level == 1
+    log.confirm(1, 2)
+    assert log.level == 2
+
+
+@pytest.mark.parametrize(
+    "change", [{"add": {"ID": 4, "isLearner": True}}, {"replace": {"old": 3, "new": 4}}], ids=["added", "rejoined"]
+)
+def test_a_learner_holds_the_level_back_until_it_is_removed(log: Log, change: dict[str, Any]) -> None:
+    log.change(**change)
+    log.confirm(1, 2, 3, 4)
+    assert log.level == 1
+    log.change(remove=4)
+    log.confirm(1, 2, 3)
+    assert log.level == 2
+
+
+def test_a_restored_store_keeps_its_level_and_forgets_the_versions(log: Log) -> None:
+    log.confirm(3)
+    Membership(log.store).bootstrap([rpc_pb2.Member(ID=1)])
+    assert (log.level, Membership(log.store).versions.published) == (2, {1: ("", 1)})
+
+
+def test_unknown_attributes_do_not_change_the_hash() -> None:
+    attributes = log_pb2.MemberAttributes(member_id=1, version="v2", level=2).SerializeToString()
+    hashes = set()
+    for unknown in (b"", b"\x78\x01"):
+        log = Log()
+        log.propose(member_attributes=log_pb2.MemberAttributes.FromString(attributes + unknown))
+        hashes.add(hash_state(log.store.view(), 1))
+    assert len(hashes) == 1
+
+
+def test_a_member_that_is_rolled_back_too_late_stops_before_the_level(log: Log) -> None:
+    roll_back()
+    with pytest.raises(UnknownEntry) as stopped:
+        log.confirm(3)
+    assert "a protocol level (2) that this version of raftkv does not know" in str(explain(stopped.value, 1))
+    assert log.level == 1
+
+
+async def raise_level(world: World) -> None:
+    await world.entry({"member_attributes": {"member_id": 1, "level": 2}})
+    await world.entry({"level_confirmation": {"member_id": 1, "level": 2}})
+
+
+@in_virtual_time
+async def test_newer_operations_and_changes_are_not_proposed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(cluster_version.OPERATION_LEVELS, "put", 2)
+    monkeypatch.setitem(cluster_version.OPERATION_LEVELS, "add", 2)
+    add = peer_pb2.MemberChange(add={"peerURLs": ["http://new:2380"], "isLearner": True})
+    async with World(tmp_path) as world:
+        last = world.replica.node.log.last_index
+        with pytest.raises(StatusError, match="put needs protocol level 2, but the cluster is at level 1"):
+            await world.write(1)
+        with pytest.raises(StatusError, match="add needs protocol level 2"):
+            await world.replica.api.member_changes.change(add)
+        assert world.replica.node.log.last_index == last
+        await raise_level(world)
+        await world.write(1)
+        await world.replica.api.member_changes.change(add)
+
+
+@in_virtual_time
+async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) -> None:
+    async with World(tmp_path) as newer:
+        await raise_level(newer)
+        await asyncio.sleep(5)
+        with closing(StoreCopy(newer.store.backend)) as copy:
+            message, data = InstallSnapshot(2, 1, 9, copy.metadata()), copy.read(0, copy.size_bytes)
+    roll_back()
+    with pytest.raises(UnsupportedFormat, match=TOO_NEW):
+        open_backend(newer.data / "store")
+    (tmp_path / "older").mkdir()
+    async with World(tmp_path / "older") as older:
+        incoming = older.replica.parts.incoming.begin(message)
+        with pytest.raises(StatusError, match=TOO_NEW):
+            await incoming.write(data)
+        incoming.abandon()
+        await older.replica.parts.incoming.close()
+        assert TOO_NEW in str(explain(older.replica.lifecycle.failed.result(), 1))
+
+
+@in_virtual_time
+async def test_an_archive_is_restored_only_up_to_a_level_that_is_too_new(tmp_path: Path) -> None:
+    async with World(tmp_path) as world:
+        await world.write(2)
+        await raise_level(world)
+        await world.write(2)
+        await asyncio.sleep(1)
+        world.check_restores()
+        roll_back()
+        with pytest.raises(ArchiveError, match=rf"of the archive {TOO_NEW}.*\(--rev 3\)"):
+            world.check_restores()
+        world.check_restores(3)
+        cluster_version.SUPPORTED_LEVEL = 2
+        world.bucket.objects.clear()
+        await asyncio.sleep(120)
+        world.check_restores()
+        roll_back()
+        with pytest.raises(ArchiveError, match=f"the full copy .* is from another version: .*{TOO_NEW}"):
+            world.check_restores()

@@ -1,0 +1,413 @@
+"""Background work keeps up with generated writes that never pause, and no event loop iteration does too much of it.
+
+Writes wait only for the watch hub, so other work gets no idle iterations. Progress is counted in iterations.
+"""
+
+import asyncio
+import base64
+import json
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from itertools import count, pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftkv.pb import log_pb2
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, RaftNode
+from raftkv.replica.driver.applier import OVERLOADED_SECONDS
+from raftkv.replica.driver.headers import HeaderEncoder
+from raftkv.replica.environment import ReplicaOptions
+from raftkv.replica.replica import Replica
+from raftkv.replica.requests.leases import MAX_SLICE_KEYS
+from raftkv.replica.runtime.read_scheduler import READ_BUDGET
+from raftkv.replica.state.membership import Membership
+from raftkv.server.api.watch import WatchService
+from raftkv.server.gateway import Gateway
+from raftkv.store.cooperative import Steps
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal
+from raftkv.store.watch.queue import QUEUE_BYTES
+from raftkv.system.disk import OsDisk
+from raftkv.tools.simulation.disk import FaultyDisk
+from raftkv.transport.grpc import App, Method
+from raftkv.transport.grpc.framing import Deframer, frame
+from raftkv.transport.http import ServerLoad, frames
+from tests.support.replica.environment import make_ports
+from tests.support.store_steps import open_backend
+from tests.unit.transport.http.memory import POST, Client, run_iterations
+
+WATCH = "/etcdserverpb.Watch/Watch"
+HEADERS = [*POST[:2], (":path", WATCH), (":authority", "x"), ("content-type", "application/grpc")]
+WINDOW_BYTES = 8 << 20
+"""Flow-control window of a client, which it renews once per iteration."""
+ITERATION_SECONDS = 0.01
+KEYS = 2000
+MAX_WAITS = 12
+"""Limit of consecutive iterations without writes."""
+
+
+@dataclass(frozen=True)
+class Load:
+    """The writes of one iteration."""
+
+    requests: int
+    puts: int
+    """Puts per request."""
+    value_bytes: int
+
+    @property
+    def events(self) -> int:
+        return self.requests * self.puts
+
+
+LOADS = {
+    "kubernetes": Load(64, 1, 8000),
+    "small values": Load(150, 1, 300),
+    "large values": Load(2, 1, 400_000),
+    "large transactions": Load(3, 128, 500),
+}
+
+
+class Member:
+    """A member with a disk that takes no time. Its clock advances only with its writes."""
+
+    def __init__(self, directory: Path, load: Load, rng: random.Random, voters: int) -> None:
+        self.load, self.rng = load, rng
+        self.iterations = 0
+        loop: Any = asyncio.get_running_loop()
+        loop.time = lambda: self.iterations * ITERATION_SECONDS
+        self.store = Store(open_backend("store", FaultyDisk()))
+        membership = Membership(self.store)
+        membership.bootstrap([pb.Member(ID=number + 1) for number in range(voters)])
+        self.replica = Replica(
+            node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+            wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
+            store=self.store,
+            membership=membership,
+            headers=HeaderEncoder(1, 1),
+            ports=make_ports(rng, wal_thread=lambda work, done: loop.call_soon(done, None)),
+            options=ReplicaOptions(tick_seconds=0.1, election_ticks=10, quota_bytes=-1),
+        )
+        self.server_load = ServerLoad()
+        service = WatchService(self.replica.api, progress_seconds=1e6)
+        self.app = App({WATCH: Method.bidi(service.watch)}, load=self.server_load)
+        self.readers: list[Reader] = []
+        self.new_keys = count()
+
+    async def iterate(self, iterations: int = 1, lease: int = 0) -> None:
+        """Write in each iteration, directly to the store. Keys with a lease are new ones."""
+        for _ in range(iterations):
+            await self._wait_for_watches()
+            value = bytes(self.load.value_bytes)
+            for _ in range(self.load.requests):
+                first = self.rng.randrange(KEYS if len(value) < 100_000 else 4)
+                numbers = [next(self.new_keys) if lease else (first + n) % KEYS for n in range(self.load.puts)]
+                puts = [pb.PutRequest(key=b"k%04d" % number, value=value, lease=lease) for number in numbers]
+                self.store.txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts]))
+            self.replica.parts.watches.notify(overloaded=False)
+            self.iterations += 1
+            await asyncio.sleep(0)
+            for reader in self.readers:
+                reader.read()
+
+    async def _wait_for_watches(self) -> None:
+        """Like the applier, write nothing while the hub takes steps. It must not hold up the writes for long."""
+        for _ in range(MAX_WAITS):
+            if not self.replica.parts.watches.busy:
+                return
+            await asyncio.sleep(0)
+        pytest.fail("the watchers hold up the writes")
+
+
+@asynccontextmanager
+async def running(directory: Path, load: Load, seed: int = 0, voters: int = 1) -> AsyncIterator[Member]:
+    member = Member(directory, load, random.Random(seed), voters)
+    member.replica.start()
+    await run_iterations(10)
+    try:
+        yield member
+    finally:
+        for reader in member.readers:
+            reader.client.connection.abort()
+        await run_iterations()
+        member.store.backend.close()
+
+
+class Reader:
+    """A watch stream on a connection of its own."""
+
+    def __init__(self, member: Member, *, paused: bool = False) -> None:
+        self._member = member
+        self.paused = paused
+        self.client = Client(
+            member.app,
+            settings=[(frames.INITIAL_WINDOW_SIZE, 1000 if paused else WINDOW_BYTES)],
+            load=member.server_load,
+        )
+        self.client.send(
+            frames.number_frame(frames.WINDOW_UPDATE, 0, 1 << 30), self.client.headers(1, HEADERS, end=False)
+        )
+        self._unacknowledged = WINDOW_BYTES if paused else 0
+        self._deframer = Deframer(b"", 1 << 30)
+        self._ids = count(1)
+        self.revisions: dict[int, int] = {}
+        """Last revision received by each watcher of all keys."""
+        member.readers.append(self)
+
+    def watch(self, start: int, *, narrow: bool = False, prev_kv: bool = True) -> None:
+        create = pb.WatchCreateRequest(key=b"k", range_end=b"k0001" if narrow else b"l", prev_kv=prev_kv)
+        create.start_revision, create.watch_id = start, next(self._ids)
+        if not narrow:
+            self.revisions[create.watch_id] = start - 1
+        request = frame(pb.WatchRequest(create_request=create).SerializeToString(), 1000)
+        self.client.send(frames.frame(frames.DATA, 0, 1, request))
+
+    def read(self) -> None:
+        if self.paused:
+            return
+        data = b"".join(one.payload for one in self.client.received() if one.kind == frames.DATA)
+        for response in map(pb.WatchResponse.FromString, self._deframer.feed(data)):
+            assert not response.canceled
+            if response.events and response.watch_id in self.revisions:
+                assert response.events[0].kv.mod_revision == self.revisions[response.watch_id] + 1
+                self.revisions[response.watch_id] = response.events[-1].kv.mod_revision
+        if size := self._unacknowledged + len(data):
+            self._unacknowledged = 0
+            self.client.send(frames.number_frame(frames.WINDOW_UPDATE, 1, size))
+
+    @property
+    def lag(self) -> float:
+        """Number of iterations by which the slowest watcher of all keys is behind."""
+        revision = self._member.store.revision
+        return (revision - min(self.revisions.values(), default=revision)) / self._member.load.requests
+
+
+def for_each_load(scenario: Callable[[Member], Awaitable[None]]) -> Callable[..., None]:
+    @pytest.mark.parametrize("load", LOADS.values(), ids=LOADS)
+    def test(load: Load, tmp_path: Path) -> None:
+        async def main() -> None:
+            async with running(tmp_path, load) as member:
+                await scenario(member)
+
+        asyncio.run(main())
+
+    return test
+
+
+@for_each_load
+async def test_a_prompt_watcher_stays_synced_beside_clients_that_do_not_read(member: Member) -> None:
+    """The others use little memory, and hardly any of the bytes in flight, which writes need."""
+    prompt, *stuck = (Reader(member, paused=number > 0) for number in range(6))
+    for reader in (prompt, *stuck):
+        reader.watch(2)
+    await run_iterations()
+    for _ in range(15):
+        await member.iterate()
+        assert prompt.lag <= 2
+    assert member.replica.api.hub.count().unsynced == len(stuck)
+    assert member.replica.api.hub.memory.queued_bytes <= 6 * (2 * QUEUE_BYTES + 2 * member.load.value_bytes)
+    assert member.server_load.bytes <= len(stuck) * 2 * frames.FRAME_BYTES
+
+
+@for_each_load
+async def test_a_watcher_catches_up_after_a_pause(member: Member) -> None:
+    reader = Reader(member, paused=True)
+    reader.watch(2)
+    await member.iterate(12)
+    reader.paused = False
+    await member.iterate(16)
+    assert reader.lag <= 2
+    assert not member.replica.api.hub.count().unsynced
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_watchers_at_any_positions_catch_up_in_bounded_steps(seed: int, tmp_path: Path) -> None:
+    rng = random.Random(seed)
+    puts, value_bytes = rng.choice([1, 1, 8, 100]), rng.choice([100, 2000, 8000, 100_000])
+    puts = min(puts, 200_000 // value_bytes)
+    load = Load(max(1, min(200, 200_000 // value_bytes) // puts), puts, value_bytes)
+
+    async def scenario() -> None:
+        async with running(tmp_path, load, seed) as member:
+            await member.iterate(20)
+            member.store.flush()
+            readers = [Reader(member) for _ in range(rng.choice([1, 4]))]
+            watchers = rng.choice([1, 3, 8])
+            for _ in range(watchers):
+                start = rng.randrange(2, member.store.revision)
+                rng.choice(readers).watch(start, narrow=rng.random() < 0.4, prev_kv=rng.random() < 0.7)
+            hub, sent = member.replica.api.hub, [0]
+            await member.iterate(4)
+            while hub.count().unsynced or max(reader.lag for reader in readers) > 2:
+                assert member.iterations < 70, f"{load} starves {hub.count()}"
+                await member.iterate()
+                sent.append(hub.count().events)
+            assert all(after - before <= watchers * (10 * load.events + 300) for before, after in pairwise(sent[1:]))
+
+    asyncio.run(scenario())
+
+
+def test_watchers_far_apart_do_not_starve_each_other(tmp_path: Path) -> None:
+    """In rotation, each of them would advance more slowly than the store."""
+
+    async def scenario() -> None:
+        async with running(tmp_path, Load(8, 1, 8000)) as member:
+            await member.iterate(160)
+            for number in range(8):
+                Reader(member).watch(2 + number * 160, narrow=True)
+            await member.iterate(30)
+            assert member.replica.api.hub.count().unsynced < 8
+            await member.iterate(70)
+            assert not member.replica.api.hub.count().unsynced
+
+    asyncio.run(scenario())
+
+
+def test_a_prompt_watcher_catches_up_between_slow_ones(tmp_path: Path) -> None:
+    """The closest and the farthest watcher have room in every iteration, but take less than is written."""
+
+    async def scenario() -> None:
+        async with running(tmp_path, LOADS["kubernetes"]) as member:
+            await member.iterate(30)
+            slow = [member.replica.api.hub.open(lambda: None) for _ in range(3)]
+            for stream, start in zip(slow, (2, 1400, 1800), strict=True):
+                stream.create(pb.WatchCreateRequest(key=b"k", range_end=b"l", prev_kv=True, start_revision=start))
+            prompt = Reader(member)
+            prompt.watch(1000)
+            for _ in range(25):
+                for stream in slow:
+                    while stream.take():
+                        pass
+                await member.iterate()
+            assert prompt.lag <= 2
+
+    asyncio.run(scenario())
+
+
+class JsonReader:
+    """A watcher of the JSON gateway, of the keys from "k" to `range_end`."""
+
+    def __init__(self, gateway: Gateway, range_end: bytes = b"l") -> None:
+        keys = {"key": base64.b64encode(b"k").decode(), "range_end": base64.b64encode(range_end).decode()}
+        body = json.dumps({"create_request": {**keys, "prev_kv": True, "start_revision": 2}}).encode()
+        requests: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+        requests.put_nowait({"type": "http.request", "body": body})
+        self.revision = 0
+        """Last revision received."""
+        scope = {"type": "http", "method": "POST", "path": "/v3/watch", "headers": []}
+        self.call = asyncio.create_task(gateway(scope, requests.get, self._send))
+
+    async def _send(self, event: Any) -> None:
+        if events := json.loads(event.get("body") or "{}").get("result", {}).get("events"):
+            self.revision = int(events[-1]["kv"]["mod_revision"])
+
+
+@for_each_load
+async def test_a_watcher_of_the_json_gateway_catches_up_and_stays_synced(member: Member) -> None:
+    await member.iterate(3)
+    reader = JsonReader(Gateway(member.app, max_receive_bytes=1 << 20))
+    await member.iterate(30)
+    assert member.store.revision - reader.revision <= 2 * member.load.requests
+    reader.call.cancel()
+
+
+def test_json_watchers_that_exceed_the_budget_do_not_starve_a_later_one(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with running(tmp_path, LOADS["large transactions"]) as member:
+            gateway = Gateway(member.app, max_receive_bytes=1 << 20)
+            readers = [JsonReader(gateway) for _ in range(20)]
+            await member.iterate(8)
+            readers.append(JsonReader(gateway, b"k1"))
+            await member.iterate(16)
+            assert all(reader.revision for reader in readers)
+            for reader in readers:
+                reader.call.cancel()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("load", [Load(100, 1, 10), Load(4, 128, 10)], ids=str)
+def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with running(tmp_path, load) as member:
+            store = member.store
+            await member.iterate(20)
+            for _ in range(3):
+                store.compact(store.revision - 10 * load.requests)
+                member.replica.parts.compaction.start()
+                for _ in range(12):
+                    before = store.counts.compacted
+                    await member.iterate()
+                    assert store.counts.compacted - before <= 50 * load.events
+                assert not store.compacting
+
+    asyncio.run(scenario())
+
+
+def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
+    load = Load(2, 128, 10)
+
+    async def scenario() -> None:
+        async with running(tmp_path, load) as member:
+            leases, counts = member.replica.state.leases, member.store.counts
+            for lease in range(1, 200):
+                leases.grant(lease, 0)
+                before = counts.deletes
+                await member.iterate(lease=lease)
+                assert counts.deletes - before <= MAX_SLICE_KEYS
+                assert len(leases) <= 50
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("puts", "budgets"), [(0, 1), (64, 3), (400, 5)])
+def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets: int, tmp_path: Path) -> None:
+    steps = count()
+
+    def endless() -> Steps[None]:
+        for _ in steps:
+            yield READ_BUDGET
+
+    async def scenario() -> None:
+        async with running(tmp_path, Load(0, 0, 0)) as member:
+            read = member.replica.api.scheduler.run(endless)
+            for _ in range(40):
+                for _ in range(puts):
+                    member.replica.api.consensus.propose("put", pb.PutRequest(key=b"k").SerializeToString())
+                await asyncio.sleep(0)
+            read.cancel()
+
+    asyncio.run(scenario())
+    assert budgets / 2 < next(steps) / 40 <= budgets + 0.1
+
+
+def test_a_follower_that_falls_behind_applies_before_its_watchers_catch_up(tmp_path: Path) -> None:
+    load = Load(500, 1, 1000)
+    put = log_pb2.Proposal(put=pb.PutRequest(key=b"k1", value=bytes(load.value_bytes)))
+    batch = log_pb2.Batch(proposals=[put] * load.requests).SerializeToString()
+
+    async def scenario() -> None:
+        async with running(tmp_path, load, voters=3) as member:
+            await member.iterate(20)
+            replica = member.replica
+            stream = replica.api.hub.open(lambda: None)
+            stream.create(pb.WatchCreateRequest(key=b"other", start_revision=2))
+            entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in range(1, 21)]
+            replica.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries, len(entries)))
+
+            async def revisions_per_iteration() -> float:
+                await run_iterations(2)
+                before = stream.watchers[0].next_revision
+                await run_iterations(3)
+                return (stream.watchers[0].next_revision - before) / 3
+
+            assert await revisions_per_iteration() > 2 * load.events
+            member.iterations += round(OVERLOADED_SECONDS / ITERATION_SECONDS) + 1
+            assert 0 < await revisions_per_iteration() < load.events / 10
+
+    asyncio.run(scenario())

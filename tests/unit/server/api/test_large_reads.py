@@ -1,0 +1,210 @@
+"""Large reads share the event loop with each other, with small reads and with writes."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import pytest
+
+from raftkv import errors
+from raftkv.pb import rpc_pb2 as pb
+from raftkv.replica.replica import Replica
+from raftkv.replica.runtime.read_scheduler import MAX_LARGE_READS, ReadScheduler
+from raftkv.server.api.kv import KVService
+from raftkv.server.api.messages import RequestLimits
+from raftkv.store.cooperative import LARGE, Steps
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.transport.grpc import Context
+from tests.support import virtual
+from tests.support.replica.idle import leading_replica
+
+KEYS = 6000
+ALL = pb.RangeRequest(key=b"k", range_end=b"l")
+NEWEST = pb.RangeRequest(key=b"k", range_end=b"l", limit=1, sort_target="MOD", sort_order="DESCEND")
+UNCHANGED = pb.Compare(key=b"k", range_end=b"l", target="VERSION", version=1)
+CONTEXT = Context([], None, None)
+
+
+def filled(value: bytes = b"v") -> Store:
+    store = Store(Backend(), slice_keys=100)
+    for number in range(KEYS):
+        store.put(pb.PutRequest(key=b"k%06d" % number, value=value))
+    return store
+
+
+def put(key: bytes) -> pb.RequestOp:
+    return pb.RequestOp(request_put=pb.PutRequest(key=key))
+
+
+class World:
+    """The KV service of a cluster of one."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.service = KVService(replica.api, RequestLimits())
+
+    def range(self, request: pb.RangeRequest) -> "asyncio.Task[pb.RangeResponse]":
+        async def call() -> pb.RangeResponse:
+            return pb.RangeResponse.FromString(joined(await self.service.range(request.SerializeToString(), CONTEXT)))
+
+        return asyncio.create_task(call())
+
+    def txn(self, request: pb.TxnRequest) -> "asyncio.Task[pb.TxnResponse]":
+        async def call() -> pb.TxnResponse:
+            return pb.TxnResponse.FromString(joined(await self.service.txn(request.SerializeToString(), CONTEXT)))
+
+        return asyncio.create_task(call())
+
+
+def joined(response: object) -> bytes:
+    return b"".join(response)  # type: ignore[arg-type]
+
+
+def scenario(test: Callable[[World], Awaitable[None]]) -> Callable[[Path], None]:
+    def run(tmp_path: Path) -> None:
+        async def main() -> None:
+            replica = await leading_replica(tmp_path, filled(), read_budget=100, apply_budget=10)
+            await test(World(replica))
+            assert not replica.state.store._readers
+
+        virtual.run(main())
+
+    return run
+
+
+@scenario
+async def test_small_reads_do_not_wait_for_large_ones(world: World) -> None:
+    large = [world.range(request) for request in [ALL, NEWEST] * 5]
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    small = world.range(pb.RangeRequest(key=b"k", range_end=b"l", limit=10))
+    await asyncio.sleep(0)
+    assert small.done()
+    assert not any(read.done() for read in large)
+    assert [len(response.kvs) for response in await asyncio.gather(*large)] == [KEYS, 1] * 5
+
+
+@scenario
+async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(world: World) -> None:
+    store = world.replica.state.store
+    revision, expected = store.revision, pb.RangeResponse.FromString(b"".join(store.range(ALL)))
+    reads = [world.range(ALL) for _ in range(2 * MAX_LARGE_READS)]
+    await asyncio.sleep(0)
+    store.delete_range(pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
+    store.put(pb.PutRequest(key=b"k-later"))
+    await world.service.compact(pb.CompactionRequest(revision=store.revision).SerializeToString(), CONTEXT)
+    for response in await asyncio.gather(*reads):
+        assert (response.header.revision, response.kvs, response.count) == (revision, expected.kvs, KEYS)
+    await world.replica.parts.compaction.wait()
+    assert store.counts.compacted == 2 * KEYS
+
+
+@scenario
+async def test_a_read_starts_again_after_a_snapshot(world: World) -> None:
+    read = world.range(ALL)
+    await asyncio.sleep(0)
+    other = filled(b"other")
+    other.put(pb.PutRequest(key=b"z"))
+    world.replica.state.store.replace(other)
+    response = await read
+    assert response.header.revision == other.revision
+    assert [kv.value for kv in response.kvs] == [b"other"] * KEYS
+
+
+@scenario
+async def test_cancelled_reads_end(world: World) -> None:
+    reads = [world.range(ALL) for _ in range(5)]
+    while not world.replica.api.scheduler._waiting:
+        await asyncio.sleep(0)
+    for read in reads[:-1]:
+        read.cancel()
+    assert len((await reads[-1]).kvs) == KEYS
+
+
+@scenario
+async def test_reads_end_when_the_member_fails(world: World) -> None:
+    read = world.range(ALL)
+    await asyncio.sleep(0)
+    world.replica.lifecycle.fail(OSError("the log cannot be written"))
+    with pytest.raises(errors.Stopped):
+        await read
+
+
+@scenario
+async def test_no_flush_begins_while_a_compare_pauses(world: World) -> None:
+    """It would store writes of an entry that is applied again after a crash."""
+    state, store = world.replica.state, world.replica.state.store
+    requests = [[put(b"before")], [put(b"guarded")], [put(b"k000001")]]
+    calls = [world.txn(pb.TxnRequest(compare=[UNCHANGED] * (n == 1), success=ops)) for n, ops in enumerate(requests)]
+    flushable: list[tuple[int, int]] = []
+    iterations = pauses = 0
+    while not all(call.done() for call in calls):
+        state.between_entries(lambda: flushable.append((state.index, store.revision)))
+        iterations += 1
+        pauses += len(flushable) < iterations
+        await asyncio.sleep(0)
+    assert pauses > 10
+    assert len(set(flushable)) == len(dict(flushable)) == 2
+    assert [(call.result().succeeded, call.result().header.revision - KEYS) for call in calls] == [
+        (True, 2),
+        (True, 3),
+        (True, 4),
+    ]
+
+
+@scenario
+async def test_the_ranges_of_a_write_do_not_delay_later_writes(world: World) -> None:
+    listing = pb.RequestOp(request_range=ALL)
+    call = world.txn(pb.TxnRequest(success=[listing, put(b"k-first"), listing, put(b"k-second")]))
+    await asyncio.sleep(0)
+    await world.txn(pb.TxnRequest(success=[put(b"k-later")]))
+    assert not call.done()
+    assert not world.replica.parts.proposals, "an applied proposal must not be proposed again in a later term"
+    before, _, between, _ = (await call).responses
+    assert (len(before.response_range.kvs), len(between.response_range.kvs)) == (KEYS, KEYS + 1)
+
+
+def test_the_number_of_large_responses_in_progress_is_limited() -> None:
+    """They do not count as in-flight bytes yet."""
+    collecting = most = 0
+
+    def read() -> Steps[None]:
+        nonlocal collecting, most
+        yield LARGE
+        collecting += 1
+        most = max(most, collecting)
+        yield from [10] * 5
+        collecting -= 1
+
+    async def main() -> None:
+        scheduler = ReadScheduler(10)
+        await asyncio.gather(*[scheduler.run(read) for _ in range(20)])
+
+    virtual.run(main())
+    assert most == MAX_LARGE_READS
+
+
+@scenario
+async def test_the_compares_of_concurrent_writes_do_not_add_up_in_one_iteration(world: World) -> None:
+    """Each compare decodes a value that may have a megabyte, and an entry may hold a thousand transactions."""
+    request = pb.TxnRequest(compare=[pb.Compare(key=b"a")] * 60, success=[put(b"b")])
+    calls, counts = [world.txn(request) for _ in range(50)], world.replica.state.store.counts
+    while not all(call.done() for call in calls):
+        before = counts.ranges
+        await asyncio.sleep(0)
+        assert counts.ranges - before <= 60
+    assert all(call.result().succeeded for call in calls)
+
+
+@scenario
+async def test_the_filtered_gets_of_a_write_are_read_in_steps(world: World) -> None:
+    """Unlike a plain get, each decodes its key and counts the changes that follow it."""
+    get = pb.RequestOp(request_range=pb.RangeRequest(key=b"k000000", min_mod_revision=1))
+    call = world.txn(pb.TxnRequest(success=[*[get] * 120, put(b"a")]))
+    while not world.replica.state.store.newest(b"a"):
+        await asyncio.sleep(0)
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert not call.done()
+    assert [response.response_range.count for response in (await call).responses[:-1]] == [1] * 120

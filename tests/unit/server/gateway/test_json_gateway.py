@@ -1,0 +1,357 @@
+"""The JSON gateway in front of a gRPC application with every kind of handler, at the level of ASGI events."""
+
+import asyncio
+import json
+import threading
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from raftkv.server.gateway import Gateway
+from raftkv.server.gateway import json_gateway as app_module
+from raftkv.transport.grpc import App, Method
+from tests.unit.server.gateway.service import LIMIT, Service
+
+
+class Exchange:
+    """An HTTP request in progress, with the events sent by the client and by the server."""
+
+    def __init__(self, gateway: Gateway, path: str, method: str, headers: dict[str, str]) -> None:
+        self._incoming: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+        self._outgoing: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+        scope = {
+            "type": "http",
+            "method": method,
+            "path": path,
+            "headers": [(name.encode(), value.encode()) for name, value in headers.items()],
+            "client": ("127.0.0.1", 1),
+        }
+        self.task = asyncio.create_task(gateway(scope, self._incoming.get, self._outgoing.put))
+
+    def send(self, body: bytes, *, more: bool = False) -> None:
+        self._incoming.put_nowait({"type": "http.request", "body": body, "more_body": more})
+
+    def leave(self) -> None:
+        self._incoming.put_nowait({"type": "http.disconnect"})
+
+    async def event(self) -> dict[str, Any]:
+        return await asyncio.wait_for(self._outgoing.get(), 90)
+
+    async def start(self) -> tuple[int, dict[bytes, bytes]]:
+        event = await self.event()
+        assert event["type"] == "http.response.start"
+        return event["status"], dict(event["headers"])
+
+    async def line(self) -> Any:
+        event = await self.event()
+        value = json.loads(event["body"])
+        assert event["body"].endswith(b"\n")
+        return value
+
+    async def answer(self) -> tuple[int, bytes]:
+        status, headers = await self.start()
+        body = b""
+        while True:
+            event = await self.event()
+            body += event["body"]
+            if not event.get("more_body"):
+                break
+        if b"content-length" in headers:
+            assert int(headers[b"content-length"]) == len(body)
+        return status, body
+
+
+Ask = Callable[..., Exchange]
+
+
+def run(scenario: Callable[[Service, Ask, App], Awaitable[None]]) -> None:
+    """Run a scenario, and check that every exchange is finished at its end."""
+
+    async def main() -> None:
+        service = Service()
+        gateway, app = service.gateway()
+        exchanges: list[Exchange] = []
+
+        def ask(path: str, body: bytes | None = b"", *, method: str = "POST", **headers: str) -> Exchange:
+            named = {name.replace("_", "-"): value for name, value in headers.items()}
+            exchange = Exchange(gateway, path, method, named)
+            exchanges.append(exchange)
+            if body is not None:
+                exchange.send(body)
+            return exchange
+
+        await scenario(service, ask, app)
+        await asyncio.wait_for(asyncio.gather(*(exchange.task for exchange in exchanges)), 90)
+
+    asyncio.run(main())
+
+
+def test_a_unary_call_returns_json() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        exchange = ask("/v3/kv/range", b'{"key":"Zm9v"}')
+        status, headers = await exchange.start()
+        assert status == 200
+        assert headers == {
+            b"content-type": b"application/json",
+            b"grpc-metadata-content-type": b"application/grpc",
+            b"content-length": b"13",
+        }
+        assert (await exchange.event())["body"] == b'{"count":"3"}'
+
+    run(scenario)
+
+
+def test_a_body_may_arrive_in_several_parts() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        exchange = ask("/v3/kv/range", None)
+        exchange.send(b'{"key":"Z', more=True)
+        exchange.send(b'm9v"}')
+        assert await exchange.answer() == (200, b'{"count":"3"}')
+
+    run(scenario)
+
+
+STATUS = {1: 499, 2: 500, 3: 400, 4: 504, 5: 404, 6: 409, 7: 403, 8: 429, 9: 400, 10: 409, 11: 400, 12: 501, 13: 500}
+STATUS |= {14: 503, 15: 500, 16: 401}
+
+
+@pytest.mark.parametrize("code", range(1, 17))
+def test_errors_have_their_http_status_and_exact_message(code: int) -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        status, body = await ask("/v3/kv/range", b'{"key":"cmVmdXNl","limit":%d}' % code).answer()
+        assert status == STATUS[code]
+        text = "100 % nö\\n"
+        assert body == f'{{"code":{code},"message":"{text}","error":"{text}"}}'.encode()
+
+    run(scenario)
+
+
+def test_invalid_paths_methods_and_bodies_are_refused() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        for path in ("/v3/nosuch", "/v3/kv/range/"):
+            assert await ask(path).answer() == (404, b'{"code":5,"message":"Not Found","error":"Not Found"}')
+        status, body = await ask("/v3/kv/range", method="GET").answer()
+        assert (status, json.loads(body)["code"]) == (501, 12)
+        status, body = await ask("/v3/kv/range", b"{bad").answer()
+        assert status == 400
+        text = "invalid JSON: Expecting property name enclosed in double quotes: line 1 column 2 (char 1)"
+        assert json.loads(body) == {"code": 3, "message": text, "error": text}
+        # etcd does not respond to this one.
+        assert await ask("/v3/watch", b"{bad").answer() == (status, body)
+
+    run(scenario)
+
+
+def test_a_method_without_a_handler_is_unimplemented() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        status, body = await ask("/v3/lease/grant", b"{}").answer()
+        assert (status, json.loads(body)["code"]) == (501, 12)
+        status, body = await ask("/v3/election/observe", b"{}").answer()
+        assert (status, json.loads(body)["error"]["code"]) == (501, 12)
+
+    run(scenario)
+
+
+def test_the_request_limit_applies() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        status, body = await ask("/v3/kv/range", b'{"key":"' + b"YWFh" * 400 + b'"}').answer()
+        assert status == 429
+        assert json.loads(body)["message"] == f"grpc: received message larger than max (1203 vs. {LIMIT})"
+        exchange = ask("/v3/kv/range", None)
+        for _ in range(5):
+            exchange.send(b" " * LIMIT, more=True)
+        status, body = await exchange.answer()
+        assert (status, json.loads(body)["code"]) == (429, 8)
+
+    run(scenario)
+
+
+def test_headers_become_metadata_except_those_of_grpc() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        status, _ = await ask(
+            "/v3/kv/range",
+            b"{}",
+            authorization="token",
+            grpc_metadata_hasleader="true",
+            grpc_metadata_grpc_encoding="nosuch",
+            grpc_metadata_content_type="text/html",
+            cookie="secret",
+        ).answer()
+        assert status == 200
+        assert service.context is not None
+        metadata = dict(service.context.metadata)
+        assert metadata.pop("grpcgateway-accept")
+        assert metadata == {
+            "authorization": "token",
+            "hasleader": "true",
+            "content-type": "application/grpc",
+            "te": "trailers",
+        }
+
+    run(scenario)
+
+
+def test_a_timeout_ends_the_call() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        status, body = await ask("/v3/kv/range", b'{"key":"d2FpdA=="}', grpc_timeout="30m").answer()
+        assert (status, json.loads(body)["message"]) == (504, "context deadline exceeded")
+        status, body = await ask("/v3/kv/range", b"{}", grpc_timeout="1x").answer()
+        assert (status, json.loads(body)["message"]) == (400, "invalid grpc-timeout: 1x")
+
+    run(scenario)
+
+
+def test_responses_are_streamed_while_requests_arrive() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        exchange = ask("/v3/watch", None)
+        exchange.send(b'{"create_request":{"watch_id":1}} {"create_', more=True)
+        assert (await exchange.start())[0] == 200
+        assert await exchange.line() == {"result": {"watch_id": "1", "created": True}}
+        exchange.send(b'request":{"watch_id":"2"}}\n', more=True)
+        assert await exchange.line() == {"result": {"watch_id": "2", "created": True}}
+        exchange.send(b'{"cancel_request":{}}', more=True)
+        assert await exchange.line() == {
+            "error": {"code": 11, "message": "etcdserver: mvcc: required revision has been compacted"}
+        }
+        exchange.leave()
+
+    run(scenario)
+
+
+def test_a_stream_continues_after_its_last_request_until_the_client_disconnects() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        exchange = ask("/v3/watch", b'{"create_request":{}}')
+        await exchange.start()
+        assert await exchange.line() == {"result": {"created": True}}
+        assert not service.ended.is_set()
+        exchange.leave()
+        await asyncio.wait_for(service.ended.wait(), 90)
+
+    run(scenario)
+
+
+def test_an_error_before_the_first_response_sets_the_http_status() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        exchange = ask("/v3/watch", b'{"cancel_request":{}}')
+        assert (await exchange.start())[0] == 400
+        assert (await exchange.line())["error"]["code"] == 11
+
+    run(scenario)
+
+
+def test_requests_after_an_invalid_one_are_ignored() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        status, body = await ask("/v3/lease/keepalive", b'{"ID":"7"} {"ID":8}{x').answer()
+        assert (status, body) == (200, b'{"result":{"ID":"7"}}\n{"result":{"ID":"8"}}\n')
+        exchange = ask("/v3/lease/keepalive", None)
+        exchange.send(b'{"ID":7}', more=True)
+        exchange.send(b"{]", more=True)
+        exchange.send(b'{"ID":8}')
+        assert await exchange.answer() == (200, b'{"result":{"ID":"7"}}\n')
+        assert await ask("/v3/lease/keepalive", b"").answer() == (200, b"")
+
+    run(scenario)
+
+
+def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    threads: list[bool] = []
+
+    def recording(function: Callable[..., Any]) -> Callable[..., Any]:
+        def recorded(*arguments: Any) -> Any:
+            threads.append(threading.current_thread() is not threading.main_thread())
+            return function(*arguments)
+
+        return recorded
+
+    for name in ("decode", "encode_watch_response", "transcode"):
+        monkeypatch.setattr(app_module, name, recording(getattr(app_module, name)))
+    monkeypatch.setattr(Service, "limit", 1 << 20)
+
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        async def converted_in_threads(body: bytes) -> list[bool]:
+            threads.clear()
+            assert (await ask("/v3/kv/range", body).answer())[0] == 200
+            return threads
+
+        assert await converted_in_threads(b'{"key":"YQ==","limit":10}') == [False, False]
+        assert await converted_in_threads(b'{"key":"YQ==","limit":1000}') == [False, True]
+        assert await converted_in_threads(b'{"x":[' + b"{}," * 3000 + b'{}],"key":"YQ=="}') == [True, False]
+        threads.clear()
+        exchange = ask("/v3/watch", None)
+        # In several parts, none of which is large.
+        for piece in (b'{"create_request":{"x":[', *[b"[]," * 500] * 4, b"[]]}}"):
+            exchange.send(piece, more=True)
+        await exchange.start()
+        assert await exchange.line() == {"result": {"created": True}}
+        assert threads == [True, False]
+        exchange.leave()
+
+    run(scenario)
+
+
+def test_each_response_of_a_stream_is_one_line() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        status, body = await ask("/v3/maintenance/snapshot").answer()
+        assert (status, body) == (200, b'{"result":{"remaining_bytes":"1"}}\n{"result":{}}\n')
+
+    run(scenario)
+
+
+def test_stopping_the_server_ends_streams() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        exchange = ask("/v3/watch", b'{"create_request":{}}')
+        await exchange.start()
+        await exchange.line()
+        app.stop_streams()
+        assert (await exchange.line())["error"]["code"] == 14
+
+    run(scenario)
+
+
+def test_a_client_that_disconnects_early_leaves_no_call_running() -> None:
+    async def scenario(service: Service, ask: Ask, app: App) -> None:
+        for path in ("/v3/kv/range", "/v3/watch"):
+            exchange = ask(path, None)
+            exchange.send(b"{", more=True)
+            exchange.leave()
+
+    run(scenario)
+
+
+def test_a_websocket_passes_its_token_on_and_ends_with_its_client() -> None:
+    asyncio.run(_serve_websockets())
+
+
+async def _serve_websockets() -> None:
+    service = Service()
+    app = App(
+        {"/etcdserverpb.Watch/Watch": Method.bidi(service.watch), "/etcdserverpb.KV/Range": Method.unary(service.range)}
+    )
+    gateway = Gateway(app, max_receive_bytes=LIMIT)
+    sent: list[Any] = []
+    arriving: asyncio.Queue[Any] = asyncio.Queue()
+
+    async def send(event: Any) -> None:
+        sent.append(event)
+        if "created" in event.get("text", ""):
+            arriving.put_nowait({"type": "websocket.disconnect"})
+
+    def scope(path: str) -> Any:
+        return {"type": "websocket", "path": path, "headers": [(b"host", b"h")], "subprotocols": ["Bearer", "t1"]}
+
+    arriving.put_nowait({"type": "websocket.connect"})
+    arriving.put_nowait({"type": "websocket.receive", "text": '{"key":"YQ=="}'})
+    await gateway(scope("/v3/kv/range"), arriving.get, send)
+    assert service.context is not None
+    assert service.context.metadata["authorization"] == "Bearer t1"
+    assert sent == [
+        {"type": "websocket.accept", "subprotocol": "Bearer", "headers": []},
+        {"type": "websocket.send", "text": '{"count":"1"}'},
+        {"type": "websocket.close", "code": 1000},
+    ]
+    for event in ("connect", "receive"):
+        arriving.put_nowait({"type": f"websocket.{event}", "bytes": b'{"create_request":{"watch_id":3}}'})
+    await gateway(scope("/v3/watch"), arriving.get, send)
+    assert sent[4] == {"type": "websocket.send", "text": '{"result":{"watch_id":"3","created":true}}'}
+    assert service.ended.is_set()

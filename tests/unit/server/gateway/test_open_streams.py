@@ -1,0 +1,177 @@
+"""The limit on open streams also applies to requests that are not gRPC calls: JSON, pages and errors. Over sockets."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+import pytest
+from h2.settings import SettingCodes
+
+from raftkv.server.gateway import Gateway
+from raftkv.server.gateway.router import PageResponse, Router
+from raftkv.transport.grpc import Multiplexer
+from raftkv.transport.http import HttpServer, ServerLoad, listen
+from tests.unit.server.gateway.service import LIMIT, Service
+from tests.unit.transport.grpc.wire import WAIT_SECONDS, Wire, connect
+from tests.unit.transport.grpc.wire import Answer as WireAnswer
+
+JSON = "application/json"
+PATHS = [("POST", "/v3/watch"), ("POST", "/v3/kv/range"), ("POST", "/v3/nothing"), ("PUT", "/v3/kv/range")]
+PATHS += [("POST", "/nothing"), ("POST", "/page"), ("PUT", "/page"), ("OPTIONS", "/page")]
+"""All kinds of requests that wait for the end of the body."""
+RANGE = b'{"key":"YQ=="}'
+
+
+@contextlib.asynccontextmanager
+async def serving(max_streams: int, **settings: int) -> AsyncIterator[tuple[ServerLoad, str, Wire]]:
+    """Run a server with everything that the client port serves. Yield its load, its address and a connection."""
+    load = ServerLoad(max_streams=max_streams)
+    _, app = Service().gateway(load)
+    gateway = Gateway(app, max_receive_bytes=LIMIT, load=load)
+
+    async def page(query: object) -> PageResponse:
+        return PageResponse(200, b"%d open" % load.streams)
+
+    http = Router({"/page": page}, gateway=gateway, origins=["*"])
+    server = HttpServer(Multiplexer(app, http), listen("127.0.0.1", 0), grace_seconds=1.0, load=load)
+    await server.start()
+    try:
+        async with connect(server.address, {SettingCodes[name]: value for name, value in settings.items()}) as wire:
+            yield load, server.address, wire
+        await until(lambda: not load.connections)
+        assert load.streams == load.bytes == 0
+    finally:
+        await server.stop()
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(WAIT_SECONDS):
+        while not condition():
+            await asyncio.sleep(0.001)
+
+
+async def begin(wire: Wire, method: str, path: str) -> int:
+    """Begin a request whose body does not end."""
+    return await wire.open(path, method=method, content_type=JSON, te=None)
+
+
+async def send_whole(wire: Wire, path: str, body: bytes) -> WireAnswer:
+    """Send a request in one piece."""
+    stream = wire.h2.get_next_available_stream_id()
+    wire.answers[stream] = WireAnswer()
+    headers = {":method": "POST", ":path": path, ":scheme": "http", ":authority": "x", "content-type": JSON}
+    wire.h2.send_headers(stream, list(headers.items()))
+    wire.h2.send_data(stream, body, end_stream=True)
+    await wire.flush()
+    return await wire.end_of(stream)
+
+
+def run(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(asyncio.wait_for(scenario(), 100))
+
+
+@pytest.mark.parametrize(("method", "path"), PATHS)
+def test_requests_with_endless_bodies_count_as_streams(method: str, path: str) -> None:
+    async def scenario() -> None:
+        # Errors are also sent without a flow-control window.
+        async with serving(10, INITIAL_WINDOW_SIZE=0) as (load, _, wire):
+            streams = [await begin(wire, method, path) for _ in range(30)]
+            await wire.until(lambda: sum(wire.answers[stream].ended for stream in streams) >= 20)
+            answers = [wire.answers[stream] for stream in streams]
+            assert [answer.headers.get(":status") for answer in answers] == [None] * 10 + ["429"] * 20
+            assert (load.streams, load.refused_calls) == (10, 20)
+            await wire.reset(streams[0])
+            await until(lambda: load.streams == 9)
+            await begin(wire, method, path)
+            await until(lambda: load.streams == 10)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("method", "path"), PATHS)
+def test_requests_with_endless_bodies_time_out(method: str, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv.transport.grpc.inflight.BODY_SECONDS", 0.05)
+
+    async def scenario() -> None:
+        async with serving(10) as (load, _, wire):
+            stream = await begin(wire, method, path)
+            # Receiving a few bytes does not extend the timeout.
+            await wire.data(stream, b" ")
+            answer = await wire.end_of(stream)
+            assert answer.headers[":status"] == {
+                ("POST", "/v3/watch"): "504",
+                ("POST", "/v3/kv/range"): "504",
+                ("PUT", "/v3/kv/range"): "501",
+                ("POST", "/v3/nothing"): "404",
+                ("POST", "/nothing"): "404",
+                ("OPTIONS", "/page"): "200",
+            }.get((method, path), "405")
+            await until(lambda: load.streams == 0)
+
+    run(scenario)
+
+
+def test_a_json_stream_counts_once_and_complete_requests_are_served() -> None:
+    async def scenario() -> None:
+        async with serving(2) as (load, _, wire):
+            streams = [await begin(wire, "POST", "/v3/watch") for _ in range(2)]
+            for stream in streams:
+                await wire.data(stream, b'{"create_request":{}}')
+            await wire.until(lambda: all(wire.answers[stream].body for stream in streams))
+            assert load.streams == 2
+            assert (await send_whole(wire, "/v3/kv/range", RANGE)).headers[":status"] == "200"
+            assert (await send_whole(wire, "/page", b"")).headers[":status"] == "405"
+            for refused in (
+                await send_whole(wire, "/v3/watch", b'{"create_request":{}}'),
+                await wire.end_of(await begin(wire, "POST", "/v3/watch")),
+            ):
+                assert refused.headers[":status"] == "429"
+            assert load.streams == 2
+            for stream in streams:
+                await wire.reset(stream)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("separately", [False, True])
+def test_http1_requests_are_served_at_the_limit_except_watches(separately: bool) -> None:
+    """Also when headers and body arrive separately, as many HTTP/1.1 clients send them."""
+
+    async def scenario() -> None:
+        async with serving(1) as (load, address, wire):
+            await begin(wire, "POST", "/v3/watch")
+            await until(lambda: load.streams == 1)
+            for path, body, status in (
+                ("/v3/kv/range", RANGE, b"200"),
+                ("/v3/watch", b'{"create_request":{}}', b"429"),
+            ):
+                host, _, port = address.rpartition(":")
+                reader, writer = await asyncio.open_connection(host, int(port))
+                head = b"POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % (path.encode(), len(body))
+                writer.write(head if separately else head + body)
+                if separately:
+                    await until(lambda: load.streams == 2)
+                    writer.write(body)
+                async with asyncio.timeout(WAIT_SECONDS):
+                    line = await reader.readline()
+                assert line.split()[1] == status
+                writer.close()
+                await writer.wait_closed()
+                await until(lambda: load.streams == 1)
+
+    run(scenario)
+
+
+def test_a_request_for_a_page_does_not_count_itself() -> None:
+    async def scenario() -> None:
+        async with serving(1) as (_, address, wire):
+            stream = await wire.open("/page", method="GET", content_type=None, te=None, end=True)
+            assert (await wire.end_of(stream)).body == b"0 open"
+            host, _, port = address.rpartition(":")
+            reader, writer = await asyncio.open_connection(host, int(port))
+            writer.write(b"GET /page HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+            async with asyncio.timeout(WAIT_SECONDS):
+                assert (await reader.read()).endswith(b"0 open")
+            writer.close()
+
+    run(scenario)

@@ -1,0 +1,105 @@
+"""A log that has lost its end continues from the store."""
+
+import contextlib
+import errno
+from pathlib import Path
+
+import pytest
+
+from raftkv.raft import Entry, EntryKind
+from raftkv.replica.state.state_machine import set_applied_position
+from raftkv.server.config import StartError
+from raftkv.server.datadir.data_dir import DataDir
+from raftkv.server.datadir.first_start import DamagedStore, check_store_follows, continue_from_store
+from raftkv.server.datadir.identity import DataLost, Identity
+from raftkv.store.engine import Backend
+from raftkv.store.mvcc import Store
+from raftkv.store.wal import Wal, WalContents
+from raftkv.system.disk import OsDisk
+from raftkv.tools.simulation.disk import FaultyDisk
+
+SEGMENT_BYTES = 4096
+
+
+def test_committed_entries_stay_if_the_store_ends_with_a_removed_segment_and_with_its_term(tmp_path: Path) -> None:
+    disk, directory = OsDisk(), str(tmp_path / "wal")
+    with contextlib.closing(Wal.create(disk, directory, b"member", SEGMENT_BYTES)) as wal:
+        for index in (1, 2):
+            wal.write([wal.encode((index, 0, index), [Entry(index, index, EntryKind.NORMAL, b"x" * 3000)])])
+        (last,) = sorted(Path(directory).glob("*.wal"))[1:]
+        without_snapshot = last.read_bytes()
+        wal.write([wal.encode(None, (), snapshot=(1, 1, b""))])
+        for file in wal.release(1):
+            file.close()
+    last.write_bytes(without_snapshot)
+    with contextlib.closing(Backend(str(tmp_path / "store"))) as backend:
+        store = Store(backend)
+        set_applied_position(store, 1, 1)
+        for _ in range(2):
+            wal, contents = Wal.open(disk, directory, SEGMENT_BYTES)
+            with contextlib.closing(wal):
+                wal.repair()
+                continue_from_store(wal, contents, store)
+            assert contents.recovering
+            assert (contents.snapshot[:2], [entry[:2] for entry in contents.entries]) == ((1, 1), [(2, 2)])
+
+
+def test_a_recovery_does_not_excuse_a_store_that_contradicts_a_committed_entry(tmp_path: Path) -> None:
+    entries = [(1, index, 0, b"") for index in (1, 2, 3)]
+    contents = WalContents(
+        Identity(cluster_id=1, member_id=2, cluster_token="token").encode(), (2, 0, 1), entries, recovering=True
+    )
+    with contextlib.closing(Backend(str(tmp_path))) as backend:
+        store = Store(backend)
+        set_applied_position(store, 2, 2)
+        check_store_follows(DataDir(str(tmp_path)), store, contents)
+        contents.hard_state = (2, 0, 2)
+        with pytest.raises(DataLost, match="contains entry 2 of term 2"):
+            check_store_follows(DataDir(str(tmp_path)), store, contents)
+
+
+@pytest.mark.parametrize("recovering", [False, True])
+def test_an_older_store_that_ends_before_the_log_begins_is_damaged(tmp_path: Path, recovering: bool) -> None:
+    contents = WalContents(b"", (1, 0, 6), [(1, 6, 0, b"")], snapshot=(5, 1, b""), recovering=recovering)
+    with contextlib.closing(Backend(str(tmp_path))) as backend:
+        store = Store(backend)
+        set_applied_position(store, 5, 1)
+        check_store_follows(DataDir(str(tmp_path)), store, contents)
+        set_applied_position(store, 4, 1)
+        with pytest.raises(DamagedStore, match="up to 4, but the log begins after 5"):
+            check_store_follows(DataDir(str(tmp_path)), store, contents)
+
+
+@pytest.mark.parametrize("applied", [5, 7])
+def test_an_older_store_is_damaged_if_only_the_commit_index_shows_what_the_log_has_released(
+    tmp_path: Path, applied: int
+) -> None:
+    contents = WalContents(b"", (1, 0, 8), snapshot=(5, 1, b""), recovering=True)
+    with contextlib.closing(Backend(str(tmp_path))) as backend:
+        store = Store(backend)
+        set_applied_position(store, 8, 1)
+        check_store_follows(DataDir(str(tmp_path)), store, contents)
+        set_applied_position(store, applied, 1)
+        with pytest.raises(DamagedStore, match=f"up to {applied}, but the log begins after 8"):
+            check_store_follows(DataDir(str(tmp_path)), store, contents)
+
+
+def test_a_log_that_could_not_continue_from_the_store_does_so_once_the_disk_has_room() -> None:
+    disk, store = FaultyDisk(), Store(Backend())
+    with contextlib.closing(Wal.create(disk, "/wal", b"member", SEGMENT_BYTES)) as created:
+        created.write([created.encode((1, 0, 0), ())])
+    set_applied_position(store, 5, 1)
+
+    def start(*, full: bool) -> None:
+        wal, contents = Wal.open(disk, "/wal", SEGMENT_BYTES)
+        with contextlib.closing(wal):
+            wal.repair()
+            contents.recovering = True
+            if full:
+                disk.fail("write", errno.ENOSPC)
+            continue_from_store(wal, contents, store)
+
+    with pytest.raises(StartError, match="check the disk and its free space"):
+        start(full=True)
+    start(full=False)
+    assert Wal.open(disk, "/wal", SEGMENT_BYTES)[1].snapshot[:2] == (5, 1)

@@ -1,0 +1,57 @@
+"""A member in repair votes with whatever is left of its log."""
+
+import contextlib
+import errno
+from pathlib import Path
+
+import pytest
+
+from raftkv.raft import RequestVote, RequestVoteResponse
+from raftkv.server.datadir.identity import Identity
+from raftkv.server.recovery.log_voter import LogVoter
+from raftkv.store.wal import Wal, WalContents, WalError
+from raftkv.system.disk import OsDisk
+from raftkv.tools.simulation.disk import FaultyDisk
+
+
+@pytest.mark.parametrize(("last_index", "granted"), [(9, False), (10, True)])
+def test_it_votes_although_the_record_of_its_last_compaction_is_lost(
+    tmp_path: Path, last_index: int, granted: bool
+) -> None:
+    identity = Identity(cluster_id=1, member_id=2, cluster_token="token").encode()
+    contents = WalContents(identity, (2, 0, 9), [(2, 10, 0, b"")], recovering=True)
+    with contextlib.closing(Wal.create(OsDisk(), str(tmp_path / "wal"), identity)) as wal:
+        voter = LogVoter(wal, contents, call=None, remember=lambda member: True, thread=None)
+        answers = voter._answer(RequestVote(1, 2, 3, last_index, 2, False, False))
+    assert answers == [RequestVoteResponse(2, 1, 3, granted, False, True)]
+
+
+@pytest.mark.parametrize(
+    ("last_index", "last_term", "granted"), [(5, 2, False), (8, 3, False), (9, 1, False), (9, 2, True), (12, 3, True)]
+)
+def test_it_requires_the_committed_entries_if_all_entries_are_lost_with_that_record(
+    last_index: int, last_term: int, granted: bool
+) -> None:
+    """What remains is the header of the last segment, with an earlier snapshot and the commit index of its time."""
+    identity = Identity(cluster_id=1, member_id=2, cluster_token="token").encode()
+    contents = WalContents(identity, (3, 0, 9), snapshot=(5, 2, b""), recovering=True)
+    with contextlib.closing(Wal.create(FaultyDisk("log"), "/wal", identity, 4096)) as wal:
+        voter = LogVoter(wal, contents, call=None, remember=lambda member: True, thread=None)
+        answers = voter._answer(RequestVote(1, 2, 4, last_index, last_term, False, False))
+    assert answers == [RequestVoteResponse(2, 1, 4, granted, False, True)]
+
+
+@pytest.mark.parametrize(
+    "waiting",
+    [RequestVote(1, 2, 3, 1, 2, False, False), RequestVote(3, 2, 4, 0, 0, True, False)],
+    ids=["the same request", "a request that needs entries"],
+)
+def test_it_answers_nothing_after_a_vote_could_not_be_written(waiting: RequestVote) -> None:
+    identity, disk = Identity(cluster_id=1, member_id=2, cluster_token="token").encode(), FaultyDisk("log")
+    contents = WalContents(identity, (2, 0, 0), [(2, 1, 0, b"")])
+    with contextlib.closing(Wal.create(disk, "/wal", identity, 4096)) as wal:
+        voter = LogVoter(wal, contents, call=None, remember=lambda member: True, thread=None)
+        disk.fail("sync", errno.EIO)
+        with pytest.raises(WalError):
+            voter._answer(RequestVote(1, 2, 3, 1, 2, False, False))
+        assert voter._answer(waiting) == []

@@ -1,0 +1,53 @@
+"""Collections stop the event loop, so the number of tracked objects must not grow with the number of keys."""
+
+import gc
+import sys
+
+from raftkv.pb import rpc_pb2
+from raftkv.store.engine import Backend
+from raftkv.store.lease import LeaseStore
+from raftkv.store.mvcc import Store
+
+KEYS = 5000
+
+
+def test_the_garbage_collector_tracks_no_keys_or_versions() -> None:
+    """Live, updated and deleted keys, with a few versions each."""
+    store = Store(Backend())
+    gc.collect()
+    before = len(gc.get_objects())
+    for number in range(KEYS):
+        for _ in range(1 + number % 4):
+            store.put(rpc_pb2.PutRequest(key=b"%05d" % number, value=b"v"))
+    store.delete_range(rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"03"))
+    gc.collect()
+    assert len(gc.get_objects()) - before < KEYS / 10
+
+
+def test_the_garbage_collector_tracks_one_object_per_lease() -> None:
+    """Python 3.14 and later track every dict, and so also the one with the keys of a lease."""
+    store = Store(Backend())
+    leases = LeaseStore(store)
+    gc.collect()
+    before = len(gc.get_objects())
+    for lease_id in range(1, 1001):
+        leases.grant(lease_id, 60)
+        for number in range(10):
+            store.leases.attach(lease_id, b"%d/%d" % (lease_id, number))
+    gc.collect()
+    assert len(gc.get_objects()) - before < (1100 if sys.version_info < (3, 14) else 2100)
+    assert len(leases.keys_of(7)) == 10
+
+
+def test_many_versions_of_one_key_are_readable_until_compacted() -> None:
+    store = Store(Backend())
+    for _ in range(100):
+        store.put(rpc_pb2.PutRequest(key=b"k", value=b"v"))
+    last = store.revision
+    at = [rpc_pb2.RangeRequest(key=b"k", revision=revision) for revision in (2, last - 3, last)]
+    assert all(b"v" in b"".join(store.range(request)) for request in at)
+    store.compact(last - 3)
+    while store.compaction_step():
+        continue
+    assert store.counts.compacted == 95
+    assert all(b"v" in b"".join(store.range(request)) for request in at[1:])

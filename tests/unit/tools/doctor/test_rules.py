@@ -1,0 +1,529 @@
+"""The rules of `raftctl doctor`, applied to invented observations."""
+
+import re
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from raftkv.client import Member, Status
+from raftkv.client._core.cluster import KeyHash
+from raftkv.pb import rpc_pb2
+from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observation, Read, Sample
+from raftkv.tools.doctor.pages import Metrics
+from raftkv.tools.doctor.report import Finding
+from raftkv.tools.doctor.rules import judge
+from tests.support.remedies import remedies_in
+from tests.unit.tools.doctor.followed import CODES, followed
+
+NOW, DAY, GIB = 1e9, 86400, 1 << 30
+SYNCS = "etcd_disk_wal_fsync_duration_seconds"
+CHANGES = "etcd_server_leader_changes_seen_total"
+
+
+class World:
+    """A healthy cluster of m1, m2 and so on, which m1 leads. Tests change it."""
+
+    def __init__(self, size: int = 3, *, raftkv: bool = True) -> None:
+        self.numbers = range(1, size + 1)
+        self.members = {
+            n: Member(n, f"m{n}", [f"http://m{n}:2380"], [f"http://m{n}:2379"], False) for n in self.numbers
+        }
+        self.seen = {n: Observation(f"m{n}:2379", reads=[Read(0.002)] * 7) for n in self.numbers}
+        self.metrics: dict[int, dict[str, tuple[float, float]]] = {n: {} for n in self.numbers}
+        self.others: dict[str, Any] = {}
+        for n in self.numbers:
+            response = rpc_pb2.StatusResponse(
+                header={"member_id": n, "revision": 50},
+                leader=1,
+                raftTerm=2,
+                raftIndex=60,
+                raftAppliedIndex=60,
+                dbSize=1 << 20,
+                dbSizeInUse=1 << 20,
+                dbSizeQuota=2 * GIB,
+                version="3.7.0",
+            )
+            self.seen[n].samples = [Sample(tick / 2, 0.001, Status.of(response)) for tick in range(7)]
+            self.seen[n].hash = KeyHash(7, 50, -1)
+            self.metric(n, f'etcd_server_id{{server_id="{n:x}"}}', 1)
+            self.metric(n, "process_start_time_seconds", NOW - DAY)
+            self.metric(n, CHANGES, 1)
+            if raftkv:
+                self.metric(n, "raftkv_client_connections", 1)
+            for peer in set(self.numbers) - {n}:
+                self.metric(n, _received(peer), 100, 200)
+
+    def metric(self, n: int, name: str, before: float, after: float | None = None) -> None:
+        self.metrics[n][name] = before, before if after is None else after
+
+    def status(self, n: int, **fields: Any) -> None:
+        self.seen[n].samples = [one._replace(status=replace(one.status, **fields)) for one in self.seen[n].samples]
+
+    def progress(self, n: int, indexes: list[int]) -> None:
+        self.seen[n].samples = [
+            one._replace(status=replace(one.status, raft_index=index, raft_applied_index=index))
+            for one, index in zip(self.seen[n].samples, indexes, strict=True)
+        ]
+
+    def syncs(self, n: int, earlier: list[float], during: list[float]) -> None:
+        both = (earlier, earlier + during)
+        self.metric(n, f"{SYNCS}_count", *map(len, both))
+        self.metric(n, f"{SYNCS}_sum", *map(sum, both))
+        self.metric(n, f'{SYNCS}_bucket{{le="0.064"}}', *(sum(one <= 0.064 for one in some) for some in both))
+
+    def mute(self, n: int) -> None:
+        for other in set(self.numbers) - {n}:
+            if self.metrics[other]:
+                self.metric(other, _received(n), 100)
+
+    def hide(self, n: int, error: str = "connection refused") -> None:
+        self.seen[n], self.metrics[n] = Observation(f"m{n}:2379", error), {}
+
+    def kill(self, n: int, error: str = "connection refused") -> None:
+        self.hide(n, error)
+        self.mute(n)
+
+    def isolate(self, n: int) -> None:
+        self.mute(n)
+        self.status(n, leader_id=0)
+        self.seen[n].reads = [Read(0.001, "etcdserver: no leader")] * 7
+
+    def facts(self) -> Facts:
+        for n, seen in self.seen.items():
+            texts = ("".join(f"{name} {pair[i]}\n" for name, pair in self.metrics[n].items()) for i in (0, 1))
+            seen.before, seen.after = map(Metrics, texts)
+        return Facts([MemberFacts(self.members[n], self.seen[n]) for n in self.numbers], 3.0, NOW, **self.others)
+
+    def findings(self) -> list[Finding]:
+        found = judge(self.facts()).findings
+        assert {one.code for one in found} <= CODES
+        assert not {(one.code, remedy) for one in found for remedy in remedies_in(one.advice)} - followed()
+        return found
+
+    def found(self) -> list[str]:
+        return [" ".join([one.severity, one.code, *one.members]) for one in self.findings()]
+
+
+def _received(sender: int) -> str:
+    return f'etcd_network_peer_received_bytes_total{{From="{sender:x}"}}'
+
+
+@pytest.fixture
+def world() -> World:
+    return World()
+
+
+@pytest.mark.parametrize(
+    ("size", "dead", "tolerated"), [(1, 0, 0), (2, 0, 0), (3, 0, 1), (3, 1, 0), (4, 0, 1), (5, 0, 2), (5, 1, 1)]
+)
+def test_tolerated_failures(size: int, dead: int, tolerated: int) -> None:
+    world = World(size)
+    if dead:
+        world.kill(size)
+    report = judge(world.facts())
+    assert (report.health, report.tolerated_failures) == ("warning" if dead else "healthy", tolerated)
+    assert len(report.findings) == dead
+
+
+def test_a_learner_is_no_problem_and_no_voter() -> None:
+    world = World(4)
+    world.members[4] = replace(world.members[4], is_learner=True)
+    world.seen[4].reads = [Read(0, "etcdserver: rpc not supported for learner")] * 7
+    assert world.found() == ["note learner m4"]
+    report = judge(world.facts())
+    assert (report.health, report.voters, report.working_voters) == ("healthy", 3, 3)
+
+
+def test_mixed_versions_of_raftkv(world: World) -> None:
+    def publish(n: int, version: str, level: int) -> None:
+        world.metric(n, f'raftkv_member_protocol_level{{member_id="{n:x}",version="{version}"}}', level)
+        world.metric(n, "raftkv_protocol_level", 1)
+
+    publish(1, "1.0.0", 1)
+    publish(2, "1.0.0", 1)
+    assert world.found() == []
+    hidden, world.metrics[3] = world.metrics[3], {}
+    assert "note versions" not in world.found()
+    world.metrics[3] = hidden
+    publish(3, "1.1.0", 2)
+    assert world.found() == ["note versions"]
+    assert list(world.findings()[0].evidence[2:]) == [
+        "m3 runs raftkv 1.1.0, which supports protocol level 2.",
+        "Protocol level 1 is in force.",
+    ]
+
+
+@pytest.mark.parametrize(("error", "code"), [("connection refused", "down"), ("no response", "unresponsive")])
+def test_a_silent_member(world: World, error: str, code: str) -> None:
+    world.kill(3, error)
+    assert world.found() == [f"warning {code} m3"]
+    assert world.findings()[0].commands == [
+        "raftctl member remove 3",
+        "raftctl member add m3 --learner --peer-urls http://m3:2380",
+    ]
+
+
+def test_a_member_behind_a_firewall_still_counts(world: World) -> None:
+    world.hide(3, "no response")
+    assert world.found() == ["warning unreachable m3"]
+    assert judge(world.facts()).tolerated_failures == 1
+
+
+def test_a_follower_that_only_the_hidden_leader_could_hear_is_not_called_down(world: World) -> None:
+    """This is the view through a tunnel to one follower."""
+    world.hide(1)
+    world.kill(3)
+    assert world.found() == ["warning unreachable m1", "warning unreachable m3"]
+    assert "remove" not in str(world.findings())
+    assert judge(world.facts()).tolerated_failures == 0
+
+
+def test_one_endpoint_without_a_member_list_does_not_prove_a_lost_quorum() -> None:
+    """A member that is being repaired has no member list, while the others may be healthy."""
+    world = World(1)
+    world.hide(1, "raftkv: this member is being repaired")
+    world.metric(1, 'raftkv_member_state{state="repairing"}', 1)
+    world.others["unlisted"] = "raftkv: use another member"
+    assert world.found() == ["critical no-quorum", "critical repairing m1"]
+    report = str(judge(world.facts()))
+    assert "The cluster has no quorum" not in report
+    assert "restore" not in report
+
+
+def test_a_member_that_dies_during_the_observation_does_not_count(world: World) -> None:
+    facts = world.facts()
+    world.seen[3].error, world.seen[3].after = "connection refused", Metrics()
+    report = judge(facts)
+    assert ([one.code for one in report.findings], report.tolerated_failures) == (["down"], 0)
+
+
+def test_a_member_that_never_started(world: World) -> None:
+    world.kill(3, "")
+    world.members[3] = replace(world.members[3], name="", client_urls=[])
+    assert world.found() == ["warning not-started 3"]
+
+
+def test_an_isolated_member_is_not_also_lagging(world: World) -> None:
+    world.isolate(3)
+    world.progress(3, [10] * 7)
+    assert world.found() == ["warning isolated m3"]
+
+
+def test_a_deposed_leader_that_does_not_know_it_yet(world: World) -> None:
+    world.isolate(3)
+    world.status(3, leader_id=3, raft_term=1)
+    assert world.found() == ["warning isolated m3"]
+    assert [one.role for one in judge(world.facts()).members].count("leader") == 1
+
+
+def test_without_a_quorum_no_removal_is_suggested(world: World) -> None:
+    world.kill(1)
+    world.kill(2)
+    world.isolate(3)
+    assert world.found() == ["critical no-quorum", "critical down m1", "critical down m2"]
+    assert "remove" not in str(world.findings())
+    assert judge(world.facts()).tolerated_failures is None
+
+
+@pytest.mark.parametrize("code", ["not-started", "differs", "full"])
+def test_only_a_cluster_with_a_quorum_is_told_to_remove_a_member(world: World, code: str) -> None:
+    """Without one, the removal cannot be committed."""
+    if code == "differs":
+        world.seen[3].hash = KeyHash(8, 50, -1)
+    else:
+        world.kill(3)
+    if code == "not-started":
+        world.members[3] = replace(world.members[3], name="", client_urls=[])
+    if code == "full":
+        world.status(1, errors=["memberID:3 alarm:NOSPACE"])
+    assert ["remove" in str(one) for one in world.findings() if one.code == code] == [True]
+    for n in world.numbers:
+        world.isolate(n)
+    assert {"no-quorum", code} <= {one.code for one in world.findings()}
+    assert "remove" not in str(world.findings())
+
+
+def test_a_busy_machine_is_no_problem(world: World) -> None:
+    for n in world.numbers:
+        world.seen[n].reads = [Read(seconds) for seconds in (2, 0.9, 0.3, 0.06, 1.5, 0.4)] + [Read(5, "no response")]
+        world.syncs(n, [], [0.002] * 5 + [0.9, 0.7, 0.5])
+        world.metric(n, CHANGES, 1, 2)
+    world.progress(1, [100, 200, 300, 400, 500, 600, 700])
+    world.progress(2, [90, 90, 90, 90, 450, 450, 450])
+    world.progress(3, [0, 100, 200, 300, 400, 500, 600])
+    assert world.found() == []
+
+
+def test_a_lagging_member(world: World) -> None:
+    world.progress(1, [100, 200, 300, 400, 500, 600, 700])
+    world.progress(2, [100, 200, 300, 400, 500, 600, 700])
+    world.progress(3, [10, 20, 30, 40, 50, 60, 70])
+    world.seen[3].reads = [Read(0.8)] * 7
+    assert world.found() == ["warning lagging m3"]
+
+
+@pytest.mark.parametrize(
+    ("earlier", "during", "found"),
+    [
+        ([0.001] * 9999, [0.2] * 5, ["warning slow-disk m2"]),
+        ([2.0] * 9999, [0.001] * 5, []),
+        ([0.001] * 99 + [60.0] * 5, [], []),
+        ([0.2] * 99, [], ["note slow-disk m2"]),
+        ([], [1.5], []),
+    ],
+)
+def test_only_present_syncs_are_a_problem(
+    world: World, earlier: list[float], during: list[float], found: list[str]
+) -> None:
+    world.syncs(2, earlier, during)
+    assert world.found() == found
+
+
+def test_a_slow_leader_should_hand_over_and_its_links_are_not_blamed(world: World) -> None:
+    world.syncs(1, [], [0.3] * 9)
+    world.syncs(2, [], [0.3] * 9)
+    world.seen[3].reads = [Read(0.3)] * 7
+    assert world.found() == ["warning slow-disk m1", "warning slow-disk m2"]
+    assert world.findings()[0].commands[0] == "raftctl move-leader 3 --endpoints m1:2379"
+
+
+def test_a_stalled_disk(world: World) -> None:
+    world.metric(2, "raftkv_disk_stalled", 0, 1)
+    world.metric(2, "raftkv_sending_clients_away", 0, 1)
+    world.seen[2].reads = [Read(0, "raftkv: this member sends its clients to the others")] * 7
+    assert world.found() == ["warning stalled-disk m2"]
+    assert "It sends its clients to the other members." in world.findings()[0].evidence
+    assert judge(world.facts()).tolerated_failures == 0
+
+
+def test_a_slow_link_is_told_from_a_busy_leader(world: World) -> None:
+    world.seen[3].reads = [Read(0.25)] * 7
+    assert world.found() == ["warning slow-link m3"]
+    world.seen[1].samples[1:] = [one._replace(seconds=0.1) for one in world.seen[1].samples[1:]]
+    assert world.found() == []
+
+
+@pytest.mark.parametrize(("seconds", "heartbeat"), [(0.11, 200), (0.6, 800), (4.5, 5000)])
+def test_a_link_is_not_slow_once_the_advised_timers_are_set(world: World, seconds: float, heartbeat: int) -> None:
+    world.seen[3].reads = [Read(seconds)] * 7
+    (finding,) = world.findings()
+    assert re.findall(r"\d+", finding.advice) == [str(10 * heartbeat), str(heartbeat)]
+    world.metric(1, "raftkv_heartbeat_interval_seconds", heartbeat / 1000)
+    assert world.found() == []
+
+
+def test_followers_are_not_blamed_for_the_round_of_the_leader(world: World) -> None:
+    for n in world.numbers:
+        world.seen[n].reads = [Read(0.25)] * 7
+    assert world.found() == ["warning slow-link m1"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "uptime", "found"),
+    [
+        (1, 3, 99 * DAY, ["warning elections"]),
+        (9, 9, 600, ["warning elections"]),
+        (9, 9, 7200, ["note elections"]),
+        (9, 9, DAY, []),
+        (4, 4, 10, []),
+    ],
+)
+def test_old_elections_are_forgotten(world: World, before: int, after: int, uptime: int, found: list[str]) -> None:
+    world.metric(2, CHANGES, before, after)
+    world.metric(2, "process_start_time_seconds", NOW - uptime)
+    assert world.found() == found
+
+
+@pytest.mark.parametrize(("raftkv", "found"), [(True, "note fragmented m2"), (False, "warning quota m2")])
+def test_only_etcd_counts_unused_space_towards_the_quota(raftkv: bool, found: str) -> None:
+    world = World(raftkv=raftkv)
+    world.status(2, db_size=int(1.8 * GIB))
+    assert world.found() == [found]
+    assert "raftctl defrag --endpoints m2:2379" in world.findings()[0].commands
+
+
+@pytest.mark.parametrize(
+    ("raftkv", "used", "summary"),
+    [
+        (True, 2 * GIB, "m2 has reached its quota"),
+        (True, 1000, "The disk of m2 is full"),
+        (False, 2 * GIB, "m2 has reached its quota"),
+        (False, 1000, "m2 ran out of space earlier"),
+    ],
+)
+def test_a_full_member(raftkv: bool, used: int, summary: str) -> None:
+    world = World(raftkv=raftkv)
+    for n in world.numbers:
+        world.status(n, errors=["memberID:2  alarm:NOSPACE "])
+    world.status(2, db_size=used, db_size_in_use=used)
+    assert world.found() == ["critical full m2"]
+    (finding,) = world.findings()
+    assert finding.summary.startswith(summary)
+    assert finding.commands[-1] == "raftctl alarm disarm"
+
+
+def test_the_alarm_of_a_dead_member(world: World) -> None:
+    world.kill(2)
+    world.status(1, errors=["memberID:2 alarm:NOSPACE"])
+    assert world.found() == ["critical full m2", "warning down m2"]
+
+
+@pytest.mark.parametrize(
+    ("revision", "compacted", "keys", "reported"),
+    [(200_000, -1, 10, True), (200_000, 0, 150_000, False), (900_000, 5, 10, False), (2_000_000, 5, 10, True)],
+)
+def test_missing_compaction(world: World, revision: int, compacted: int, keys: int, reported: bool) -> None:
+    for n in world.numbers:
+        world.status(n, revision=revision)
+        world.metric(n, "etcd_debugging_mvcc_compact_revision", compacted)
+        world.metric(n, "etcd_debugging_mvcc_keys_total", keys)
+    assert [one.commands for one in world.findings()] == [[f"raftctl compaction {revision - 1000}"]] * reported
+
+
+def test_the_minority_differs(world: World) -> None:
+    world.seen[1].hash = KeyHash(8, 50, -1)
+    assert world.found() == ["critical differs m1"]
+
+
+def test_without_a_majority_no_member_is_blamed(world: World) -> None:
+    world.seen[1].hash, world.seen[2].hash = KeyHash(8, 50, -1), None
+    assert world.found() == ["critical differs"]
+    assert "remove" not in str(world.findings())
+
+
+def test_hashes_after_different_compactions_are_not_compared(world: World) -> None:
+    world.seen[1].hash = KeyHash(8, 50, 40)
+    assert world.found() == []
+
+
+def test_another_revision_at_the_same_index_differs(world: World) -> None:
+    world.status(3, revision=49)
+    assert world.found() == ["critical differs m3"]
+    world.progress(3, [59, 59, 59, 60, 60, 60, 60])
+    assert world.found() == []
+
+
+def test_the_corrupt_alarm_is_no_loss_of_quorum(world: World) -> None:
+    for n in world.numbers:
+        world.status(n, errors=["memberID:3 alarm:CORRUPT"])
+        world.seen[n].reads = [Read(0, "etcdserver: corrupt cluster")] * 7
+    assert world.found() == ["critical differs m3"]
+
+
+@pytest.mark.parametrize(
+    ("lifetime", "left", "found"),
+    [(365, 31, []), (365, 29, ["warning"]), (365, -1, ["critical"]), (1, 0.3, []), (1, 0.1, ["warning"])],
+)
+def test_certificates(world: World, lifetime: float, left: float, found: list[str]) -> None:
+    ends = NOW + left * DAY
+    world.seen[2].certificates = [Certificate("peer certificate", "https://m2:2380", ends - lifetime * DAY, ends)]
+    assert world.found() == [f"{severity} certificate m2" for severity in found]
+
+
+def test_what_was_not_examined_is_said(world: World) -> None:
+    world.metrics[2] = {}
+    world.seen[3].samples, world.seen[3].error = [], "etcdserver: permission denied"
+    world.others["unhashed"] = "only root may"
+    assert world.found() == ["note not-compared", "note no-metrics m2", "note no-status m3"]
+
+
+def test_a_wrong_endpoint(world: World) -> None:
+    world.others["strangers"] = [Observation("old:2379", "connection refused")]
+    assert world.found() == ["warning endpoint"]
+    world.kill(3)
+    assert world.found() == ["warning down m3"]
+
+
+@pytest.mark.parametrize(
+    ("reason", "code"),
+    [
+        ("has not started yet", "starting"),
+        ("is being repaired: x", "repairing"),
+        ("is rejoining", "rejoining"),
+    ],
+)
+def test_a_member_without_its_data_says_why(world: World, reason: str, code: str) -> None:
+    world.kill(3, f"raftkv: this member {reason}")
+    world.metric(3, f'raftkv_member_state{{state="{code}"}}', 1)
+    world.seen[3].unready = [f"raftkv: this member {reason}"]
+    assert world.found() == [f"warning {code} m3"]
+    assert world.findings()[0].evidence == [f"/readyz: this member {reason}."]
+    assert judge(world.facts()).tolerated_failures == 0
+
+
+def test_a_learner_that_is_down_is_named_while_recovering_voters_have_no_leader(world: World) -> None:
+    world.members[3] = replace(world.members[3], is_learner=True)
+    world.metric(1, "raftkv_log_recovering", 1)
+    world.kill(3)
+    assert "Start m3" not in str(world.findings())
+    world.isolate(1)
+    world.isolate(2)
+    assert "Start m3" in str(world.findings())
+
+
+def test_accepting_a_loss_is_suggested_only_if_a_silent_voter_is_needed(world: World) -> None:
+    world.metric(3, "raftkv_log_recovering", 1)
+    assert world.found() == ["warning recovering m3"]
+    assert judge(world.facts()).tolerated_failures == 0
+    assert "accept-loss" not in str(world.findings())
+    world.kill(1)
+    world.isolate(2)
+    world.isolate(3)
+    assert world.found() == ["critical no-quorum", "critical recovering m3", "critical down m1"]
+    assert world.findings()[1].commands == ["raftkv wal accept-loss DATA_DIR", "raftctl member remove 1"]
+    assert world.findings()[1].summary.startswith("No leader can be elected without m1")
+    world.kill(2)
+    assert "warning recovering m3" in world.found()
+    assert "accept-loss" not in str(world.findings()), "one member is no majority"
+
+
+def test_damage_and_what_repairs_have_kept(world: World) -> None:
+    world.metric(1, "raftkv_store_damaged", 1)
+    world.metric(2, 'raftkv_kept_directories{kind="differed"}', 1)
+    world.metric(3, 'raftkv_kept_directories{kind="differed"}', 0)
+    world.metric(3, 'raftkv_kept_directories{kind="damaged"}', 2)
+    assert world.found() == ["critical damaged m1", "warning kept-store m2", "note kept-files m3"]
+
+
+def backup_ages(world: World, *ages: float | None) -> None:
+    for n, age in zip(world.numbers, ages, strict=True):
+        if age is not None:
+            world.metric(n, "raftkv_backup_age_seconds", age)
+
+
+@pytest.mark.parametrize(
+    ("ages", "age", "ending", "found"),
+    [
+        ((None, None, None), None, "tolerates 1 failure.", []),
+        ((0, 2, 2), 0, " The backup has every change.", []),
+        ((0.4, 3, 900), 0.4, " The backup is 400 ms old.", []),
+        ((59, 62, 62), 59, " The backup is 59.0 s old.", []),
+        ((600, 600, 600), 600, " The backup is 10 minutes old.", ["warning backup-old"]),
+        ((0, 0, None), 0, " The backup has every change.", ["warning backup-partial m3"]),
+        ((None, 0, 90), 90, " The backup is 90.0 s old.", ["warning backup-partial m1", "warning backup-old"]),
+    ],
+)
+def test_the_age_of_the_backup(
+    world: World, ages: tuple[float | None, ...], age: float | None, ending: str, found: list[str]
+) -> None:
+    backup_ages(world, *ages)
+    report = judge(world.facts())
+    assert (report.backup_age_seconds, world.found()) == (age, found)
+    assert report.summary.endswith(ending)
+
+
+def test_an_old_backup_shows_failures_and_gaps(world: World) -> None:
+    backup_ages(world, 600, 600, 600)
+    for name, value in (("backlog_bytes", 2048), ("failures_total", 7), ("gaps_total", 1)):
+        world.metric(1, f"raftkv_backup_{name}", value)
+    (finding,) = world.findings()
+    assert re.search("m1 holds 2.0 KiB .* 7 failures .* had to drop changes", " ".join(finding.evidence))
+
+
+def test_members_that_are_down_or_cut_off_say_nothing_about_the_backup(world: World) -> None:
+    backup_ages(world, 0, 0, 900)
+    world.isolate(3)
+    assert world.found() == ["warning isolated m3"]
+    world.kill(3)
+    assert world.found() == ["warning down m3"]

@@ -1,0 +1,183 @@
+"""Floods share one slice of work in every second event-loop iteration, however many connections they use."""
+
+import asyncio
+import contextlib
+import itertools
+import logging
+import socket
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen
+from raftkv.transport.http.http2 import FRAMES_PER_WORK
+from raftkv.transport.http.limits import SLICE_WORK
+from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
+from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
+
+FRAMES, LATER_FRAMES = (int(work * FRAMES_PER_WORK) for work in (connection.ITERATION_WORK, SLICE_WORK))
+PING = frames.frame(frames.PING, 0, 0, bytes(8))
+
+
+def run(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(asyncio.wait_for(scenario(), 60))
+
+
+def answered(client: Client) -> int:
+    return sum(frame.kind == frames.PING for frame in client.received())
+
+
+def test_floods_share_one_slice_and_take_turns() -> None:
+    async def scenario() -> None:
+        load = ServerLoad()
+        floods = [Client(App(), load=load) for _ in range(10)]
+        for flood in floods:
+            flood.send(PING * (FRAMES + 7 * LATER_FRAMES))
+            assert answered(flood) == FRAMES
+        await run_iterations(2)
+        assert [answered(flood) for flood in floods] == [FRAMES] * 10, "the slice is as large as the work for new data"
+        parts = []
+        for _ in range(60):
+            await run_iterations(1)
+            parts.append([number for number, flood in enumerate(floods) if answered(flood)])
+        assert [part for part in parts if part] == [[number] for number in range(10)] * 3
+        assert all(not (now and after) for now, after in itertools.pairwise(parts)), "every second iteration is free"
+
+    run(scenario)
+
+
+def test_a_flood_does_not_delay_other_connections() -> None:
+    async def scenario() -> None:
+        load = ServerLoad()
+        app = App()
+        floods = [Client(App(), load=load) for _ in range(50)]
+        other = Client(app, load=load)
+        for flood in floods:
+            flood.send(PING * (FRAMES + 8 * LATER_FRAMES))
+        for number in range(20):
+            other.send(PING, other.headers(2 * number + 1, GET))
+            assert answered(other) == 1, "in the iteration that receives it"
+            await run_iterations(2)
+            assert len(app.requests) == number + 1
+        assert load.scheduler._scheduled
+
+    run(scenario)
+
+
+def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> None:
+    async def scenario() -> None:
+        app = App()
+        client = Client(app)
+        client.send(PING * 100_000)
+        assert answered(client) == FRAMES
+        await run_iterations(2)
+        assert answered(client) == FRAMES, "the first slice is as large as the first iteration"
+        for _ in range(20):
+            await run_iterations(2)
+            assert answered(client) == LATER_FRAMES
+        client = Client(app)
+        client.send(*[client.headers(stream, GET) for stream in range(1, 999, 2)])
+        for count in range(1, 10):
+            await run_iterations(1)
+            assert len(app.requests) <= 2 * connection.ITERATION_WORK + SLICE_WORK * max(count - 2, 0)
+            await run_iterations(1)
+
+    run(scenario)
+
+
+def test_a_large_settings_frame_counts_by_its_size() -> None:
+    async def scenario() -> None:
+        client = Client(App())
+        large = frames.settings([(frames.INITIAL_WINDOW_SIZE, 1)] * (frames.FRAME_BYTES // frames.SETTING.size))
+        client.received()
+        client.send(large * 16)
+        acknowledged = sum(frame.kind == frames.SETTINGS for frame in client.received())
+        assert acknowledged <= 1 + connection.ITERATION_WORK * 1024 // frames.FRAME_BYTES
+        await all_processed(client)
+        assert acknowledged + sum(frame.kind == frames.SETTINGS for frame in client.received()) == 16
+
+    run(scenario)
+
+
+def test_the_first_read_of_a_connection_has_a_small_budget() -> None:
+    """A client that opens a new connection for each flood has no advantage over one that keeps its connection."""
+
+    async def scenario() -> None:
+        app = App()
+        async with serving(app) as server, connect(server) as wild:
+            await send_all(wild, HANDSHAKE + requests(1000, GET))
+            async with asyncio.timeout(WAIT_SECONDS):
+                while not app.requests:
+                    await run_iterations(1)
+            assert len(app.requests) <= connection.FIRST_READ_WORK
+            async with asyncio.timeout(WAIT_SECONDS):
+                while len(app.requests) < 1000:
+                    await run_iterations(1)
+
+    run(scenario)
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_INFO"), reason="only Linux tells")
+@pytest.mark.parametrize("reset", [False, True])
+def test_requests_of_a_disconnected_client_do_not_start(reset: bool) -> None:
+    """The end of the connection follows data that is not read yet. Thousands of such connections were once served to
+    the end."""
+
+    async def scenario() -> None:
+        app = App(plain(b"x" * 1000))
+        async with serving(app) as server:
+            for _ in range(20):
+                with socket.create_connection(server.address.split(":")) as wild:
+                    wild.sendall(HANDSHAKE + requests(2000, GET))
+                    if reset:
+                        wild.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
+            async with asyncio.timeout(WAIT_SECONDS):
+                await run_iterations(200)
+                while server._connections:
+                    await asyncio.sleep(0)
+            assert len(app.requests) <= 20 * connection.FIRST_READ_WORK
+            assert server.load.connections == 0
+
+    run(scenario)
+
+
+def test_one_connection_is_accepted_per_iteration() -> None:
+    async def scenario() -> None:
+        async with serving(App()) as server, contextlib.AsyncExitStack() as stack:
+            before = 0
+            dials = [stack.enter_context(socket.create_connection(server.address.split(":"))) for _ in range(50)]
+            async with asyncio.timeout(WAIT_SECONDS):
+                while before < len(dials):
+                    await run_iterations(1)
+                    assert server.load.connections <= before + 1
+                    before = server.load.connections
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("name", ["asyncio", "uvloop"])
+def test_a_stopping_server_closes_connections_that_are_just_accepted(
+    name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """uvloop does not call `connection_lost` if the transport was aborted while the connection was being made."""
+    factory = asyncio.new_event_loop if name == "asyncio" else pytest.importorskip("uvloop").new_event_loop
+
+    async def scenario(later: int) -> None:
+        server = HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS)
+        await server.start()
+        dials = [socket.create_connection(server.address.split(":")) for _ in range(5)]
+        for dial in dials:
+            dial.sendall(HANDSHAKE)
+        await run_iterations(later)
+        stopping = asyncio.create_task(server.stop())
+        await run_iterations(20)
+        for dial in dials:
+            dial.close()
+        await stopping
+        assert not server._connections
+
+    with caplog.at_level(logging.ERROR):
+        for later in range(12):
+            with asyncio.Runner(loop_factory=factory) as runner:
+                runner.run(asyncio.wait_for(scenario(later), 60))
+    assert not caplog.records

@@ -1,0 +1,425 @@
+"""Timeouts and limits of connections, over real sockets."""
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from raftkv.server.config import Config
+from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen
+from raftkv.transport.http import limits as patience
+from raftkv.transport.http.asgi import Receive, Scope, Send
+from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES
+from raftkv.transport.http.limits import SLICE_WORK
+from tests.support import virtual
+from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations, wait
+from tests.unit.transport.http.sockets import (
+    HANDSHAKE,
+    WAIT_SECONDS,
+    connect,
+    get,
+    read_to_end,
+    requests,
+    send_all,
+    serving,
+)
+
+CALM = frames.ErrorCode.ENHANCE_YOUR_CALM
+UNREAD = connection.UNREAD_STREAM_BYTES
+
+
+def run(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(asyncio.wait_for(scenario(), 60))
+
+
+HALF_FRAME = frames.FRAME_HEADER.pack(0, 100, frames.PING, 0, 0) + b"half"
+HALF_HEADERS = frames.frame(frames.HEADERS, 0, 1, b"\x82")
+
+
+@pytest.mark.parametrize(
+    ("begun", "more"),
+    [
+        (HALF_FRAME, b"x"),
+        (HALF_HEADERS, frames.frame(frames.CONTINUATION, 0, 1, b"\x86")),
+        (frames.PREFACE[:20], b""),
+    ],
+    ids=["frame", "headers", "preface"],
+)
+def test_an_incomplete_frame_times_out(begun: bytes, more: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This happens however slowly more data arrives. A connection that is idle between frames stays open."""
+    monkeypatch.setattr(patience, "FRAME_SECONDS", 0.3)
+
+    async def scenario() -> None:
+        async with serving(App()) as server, connect(server) as slow, connect(server) as idle:
+            await send_all(idle, HANDSHAKE)
+            await send_all(slow, begun if begun == frames.PREFACE[:20] else HANDSHAKE + begun)
+            reading = asyncio.create_task(read_to_end(slow))
+            async with asyncio.timeout(WAIT_SECONDS):
+                while not reading.done():
+                    if more:
+                        await send_all(slow, more)
+                    await asyncio.sleep(0.02)
+            assert b"not completed in time" in reading.result()
+            assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
+            idling = asyncio.create_task(read_to_end(idle))
+            await send_all(idle, requests(1, GET))
+            await asyncio.sleep(0)
+            assert not idling.done()
+            idle.shutdown(socket.SHUT_WR)
+            assert b"not completed in time" not in await idling
+
+    run(scenario)
+
+
+def test_a_busy_connection_does_not_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each read of a busy connection may end inside a frame."""
+
+    async def scenario() -> None:
+        client = Client(App())
+        watched = client.connection
+        data = frames.frame(frames.PING, 0, 0, bytes(8)) * 3
+        client.send(data[:25])
+        for _ in range(5):
+            assert watched._frame_timer is not None
+            watched._frame_timer.cancel()
+            client.send(data[25:], data[:25])
+            watched._check_frame()
+            assert not client.transport.ended
+        watched._frame_timer.cancel()
+        watched._check_frame()
+        assert client.goaway() == (0, CALM)
+
+    run(scenario)
+
+
+def test_a_response_that_is_not_read_is_reset_but_a_slow_one_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        load = ServerLoad()
+        client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
+        client.send(client.headers(1, GET), client.headers(3, GET))
+        await run_iterations()
+        assert load.bytes == 2 * (1000 + UNREAD)
+        client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
+        client.connection._check_progress()
+        await run_iterations()
+        assert client.resets() == [(1, frames.ErrorCode.CANCEL)]
+        assert load.bytes == 990 + UNREAD
+        for _ in range(5):
+            client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 10))
+            client.connection._check_progress()
+        await run_iterations()
+        assert client.resets() == []
+        client.send(frames.number_frame(frames.WINDOW_UPDATE, 3, 1000))
+        assert load.bytes == 0
+        assert not client.connection._streams
+        client.connection._check_progress()
+        assert client.connection._progress_timer is None
+
+    run(scenario)
+
+
+def test_streams_with_closed_windows_are_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(patience, "STALLED_RESPONSE_SECONDS", 0.2)
+
+    async def scenario() -> None:
+        load = ServerLoad()
+        server = HttpServer(App(plain(b"x" * 1000)), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load)
+        await server.start()
+        async with connect(server) as wild:
+            closed = frames.PREFACE + frames.settings([(frames.INITIAL_WINDOW_SIZE, 0)])
+            await send_all(wild, closed + requests(1000, GET))
+            async with asyncio.timeout(WAIT_SECONDS):
+                while load.bytes < 1000:
+                    await asyncio.sleep(0)
+                while load.bytes:
+                    await asyncio.sleep(0.01)
+            assert (await get(server)).startswith(b"HTTP/1.1 200")
+        await server.stop()
+        assert load.connections == 0
+
+    run(scenario)
+
+
+def test_unsent_bytes_are_released_when_the_client_disconnects() -> None:
+    async def scenario() -> None:
+        load = ServerLoad()
+        client = Client(App(plain(b"x" * 1000)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
+        client.send(client.headers(1, GET), client.headers(3, GET))
+        await run_iterations()
+        client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
+        assert load.bytes == 1000 + UNREAD
+        client.connection.connection_lost(None)
+        assert load.bytes == 0
+
+    run(scenario)
+
+
+def test_above_the_limit_only_a_few_responses_may_wait_for_each_client() -> None:
+    """Pages and urgent calls are served above the limit. They reach every client that reads, also with a delay."""
+
+    async def scenario() -> None:
+        load, allowed = ServerLoad(2 * UNREAD), connection.MAX_UNREAD_ABOVE_LIMIT
+        closed, app = [(frames.INITIAL_WINDOW_SIZE, 0)], App(plain(b"x"))
+        idle, slow, prompt = (Client(app, settings=settings, load=load) for settings in (closed, closed, []))
+        streams = range(1, 41, 2)
+        for stream in streams:
+            for client in (idle, prompt):
+                client.send(client.headers(stream, GET))
+                await run_iterations()
+        assert idle.resets() == [(stream, CALM) for stream in streams[2 + allowed :]]
+        for stream in streams:
+            slow.send(slow.headers(stream, GET))
+            await run_iterations()
+            slow.send(frames.number_frame(frames.WINDOW_UPDATE, stream, 1))
+        await run_iterations()
+        assert slow.resets() == prompt.resets() == []
+        assert load.bytes == (2 + allowed) * (1 + UNREAD)
+        idle.connection.connection_lost(None)
+        assert load.bytes == 0
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("size", "kept"), [(UNREAD, 20), (UNREAD + 1, 1 + connection.MAX_UNREAD_ABOVE_LIMIT)])
+def test_requests_that_arrived_below_the_limit_cannot_leave_many_large_responses(size: int, kept: int) -> None:
+    async def scenario() -> None:
+        load = ServerLoad(UNREAD)
+        client = Client(App(plain(b"x" * size)), settings=[(frames.INITIAL_WINDOW_SIZE, 0)], load=load)
+        await all_processed(client)
+        client.send(*(client.headers(stream, GET) for stream in range(1, 41, 2)))
+        await all_processed(client)
+        await run_iterations()
+        assert (len(client.resets()), load.bytes) == (20 - kept, kept * (size + UNREAD))
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("name", ["x", "grpc-timeout"])
+def test_large_headers_count_as_in_flight_while_their_stream_is_open(name: str) -> None:
+    async def scenario() -> None:
+        load, large = ServerLoad(30_000), [*GET, (name, "1" * 10_000)]
+        client = Client(App(wait), load=load)
+        for stream, headers in ((1, large), (3, large), (5, large), (7, GET)):
+            client.send(client.headers(stream, headers))
+            await all_processed(client)
+        await run_iterations()
+        assert client.resets() == [(5, frames.ErrorCode.REFUSED_STREAM)]
+        assert 40_000 < load.bytes < 42_000
+        assert load.refused_calls == 1
+        client.send(frames.number_frame(frames.RST_STREAM, 1, 8))
+        assert 20_000 < load.bytes < 21_000
+        client.connection.connection_lost(None)
+        assert load.bytes == 0
+
+    run(scenario)
+
+
+def test_connections_over_the_limit_are_refused(caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario() -> None:
+        load = ServerLoad(max_connections=3)
+        servers = [HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=WAIT_SECONDS, load=load) for _ in range(2)]
+        for server in servers:
+            await server.start()
+        async with connect(servers[0]) as first, connect(servers[1]) as second:
+            for dial in (first, second):
+                await send_all(dial, HANDSHAKE)
+            async with asyncio.timeout(WAIT_SECONDS):
+                while load.connections < 2:
+                    await asyncio.sleep(0)
+            async with connect(servers[0]) as third:
+                await send_all(third, HANDSHAKE)
+                async with asyncio.timeout(WAIT_SECONDS):
+                    while load.connections < 3:
+                        await asyncio.sleep(0)
+                    for server in servers * 5:
+                        async with connect(server) as late:
+                            assert await read_to_end(late) == b""
+                assert load.refused_connections == 10
+            async with asyncio.timeout(WAIT_SECONDS):
+                while load.connections > 2:
+                    await asyncio.sleep(0)
+            assert (await get(servers[0])).endswith(b"ok\r\n0\r\n\r\n"), (
+                "the number of connections is below the limit again"
+            )
+        for server in servers:
+            await server.stop()
+        assert load.connections == 0
+
+    run(scenario)
+    assert len(caplog.records) == 5, "of 10, the 1st, 2nd, 3rd, 5th and 9th are logged"
+
+
+@pytest.mark.parametrize(
+    "small", [frames.settings([]), frames.frame(frames.PRIORITY, 0, 1, bytes(5)), frames.frame(99, 0, 0)]
+)
+def test_floods_of_small_frames_are_deferred(small: bytes) -> None:
+    """One read may contain tens of thousands of them, which once took 0.1 s in a single iteration."""
+
+    async def scenario() -> None:
+        client = Client(App())
+        await run_iterations()
+        client.received()
+        client.send(small * int((connection.ITERATION_WORK + 6 * SLICE_WORK) * FRAMES_PER_WORK), ping())
+        for _ in range(3):
+            assert not client.transport.reading
+            assert not [frame for frame in client.received() if frame.kind == frames.PING]
+            await run_iterations(2)
+        await all_processed(client)
+        assert client.transport.reading
+        assert client.received()[-1].kind == frames.PING
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("pieces", [MAX_BLOCK_FRAMES, MAX_BLOCK_FRAMES + 1])
+def test_a_header_block_has_a_limited_number_of_frames(pieces: int) -> None:
+    async def scenario() -> None:
+        client = Client(App())
+        block = client.encoder.encode([*GET, ("x", "y" * 1000)])
+        first, rest = block[: 1 - pieces], block[1 - pieces :]
+        client.send(frames.frame(frames.HEADERS, frames.END_STREAM, 1, first))
+        for number in range(pieces - 1):
+            last = frames.END_HEADERS if number == pieces - 2 else 0
+            client.send(frames.frame(frames.CONTINUATION, last, 1, rest[number : number + 1]))
+        await run_iterations()
+        if pieces > MAX_BLOCK_FRAMES:
+            assert client.goaway() == (0, CALM)
+        else:
+            assert client.status(1) == "200"
+
+    run(scenario)
+
+
+# Pings
+
+
+def ping() -> bytes:
+    return frames.frame(frames.PING, 0, 0, bytes(8))
+
+
+def test_too_frequent_pings_close_the_connection_if_there_is_a_limit() -> None:
+    async def scenario() -> None:
+        client = Client(App(), ping_seconds=5.0)
+        client.send(ping() * 3)
+        assert client.goaway() is None
+        client.send(ping())
+        assert client.goaway() == (0, CALM)
+        patient = Client(App())
+        patient.send(ping() * 1000)
+        assert patient.goaway() is None
+
+    run(scenario)
+
+
+def test_pings_between_requests_are_allowed() -> None:
+    """Clients send a ping for each part of a response to measure the bandwidth."""
+
+    async def scenario() -> None:
+        client = Client(App(), ping_seconds=5.0)
+        for stream in range(1, 101, 2):
+            client.send(client.headers(stream, GET), ping())
+            await run_iterations()
+            client.send(ping())
+        assert client.goaway() is None
+
+    run(scenario)
+
+
+def window(stream: int, size: int) -> bytes:
+    return frames.number_frame(frames.WINDOW_UPDATE, stream, size)
+
+
+def test_pings_after_data_are_allowed() -> None:
+    """A watch sends an event occasionally, and the client answers each with a WINDOW_UPDATE and a ping."""
+
+    async def scenario() -> None:
+        events: asyncio.Queue[bytes] = asyncio.Queue()
+
+        async def watch(scope: Scope, receive: Receive, send: Send) -> None:
+            await send({"type": "http.response.start", "status": 200, "headers": []})
+            while True:
+                await send({"type": "http.response.body", "body": await events.get(), "more_body": True})
+
+        client = Client(App(watch), ping_seconds=5.0)
+        client.send(client.headers(1, GET), ping())
+        for _ in range(50):
+            events.put_nowait(bytes(100))
+            await run_iterations()
+            client.send(window(0, 100), window(1, 100), ping())
+        assert client.goaway() is None
+        client.send(*[window(0, 1) + window(1, 1) + ping()] * 3)
+        assert client.goaway() == (1, CALM), "WINDOW_UPDATE frames do not count as activity"
+
+    run(scenario)
+
+
+WATCHES = {
+    "as often as may be": (5.0, True),
+    "etcdctl, gRPC for Go at its most impatient, this project's clients": (10.0, True),
+    "Kubernetes": (30.0, True),
+    "without a stream, as often as may be": (5.0, False),
+    "gRPC for Go that may ping without a stream": (10.0, False),
+    "jetcd": (30.0, False),
+}
+
+
+@pytest.mark.parametrize("name", WATCHES)
+def test_the_keepalives_of_real_clients_are_allowed_for_a_day(name: str) -> None:
+    seconds, streaming = WATCHES[name]
+
+    async def scenario() -> None:
+        client = Client(App(wait), ping_seconds=Config().grpc_keepalive_min_time_seconds)
+        if streaming:
+            client.send(client.headers(1, GET, end=False))
+        for _ in range(int(86_400 / seconds)):
+            client.send(ping())
+            assert [frame.kind for frame in client.received() if frame.kind != frames.SETTINGS][-1:] == [frames.PING]
+            await asyncio.sleep(seconds)
+        if streaming:
+            client.connection.abort()
+
+    virtual.run(scenario())
+
+
+@pytest.mark.parametrize("streaming", [True, False])
+def test_pings_every_second_close_the_connection(streaming: bool) -> None:
+    async def scenario() -> None:
+        client = Client(App(wait), ping_seconds=Config().grpc_keepalive_min_time_seconds)
+        if streaming:
+            client.send(client.headers(1, GET, end=False))
+        told = []
+        for _ in range(4):
+            client.send(ping())
+            told.append(client.goaway())
+            await asyncio.sleep(1.0)
+        assert told == [None, None, None, (int(streaming), CALM)]
+
+    virtual.run(scenario())
+
+
+def test_pings_may_be_slightly_early() -> None:
+    async def scenario() -> None:
+        watch = patience.PingLimiter(5.0)
+        assert not any(watch.too_many(5.0 * number, (0, 0)) for number in range(100))
+        # The client's clock is fast, and the network adds jitter.
+        assert not any(watch.too_many(2000 + 4.6 * number, (0, 0)) for number in range(100))
+        early = [watch.too_many(4000 + 4.4 * number, (0, 0)) for number in range(5)]
+        assert early == [False, False, False, True, True]
+
+    run(scenario)
+
+
+def test_a_ping_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        server = HttpServer(App(), listen("127.0.0.1", 0), grace_seconds=1.0, ping_seconds=5.0)
+        await server.start()
+        async with connect(server) as wild:
+            reading = asyncio.create_task(read_to_end(wild))
+            await send_all(wild, HANDSHAKE + ping() * 100_000)
+            async with asyncio.timeout(WAIT_SECONDS):
+                assert b"too_many_pings" in await reading
+            assert (await get(server)).endswith(b"ok\r\n0\r\n\r\n")
+        await server.stop()
+
+    run(scenario)

@@ -1,0 +1,74 @@
+"""What a stopping server does with connections that it has accepted, but whose first request has not arrived."""
+
+import asyncio
+import re
+from pathlib import Path
+
+import pytest
+
+from raftkv.transport.http import HttpServer, Tls, listen
+from tests.support.certificates import Authority, trusting
+from tests.unit.transport.http.memory import run_iterations
+from tests.unit.transport.http.sockets import WAIT_SECONDS, connect, read_to_end
+from tests.unit.transport.http.tls_server import tell_user
+
+REQUEST = b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n"
+UPGRADE = (
+    b"GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+)
+
+
+async def start(authority: Authority | None, grace_seconds: float) -> HttpServer:
+    tls = None
+    if authority is not None:
+        certificate, key = authority.issue("server")
+        tls = Tls(certificate=certificate, key=key)
+    server = HttpServer(tell_user, listen("127.0.0.1", 0), grace_seconds=grace_seconds, tls=tls)
+    await server.start()
+    return server
+
+
+async def accepted(server: HttpServer) -> None:
+    while not server.load.connections:
+        await run_iterations(1)
+    await run_iterations(10)
+
+
+@pytest.mark.parametrize(("tls", "early_bytes"), [(False, 0), (False, 10), (True, 0)])
+@pytest.mark.parametrize(
+    ("sent", "expected"), [(REQUEST, rb"200 .*connection: close"), (UPGRADE, rb"503 ")], ids=["get", "upgrade"]
+)
+def test_the_first_request_is_answered(
+    tmp_path: Path, tls: bool, early_bytes: int, sent: bytes, expected: bytes
+) -> None:
+    authority = Authority(tmp_path) if tls else None
+
+    async def scenario() -> None:
+        server = await start(authority, 3 * WAIT_SECONDS)
+        reader, writer = await asyncio.open_connection(*server.address.split(":"))
+        writer.write(sent[:early_bytes])
+        await accepted(server)
+        stopping = asyncio.create_task(server.stop())
+        await run_iterations(10)
+        if authority is not None:
+            await writer.start_tls(trusting(authority.file), server_hostname="127.0.0.1")
+        writer.write(sent[early_bytes:])
+        assert re.match(rb"(?is)HTTP/1.1 " + expected, await reader.read())
+        writer.close()
+        await stopping
+
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_SECONDS))
+
+
+@pytest.mark.parametrize("tls", [False, True])
+def test_a_silent_connection_is_closed(tmp_path: Path, tls: bool) -> None:
+    async def scenario() -> None:
+        server = await start(Authority(tmp_path) if tls else None, 0.3)
+        async with connect(server) as silent:
+            await accepted(server)
+            await server.stop()
+            assert not server.load.connections
+            assert await read_to_end(silent) == b""
+
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_SECONDS))

@@ -1,0 +1,83 @@
+"""When a follower learns of a commit: immediately, or with the next entry of a series of writes."""
+
+import contextlib
+from collections.abc import AsyncIterator
+
+import pytest
+
+from raftkv.raft import AppendEntries, Propose, ReadIndexResponse
+from raftkv.transport.peer import transport
+from tests.unit.transport.peer.hosts import Host, append, hosts, run
+
+
+@pytest.fixture(autouse=True)
+def endless_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transport, "COMMIT_DELAY_SECONDS", 3600.0)
+    monkeypatch.setattr(transport, "FORWARDING_SECONDS", 3600.0)
+
+
+def commit(index: int) -> AppendEntries:
+    return AppendEntries(1, 2, 1, index, 1, [], index, True)
+
+
+@contextlib.asynccontextmanager
+async def series() -> AsyncIterator[tuple[Host, Host]]:
+    """Return a leader and a follower after two entries. The commit of the first one must not be delayed."""
+    async with hosts(1, 2) as (leader, follower):
+        for message in (append(1, 2, 0), commit(1), append(1, 2, 1)):
+            leader.send(message)
+            await follower.until(lambda: bool(follower.received))
+            assert follower.received.pop() == message
+        yield leader, follower
+
+
+def test_the_next_entry_replaces_a_commit() -> None:
+    async def main() -> None:
+        async with series() as (leader, follower):
+            leader.send(commit(2))
+            leader.send(append(1, 2, 2))
+            await follower.until(lambda: bool(follower.received))
+            assert follower.received == [append(1, 2, 2)]
+
+    run(main())
+
+
+def test_the_last_commit_is_sent_after_the_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with series() as (leader, follower):
+            monkeypatch.setattr(transport, "COMMIT_DELAY_SECONDS", 0.001)
+            leader.send(commit(2))
+            await follower.until(lambda: commit(2) in follower.received)
+
+    run(main())
+
+
+def test_a_read_on_the_follower_does_not_wait() -> None:
+    async def main() -> None:
+        async with series() as (leader, follower):
+            leader.send(commit(2), ReadIndexResponse(1, 2, 1, b"read", 2))
+            await follower.until(lambda: commit(2) in follower.received)
+
+    run(main())
+
+
+def test_a_write_on_the_follower_does_not_wait() -> None:
+    async def main() -> None:
+        async with series() as (leader, follower):
+            follower.send(Propose(2, 1, 1, (b"write",)))
+            await leader.until(lambda: bool(leader.received))
+            leader.send(commit(2))
+            await follower.until(lambda: commit(2) in follower.received)
+
+    run(main())
+
+
+def test_the_last_commit_is_sent_before_the_leader_stops() -> None:
+    async def main() -> None:
+        async with series() as (leader, follower):
+            leader.send(commit(2))
+            assert leader.transport is not None
+            await leader.transport.close()
+            await follower.until(lambda: commit(2) in follower.received)
+
+    run(main())

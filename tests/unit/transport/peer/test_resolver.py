@@ -1,0 +1,96 @@
+"""Members connect however slow the name server is, and follow a name to its new address."""
+
+import asyncio
+import contextlib
+import queue
+import socket
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from raftkv.transport.grpc import App
+from raftkv.transport.http import HttpServer, listen
+from raftkv.transport.peer import connection, resolver
+from raftkv.transport.peer.connection import Dialer, UnaryConnection
+from raftkv.transport.peer.resolver import Resolver
+
+WAIT_SECONDS = 90.0
+Run = Callable[[object], None]
+
+
+class NameServer:
+    """Each lookup of the name `peer` waits for the next answer of the test. An empty answer fails the lookup."""
+
+    def __init__(self) -> None:
+        self.answers: queue.Queue[list[str]] = queue.Queue()
+        self._real = socket.getaddrinfo
+
+    def getaddrinfo(self, host: str, *arguments: Any, **options: Any) -> Any:
+        addresses = self.answers.get(timeout=WAIT_SECONDS) if host == "peer" else [host]
+        if not addresses:
+            raise socket.gaierror("unknown name")
+        return [entry for address in addresses for entry in self._real(address, *arguments, **options)]
+
+
+@pytest.fixture
+def names(monkeypatch: pytest.MonkeyPatch) -> NameServer:
+    server = NameServer()
+    monkeypatch.setattr(socket, "getaddrinfo", server.getaddrinfo)
+    return server
+
+
+def test_the_previous_addresses_are_used_only_while_a_lookup_is_slow(
+    names: NameServer, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        addresses = Resolver().addresses
+        for _ in range(3):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(addresses("peer"), 0.01)
+        # One answer is enough, because all callers have shared one lookup.
+        names.answers.put(["127.0.0.1"])
+        assert await addresses("peer") == ["127.0.0.1"]
+        assert await addresses("peer") == ["127.0.0.1"]
+        monkeypatch.setattr(resolver, "REFRESH_SECONDS", WAIT_SECONDS)
+        names.answers.put(["127.0.0.2"])
+        assert await addresses("peer") == ["127.0.0.2"]
+        names.answers.put([])
+        with pytest.raises(OSError, match="unknown name"):
+            await addresses("peer")
+
+    run(scenario)
+
+
+def test_the_time_to_connect_excludes_the_lookup_and_applies_to_each_address(
+    names: NameServer, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        loop = asyncio.get_running_loop()
+        create_connection = loop.create_connection
+
+        def connect(factory: Any, address: str, *arguments: Any, **options: Any) -> Any:
+            if address == "127.0.0.1":
+                # The attempt that must succeed may take as long as the machine needs.
+                monkeypatch.setattr(connection, "CONNECT_SECONDS", WAIT_SECONDS)
+            return create_connection(factory, address, *arguments, **options)
+
+        monkeypatch.setattr(loop, "create_connection", connect)
+        listener = listen("127.0.0.1", 0)
+        port = listener.getsockname()[1]
+        server = HttpServer(App({}), listener, grace_seconds=1.0)
+        await server.start()
+        # A listener whose backlog is full drops further packets.
+        with (
+            socket.create_server(("127.0.0.2", port), backlog=0),
+            socket.create_connection(("127.0.0.2", port)),
+            contextlib.closing(UnaryConnection("peer")) as opened,
+        ):
+            loop.call_later(0.1, names.answers.put, ["127.0.0.3", "127.0.0.2", "127.0.0.1"])
+            try:
+                await asyncio.wait_for(Dialer().connect(f"http://peer:{port}", opened), WAIT_SECONDS)
+            finally:
+                await server.stop()
+
+    monkeypatch.setattr(connection, "CONNECT_SECONDS", 0.05)
+    run(scenario)
