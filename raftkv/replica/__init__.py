@@ -1,8 +1,8 @@
 """One member's replicated state machine: Raft, the log and the stores, connected on the event loop.
 
-Each module is one part. Apart from the running event loop and its logger, a part receives what it uses through its
-constructor, so it can be read and tested alone. `wiring` builds the parts in the order of their dependencies.
-docs/explanations/architecture.md has a picture.
+Each module is one component. Apart from the running event loop and its logger, a component receives what it uses
+through its constructor, so it can be read and tested alone. `wiring` builds the components in the order of their
+dependencies. docs/explanations/architecture.md has a picture.
 
 From the outside:
     replica             `Replica`: start and close
@@ -15,11 +15,11 @@ From the outside:
 The path of a write:
     consensus           `propose` and `linearizable`
     proposals           calls that wait for their entry
-    pump                takes what Raft has ready, and passes it to the network, the log writer and the applier
+    ready_loop                takes what Raft has ready, and passes it to the network, the log writer and the applier
     log_writer          makes entries and votes durable, and then acknowledges them
     applier             applies committed entries, a few milliseconds at a time
     state               `ReplicatedState`: keys, leases, users, members and alarms; apply, snapshot and restore
-    alarms, membership  the two parts of that state without a package of their own
+    alarms, membership  the two components of that state without a package of their own
     versions            the versions of the members, and the protocol level in force
     changes             the hash of that state, and the changes of each entry
     headers             the header of a response
@@ -60,11 +60,11 @@ Damage:
     borrowing           fetches damaged values from other members, for a snapshot
     vote_exchange       gets the votes of members that have left
 
-Shared by the parts:
+Shared by the components:
     ticker              Raft's ticks, and periodic work
-    wakeup              asks for a run of the pump
-    lifecycle           whether the member has stopped; `failures` explains why
+    wakeup              asks for a run of the Ready loop
+    fail_stop           whether the member has stopped; `failures` explains why
     background          jobs in other threads
-    protocols           the narrow types through which parts call each other
+    protocols           the narrow types through which components call each other
     timings             histograms, and the log of slow requests
 """

@@ -1,7 +1,7 @@
 """What the services see of a replica.
 
-No public attribute of these parts leads to the Raft node, the log or the pump. `make lint` keeps the services from
-importing `Replica`, its wiring, the pump, the log writer, the applier and the inbox.
+No public attribute of these components leads to the Raft node, the log or the Ready loop. `make lint` keeps the
+services from importing `Replica`, its wiring, the Ready loop, the log writer, the applier and the inbox.
 """
 
 from dataclasses import dataclass

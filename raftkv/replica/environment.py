@@ -1,7 +1,7 @@
-"""What a replica is given: ports to the outside world, and its options.
+"""What a replica is given: environment to the outside world, and its options.
 
-`raftkv.server.member` fills the ports with sockets, threads and the system's clock; `raftkv.tools.simulation` with
-events of virtual time. The replica cannot tell the difference, so every simulated run tests the production code.
+`raftkv.server.member` fills the environment with sockets, threads and the system's clock; `raftkv.tools.simulation`
+with events of virtual time. The replica cannot tell the difference, so every simulated run tests the production code.
 """
 
 import random
@@ -24,7 +24,7 @@ entries that expire leases with a million keys, and must answer heartbeats in be
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ports:
+class Environment:
     """Everything through which a replica reaches the outside: network, threads, clock and randomness."""
 
     send: Callable[[Sequence[Message]], None]

@@ -1,13 +1,14 @@
-"""A replica as a whole: it starts its parts, and stops them when it fails or is closed.
+"""A replica as a whole: it starts its components, and stops them when it fails or is closed.
 
-The parts do the work and make the decisions; `raftkv.replica` lists them, and `wiring` connects them. The event loop is
-the clock, and randomness, threads and the network are passed in as `Ports`, so the same code runs under virtual time.
+The components do the work and make the decisions; `raftkv.replica` lists them, and `wiring` connects them. The event
+loop is the clock, and randomness, threads and the network are passed in as `Environment`, so the same code runs under
+virtual time.
 """
 
 from raftkv import errors
 from raftkv.raft import RaftNode
 from raftkv.replica.driver.headers import HeaderEncoder
-from raftkv.replica.environment import Ports, ReplicaOptions
+from raftkv.replica.environment import Environment, ReplicaOptions
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.wiring import connect
@@ -26,20 +27,20 @@ class Replica:
         store: Store,
         membership: Membership,
         headers: HeaderEncoder,
-        ports: Ports,
+        environment: Environment,
         options: ReplicaOptions,
     ) -> None:
-        self.parts = parts = connect(node, wal, store, membership, headers, ports, options)
-        """All parts, for metrics and for the simulation."""
-        self.api = parts.api
+        self.components = components = connect(node, wal, store, membership, headers, environment, options)
+        """All components, for metrics and for the simulation."""
+        self.api = components.api
         """The interface for the services."""
-        self.inbox = parts.inbox
+        self.inbox = components.inbox
         """The interface for the network."""
-        self.lifecycle = parts.lifecycle
+        self.fail_stop = components.fail_stop
         """Whether this member has failed or was removed."""
         self.node = node
-        self.state = parts.state
-        self.lifecycle.subscribe(self._abort)
+        self.state = components.state
+        self.fail_stop.subscribe(self._abort)
 
     @property
     def blank(self) -> bool:
@@ -50,35 +51,35 @@ class Replica:
         """Start ticking. The only voter of a cluster campaigns immediately."""
         if self.node.conf_state.voters == (self.node.id,):
             self.node.campaign()
-        self.parts.ticker.start()
-        self.parts.compaction.start()
-        self.parts.wakeup.set()
+        self.components.ticker.start()
+        self.components.compaction.start()
+        self.components.wakeup.set()
 
     async def close(self) -> None:
         """Stop, flush the store and end every waiting call with `Stopped`."""
-        parts = self.parts
-        self.lifecycle.close()
-        parts.ticker.cancel()
-        parts.compaction.cancel()
+        components = self.components
+        self.fail_stop.close()
+        components.ticker.cancel()
+        components.compaction.cancel()
         self._end_requests()
-        await parts.jobs.until_idle()
-        parts.installer.stop()
-        failed = self.lifecycle.failed
+        await components.jobs.until_idle()
+        components.installer.stop()
+        failed = self.fail_stop.failed
         # A store that differs is kept, and should then hold all that was applied.
         if not failed.done() or isinstance(failed.result(), StateDiffers):
-            parts.flusher.begin()
-            await parts.jobs.until_idle()
+            components.flusher.begin()
+            await components.jobs.until_idle()
         # A flush that waits for the end of an entry never begins.
-        parts.flusher.stop()
+        components.flusher.stop()
 
     def _abort(self) -> None:
         self._end_requests()
-        self.parts.flusher.stop()
-        self.parts.installer.stop()
+        self.components.flusher.stop()
+        self.components.installer.stop()
 
     def _end_requests(self) -> None:
-        self.parts.proposals.fail_all(errors.Stopped)
-        self.parts.reads.fail_all(errors.Stopped())
+        self.components.proposals.fail_all(errors.Stopped)
+        self.components.reads.fail_all(errors.Stopped())
         self.api.scheduler.fail_all(errors.Stopped)
         self.api.leases.close()
-        self.parts.shortage.close()
+        self.components.shortage.close()

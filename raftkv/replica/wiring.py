@@ -1,7 +1,8 @@
-"""Builds the parts of a replica and connects them: the one place that knows who receives what.
+"""Builds the components of a replica and connects them: the one place that knows who receives what.
 
-Each part is complete when it is passed to the next, so the order below is that of the dependencies. Calls in the
-other direction go through subscriptions, such as that of the pump to the `Wakeup`. docs/decisions/0019 lists them.
+Each component is complete when it is passed to the next, so the order below is that of the dependencies. Calls in the
+other direction go through subscriptions, such as that of the Ready loop to the `Wakeup`. docs/decisions/0019 lists
+them.
 """
 
 import asyncio
@@ -24,12 +25,12 @@ from raftkv.replica.driver.log_retention import LogRetention
 from raftkv.replica.driver.log_writer import LogWriter
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
-from raftkv.replica.driver.ready_loop import Pump
+from raftkv.replica.driver.ready_loop import ReadyLoop
 from raftkv.replica.driver.responder import Responder
 from raftkv.replica.driver.stalled_leader import StallHandover
 from raftkv.replica.driver.ticker import Ticker
 from raftkv.replica.driver.watches import Watches
-from raftkv.replica.environment import Ports, ReplicaOptions
+from raftkv.replica.environment import Environment, ReplicaOptions
 from raftkv.replica.integrity.borrowing import Borrower
 from raftkv.replica.integrity.consistency import Comparisons
 from raftkv.replica.integrity.repairs import Repairs
@@ -53,7 +54,7 @@ from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.runtime.wakeup import Wakeup
@@ -70,16 +71,17 @@ TOKEN_TTL_SECONDS = 300.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Parts:
-    """The finished parts, for code that starts, stops, measures or simulates a member. No part receives this."""
+class Components:
+    """The finished components, for code that starts, stops, measures or simulates a member. No component receives
+    this."""
 
     api: ReplicaApi
-    """The parts that the services see."""
+    """The components that the services see."""
     feed: Feed
     """What the continuous backup sees."""
     node: RaftNode
     state: ReplicatedState
-    lifecycle: Lifecycle
+    fail_stop: FailStop
     wakeup: Wakeup
     jobs: BackgroundJobs
     timings: Timings
@@ -112,17 +114,17 @@ def connect(
     store: Store,
     membership: Membership,
     headers: HeaderEncoder,
-    ports: Ports,
+    environment: Environment,
     options: ReplicaOptions,
-) -> Parts:
-    """Build all parts around a Raft node and the log and store that it was restarted from. Nothing runs yet."""
-    loop, rng, clock, timeout = asyncio.get_running_loop(), ports.rng, ports.clock, options.request_seconds
+) -> Components:
+    """Build all components around a Raft node and the log and store that it was restarted from. Nothing runs yet."""
+    loop, rng, clock, timeout = asyncio.get_running_loop(), environment.rng, environment.clock, options.request_seconds
 
     # Shared by all
-    lifecycle = Lifecycle(node.id)
-    wakeup = Wakeup(lifecycle)
-    jobs = BackgroundJobs(lifecycle)
-    read_job = partial(jobs.run, ports.read_threads)
+    fail_stop = FailStop(node.id)
+    wakeup = Wakeup(fail_stop)
+    jobs = BackgroundJobs(fail_stop)
+    read_job = partial(jobs.run, environment.read_threads)
     timings = Timings()
     slow_requests = SlowRequestLog(clock, options.slow_request_seconds)
     disk = DiskMonitor(election_ticks=options.election_ticks, tick_seconds=options.tick_seconds)
@@ -134,8 +136,10 @@ def connect(
     )
     reads = LinearizableReads(node, rng, slow_requests, timings, timeout, wakeup.set)
     scheduler = ReadScheduler(options.read_budget, read_job)
-    conf_changes = ConfChanges(node, membership, set_addresses=ports.set_addresses, on_removed=lifecycle.set_removed)
-    inbox = Inbox(node, leadership, lifecycle, wakeup)
+    conf_changes = ConfChanges(
+        node, membership, set_addresses=environment.set_addresses, on_removed=fail_stop.set_removed
+    )
+    inbox = Inbox(node, leadership, fail_stop, wakeup)
 
     # The replicated state
     tokens = SimpleTokens(TOKEN_TTL_SECONDS, loop.time) if options.tokens is None else options.tokens
@@ -144,18 +148,18 @@ def connect(
     state = ReplicatedState(
         store,
         membership,
-        Responder(proposals, headers, scheduler=scheduler, on_damage=lifecycle.fail, timings=timings, clock=clock),
+        Responder(proposals, headers, scheduler=scheduler, on_damage=fail_stop.fail, timings=timings, clock=clock),
         tokens=tokens if isinstance(tokens, SimpleTokens) else None,
         lease_observer=lessor,
         on_conf_change=conf_changes.applied,
     )
-    status = MemberStatus(node, store, headers, conf_changes, disk, lifecycle)
-    consensus = Consensus(node, state, proposals, reads, lifecycle, wakeup)
+    status = MemberStatus(node, store, headers, conf_changes, disk, fail_stop)
+    consensus = Consensus(node, state, proposals, reads, fail_stop, wakeup)
     propose, linearizable = consensus.propose, consensus.linearizable
 
     # Requests
     reader = KeyReader(state, consensus, status, scheduler, timings=timings, slow_requests=slow_requests, clock=clock)
-    unsynced = Wakeup(lifecycle)
+    unsynced = Wakeup(fail_stop)
     hub = Hub(
         store,
         status.header,
@@ -165,13 +169,13 @@ def connect(
         fragment_bytes=options.watch_fragment_bytes,
         max_bytes=options.max_watch_bytes,
     )
-    watches = Watches(hub, unsynced, run_job=read_job, lifecycle=lifecycle, budget=options.watch_budget)
+    watches = Watches(hub, unsynced, run_job=read_job, fail_stop=fail_stop, budget=options.watch_budget)
     authenticator = Authenticator(
         state.auth,
         tokens,
         propose=propose,
         linearizable=linearizable,
-        threads=ports.auth_threads,
+        threads=environment.auth_threads,
         bcrypt_cost=options.bcrypt_cost,
     )
     leases = LeaseManager(
@@ -180,7 +184,7 @@ def connect(
         lessor,
         propose=propose,
         linearizable=linearizable,
-        call_peer=ports.call_peer,
+        call_peer=environment.call_peer,
         scheduler=scheduler,
         between_entries=state.between_entries,
         counts=store.counts,
@@ -188,7 +192,7 @@ def connect(
         election_seconds=options.election_seconds,
         timeout_seconds=timeout,
     )
-    scanner = Scanner(store, jobs=jobs, thread=ports.background_thread)
+    scanner = Scanner(store, jobs=jobs, thread=environment.background_thread)
     member_changes = MemberChanges(
         node,
         membership,
@@ -196,8 +200,8 @@ def connect(
         linearizable=linearizable,
         hand_over=leadership.hand_over,
         wake=wakeup.set,
-        call_peer=ports.call_peer,
-        is_connected=ports.is_connected,
+        call_peer=environment.call_peer,
+        is_connected=environment.is_connected,
         is_damaged=lambda: store.backend.damage is not None,
         scan=scanner.scan_now,
         rng=rng,
@@ -213,10 +217,10 @@ def connect(
         propose=propose,
         may_raise=alarm_owners.may_raise,
         max_bytes=options.quota_bytes,
-        volume=ports.volume,
+        volume=environment.volume,
         jobs=jobs,
-        thread=ports.wal_thread,
-        lifecycle=lifecycle,
+        thread=environment.wal_thread,
+        fail_stop=fail_stop,
     )
 
     # The disk
@@ -225,29 +229,29 @@ def connect(
         store,
         quota,
         disk,
-        volume=ports.volume,
+        volume=environment.volume,
         confirm=member_changes.confirm_majority,
-        thread=ports.background_thread,
+        thread=environment.background_thread,
     )
-    compaction = CompactionTask(store, timings, clock=clock, fail=lifecycle.fail)
+    compaction = CompactionTask(store, timings, clock=clock, fail=fail_stop.fail)
     outgoing = OutgoingSnapshots(
         store,
         match_indexes=node.match_indexes,
-        send=ports.send_snapshot,
+        send=environment.send_snapshot,
         report=inbox.snapshot_sent,
-        borrow=Borrower(node, ports.call_peer).borrow,
-        thread=ports.background_thread,
+        borrow=Borrower(node, environment.call_peer).borrow,
+        thread=environment.background_thread,
     )
     retention = LogRetention(node, snapshot_count=options.snapshot_count, catch_up_entries=options.catch_up_entries)
     writer = LogWriter(
         node,
         wal,
         retention,
-        send=ports.send,
+        send=environment.send,
         jobs=jobs,
-        thread=ports.wal_thread,
-        reclaim_thread=ports.reclaim_thread,
-        lifecycle=lifecycle,
+        thread=environment.wal_thread,
+        reclaim_thread=environment.reclaim_thread,
+        fail_stop=fail_stop,
         wakeup=wakeup,
         timer=disk.log,
         clock=clock,
@@ -258,8 +262,8 @@ def connect(
         state,
         on_flushed=lambda index: writer.compact(index, disk_full=quota.disk_full, sending=outgoing.holding(index)),
         jobs=jobs,
-        thread=ports.flush_thread,
-        lifecycle=lifecycle,
+        thread=environment.flush_thread,
+        fail_stop=fail_stop,
         disk=disk,
     )
     reclaimer = Reclaimer(
@@ -267,18 +271,18 @@ def connect(
         flusher,
         fits=quota.fits,
         jobs=jobs,
-        thread=ports.reclaim_thread,
-        flush_thread=ports.flush_thread,
-        lifecycle=lifecycle,
+        thread=environment.reclaim_thread,
+        flush_thread=environment.flush_thread,
+        fail_stop=fail_stop,
         timings=timings,
     )
     maintenance = Maintenance(
         state,
         reclaimer,
-        lifecycle=lifecycle,
+        fail_stop=fail_stop,
         wait_for_compaction=compaction.wait,
         jobs=jobs,
-        thread=ports.background_thread,
+        thread=environment.background_thread,
         timings=timings,
         clock=clock,
     )
@@ -298,7 +302,7 @@ def connect(
         start_compaction=compaction.start,
         on_puts=scheduler.wrote,
         on_term=leases.observe,
-        lifecycle=lifecycle,
+        fail_stop=fail_stop,
         wakeup=wakeup,
         clock=clock,
     )
@@ -313,7 +317,7 @@ def connect(
         compaction.start()
 
     installer = SnapshotInstaller(
-        state, writer, offer=inbox.offer_snapshot, on_received=ports.on_snapshot_received, on_restored=restored
+        state, writer, offer=inbox.offer_snapshot, on_received=environment.on_snapshot_received, on_restored=restored
     )
 
     def accept(message: InstallSnapshot) -> SnapshotReceiver:
@@ -324,8 +328,8 @@ def connect(
         accept=accept,
         install=installer.install,
         room=shortage.for_snapshot,
-        thread=ports.background_thread,
-        fail=lifecycle.fail,
+        thread=environment.background_thread,
+        fail=fail_stop.fail,
     )
 
     availability = Availability(node, disk, lambda: state.index)
@@ -338,9 +342,9 @@ def connect(
         hashes,
         is_damaged=lambda: store.backend.damage is not None,
         wait_for_leader=leadership.wait,
-        call_peer=ports.call_peer,
+        call_peer=environment.call_peer,
         propose=propose,
-        fail=lifecycle.fail,
+        fail=fail_stop.fail,
     )
     repairs = Repairs(
         node,
@@ -355,7 +359,7 @@ def connect(
         stay=availability.stay,
         transfer_leadership=leadership.hand_over,
         in_thread=maintenance.in_thread,
-        fail=lifecycle.fail,
+        fail=fail_stop.fail,
     )
 
     # What drives them
@@ -370,10 +374,10 @@ def connect(
         proposals=proposals,
         timeout_error=leadership.timeout_error,
         update_addresses=conf_changes.update_addresses,
-        lifecycle=lifecycle,
+        fail_stop=fail_stop,
         wakeup=wakeup,
     )
-    pump = Pump(
+    ready_loop = ReadyLoop(
         node,
         state,
         proposals=proposals,
@@ -381,11 +385,11 @@ def connect(
         writer=writer,
         applier=applier,
         leadership=leadership,
-        send=ports.send,
-        is_connected=ports.is_connected,
+        send=environment.send,
+        is_connected=environment.is_connected,
         on_not_leading=outgoing.stop,
     )
-    wakeup.subscribe(pump.run)
+    wakeup.subscribe(ready_loop.run)
 
     api = ReplicaApi(
         consensus=consensus,
@@ -401,12 +405,12 @@ def connect(
         member_changes=member_changes,
         maintenance=maintenance,
     )
-    return Parts(
+    return Components(
         api=api,
         feed=Feed(node, state, propose=propose, linearizable=linearizable, flushed=flusher.flushed, jobs=jobs),
         node=node,
         state=state,
-        lifecycle=lifecycle,
+        fail_stop=fail_stop,
         wakeup=wakeup,
         jobs=jobs,
         timings=timings,
@@ -429,6 +433,6 @@ def connect(
         scanner=scanner,
         comparisons=comparisons,
         repairs=repairs,
-        votes=VoteExchange(node, lifecycle, wakeup),
+        votes=VoteExchange(node, fail_stop, wakeup),
         ticker=ticker,
     )

@@ -1,6 +1,7 @@
-"""Assembles a member from its parts, for the program as well as for the simulation.
+"""Assembles a member from its components, for the program as well as for the simulation.
 
-What differs between the two is passed in: the ports (`raftkv.replica.environment`), and the disk that holds the log.
+What differs between the two is passed in: the environment (`raftkv.replica.environment`), and the disk that holds the
+log.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ from raftkv.protocol.status import StatusError
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import Entry, EntryKind, HardState, RaftNode, Role
 from raftkv.replica.driver.headers import HeaderEncoder
-from raftkv.replica.environment import Ports, ReplicaOptions
+from raftkv.replica.environment import Environment, ReplicaOptions
 from raftkv.replica.replica import Replica
 from raftkv.replica.requests.replacement import Refused, has_healthy_majority
 from raftkv.replica.state.membership import Membership, added_voter
@@ -59,7 +60,7 @@ def assemble(
     contents: WalContents | None,
     store: Store,
     membership: Membership,
-    ports: Ports,
+    environment: Environment,
     options: ReplicaOptions,
     raft_config: RaftConfig | None = None,
 ) -> Replica:
@@ -69,7 +70,7 @@ def assemble(
     production; the simulation varies its limits.
     """
     if raft_config is None:
-        raft_config = RaftConfig(id=identity.member_id, random=ports.rng, election_ticks=options.election_ticks)
+        raft_config = RaftConfig(id=identity.member_id, random=environment.rng, election_ticks=options.election_ticks)
     found = contents or WalContents(b"")
     term, voted_for, commit = found.hard_state
     snapshot_index, snapshot_term, _ = found.snapshot
@@ -90,7 +91,13 @@ def assemble(
             node.apply_conf_state(conf_state, index)
     headers = HeaderEncoder(identity.cluster_id, identity.member_id)
     return Replica(
-        node=node, wal=wal, store=store, membership=membership, headers=headers, ports=ports, options=options
+        node=node,
+        wal=wal,
+        store=store,
+        membership=membership,
+        headers=headers,
+        environment=environment,
+        options=options,
     )
 
 
@@ -156,14 +163,16 @@ def watch_for_damage(
 
     For `stay_seconds`, it does not stop for damage with which it can keep serving.
     """
-    parts = replica.parts
+    components = replica.components
     return [
-        parts.comparisons.follow(),
-        parts.comparisons.run(
+        components.comparisons.follow(),
+        components.comparisons.run(
             at_start=config.initial_corrupt_check, interval_seconds=config.corrupt_check_time_seconds
         ),
-        parts.scanner.run(interval_seconds=config.scan_interval_seconds, bytes_per_second=config.scan_bytes_per_second),
-        parts.repairs.leave_when_damaged(stay_seconds),
+        components.scanner.run(
+            interval_seconds=config.scan_interval_seconds, bytes_per_second=config.scan_bytes_per_second
+        ),
+        components.repairs.leave_when_damaged(stay_seconds),
     ]
 
 

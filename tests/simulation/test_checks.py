@@ -122,7 +122,7 @@ def different_commits(simulation: Simulation) -> None:
 
 def different_commits_just_before_a_failure(simulation: Simulation) -> None:
     different_commits(simulation)
-    follower(simulation).replica.lifecycle.fail(OSError("the disk has failed"))
+    follower(simulation).replica.fail_stop.fail(OSError("the disk has failed"))
 
 
 def two_votes(simulation: Simulation) -> None:
@@ -361,7 +361,7 @@ def lasting_lease(simulation: Simulation) -> None:
 
 
 def lagging_member(simulation: Simulation) -> None:
-    follower(simulation).replica.parts.applier.suspend()
+    follower(simulation).replica.components.applier.suspend()
 
 
 def stopped_member(simulation: Simulation) -> None:
@@ -570,7 +570,7 @@ def test_only_a_response_since_the_last_loss_of_entries_ends_a_silence(simulatio
         check.received(HeartbeatResponse(old, node.id, node.term, b"", losses=losses))
         check.received(HeartbeatResponse(other, node.id, node.term, b""))
         check.check()
-        check._check_replacement(old, replica.parts.ticker.ticks)
+        check._check_replacement(old, replica.components.ticker.ticks)
 
     with pytest.raises(Violation, match=r"I33: .* after 0 ticks of silence"):
         respond_and_replace(losses=2)
@@ -584,6 +584,6 @@ def test_only_a_response_since_the_last_loss_of_entries_ends_a_silence(simulatio
     # The leader of a new term knows of no losses.
     node.term += 1
     check.check()
-    replica.parts.ticker.ticks += 1000
+    replica.components.ticker.ticks += 1000
     with pytest.raises(Violation, match=r"I33: .* after 0 ticks of silence"):
         respond_and_replace(losses=0)

@@ -89,12 +89,12 @@ def test_a_read_waits_until_its_member_has_applied_its_read_index(cluster: Simul
     assert leader is not None
     follower = cluster.process((leader.number + 1) % 3)
     assert follower is not None
-    follower.replica.parts.applier.suspend()
+    follower.replica.components.applier.suspend()
     put(cluster, leader.number, b"a", b"new")
     read = begin(cluster, follower.number, RANGE, rpc_pb2.RangeRequest(key=b"a").SerializeToString(), 10.0)
     cluster.run_for(1.0)
     assert not read.done()
-    follower.replica.parts.applier.resume()
+    follower.replica.components.applier.resume()
     assert cluster.run_until(read.done, 5.0)
     assert rpc_pb2.RangeResponse.FromString(read.result()).kvs[0].value == b"new"
 

@@ -23,7 +23,7 @@ def test_a_failover_may_need_a_snapshot() -> None:
             cluster.network.cuts.update(links)
             put(cluster, leader, b"key", b"value")
             for process in cluster.serving():
-                process.replica.parts.flusher.begin()
+                process.replica.components.flusher.begin()
             cluster.run_for(0.05)
             cluster.network.cuts.subtract(links)
             trial._kill_leader(random.Random(seed))

@@ -131,7 +131,7 @@ def test_a_change_from_the_backlog_does_not_replace_the_configuration_of_a_snaps
     follower = cluster.process(number)
     assert follower is not None
     replica = follower.replica
-    replica.parts.applier.suspend()
+    replica.components.applier.suspend()
     request = rpc_pb2.MemberAddRequest(peerURLs=["http://m3:2380"], isLearner=True).SerializeToString()
     added = rpc_pb2.MemberAddResponse.FromString(call(cluster, leader, CLUSTER + "MemberAdd", request)).member
     cluster.run_for(0.5)
@@ -143,7 +143,7 @@ def test_a_change_from_the_backlog_does_not_replace_the_configuration_of_a_snaps
 
     def received(_: object) -> None:
         follower.machine.stall(0.5)
-        replica.parts.applier.resume()
+        replica.components.applier.resume()
 
     follower.machine.on_snapshot_received.arm(received)
     cluster.network.cuts.clear()

@@ -134,10 +134,12 @@ def test_a_late_store_for_a_repair_is_not_taken_for_a_snapshot_of_a_leader(quiet
     assert leader is not None
     source, follower = (process for process in quiet.processes() if process is not leader)
     receiver = (leader if role == "leader" else follower).replica.node
-    parts, expected = source.replica.parts, receiver.leader
-    source.loop.run_in(lambda: source.loop.create_task(parts.repairs.send_store(receiver.id, only_as_leader=False)))
+    components, expected = source.replica.components, receiver.leader
+    source.loop.run_in(
+        lambda: source.loop.create_task(components.repairs.send_store(receiver.id, only_as_leader=False))
+    )
     assert not quiet.run_until(lambda: receiver.leader != expected, 3.0, step=0.001)
-    assert (quiet.stops, parts.outgoing.sent[receiver.id].failures) == (0, 1)
+    assert (quiet.stops, components.outgoing.sent[receiver.id].failures) == (0, 1)
 
 
 def fail_reads(machine: Machine, *, passing: bool) -> None:
@@ -228,7 +230,7 @@ def test_a_member_that_finds_damage_does_not_count_on_one_that_is_leaving(
         report_damage(low)
         await asyncio.sleep(2.0)
 
-    monkeypatch.setattr(running(high).replica.parts.repairs, "_hand_over", slow_hand_over)
+    monkeypatch.setattr(running(high).replica.components.repairs, "_hand_over", slow_hand_over)
     report_damage(high)
     await_repairs(quiet, 2)
 
@@ -237,7 +239,7 @@ def test_a_member_that_finds_damage_does_not_count_on_one_that_is_leaving(
 def test_a_member_asks_again_before_it_leaves(quiet: SimulatedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The member with the lower ID finds damage after its answer, and leaves while the other still waits."""
     low, high, _ = (quiet.machines[quiet.members[member]] for member in sorted(quiet.members))
-    comparisons = running(high).replica.parts.comparisons
+    comparisons = running(high).replica.components.comparisons
     compare = comparisons.compare
 
     async def slow_compare(*arguments: Any) -> Any:
@@ -264,7 +266,7 @@ def test_a_member_stays_if_a_voter_that_it_counted_on_is_removed_while_it_hands_
 ) -> None:
     move_leader(quiet, 1)
     process, removed = running(quiet.machines[0]), running(quiet.machines[2]).identity.member_id
-    repairs = process.replica.parts.repairs
+    repairs = process.replica.components.repairs
     hand_over = repairs._hand_over
 
     async def slow_hand_over() -> None:
@@ -426,7 +428,7 @@ def test_hashes_of_another_version_are_not_compared(cluster: SimulatedCluster, m
 
     async def upgraded(self: Comparisons, index: int) -> peer_pb2.StateHash:
         found = await answer(self, index)
-        if self is not old.replica.parts.comparisons:
+        if self is not old.replica.components.comparisons:
             found.version, found.digest = found.version + 1, found.digest[::-1]
         return found
 
@@ -454,7 +456,7 @@ def test_a_store_that_differed_is_kept_and_a_second_one_stops_the_member(cluster
 def test_the_scan_keeps_to_its_rate_and_renews_the_manifest(quiet: SimulatedCluster) -> None:
     machine = quiet.machines[0]
     process = running(machine)
-    scanner = process.replica.parts.scanner
+    scanner = process.replica.components.scanner
     machine.disk.damage(f"{machine.data_dir.store}/{MANIFEST}", b"damaged")
     machine.needs_repair = True
     scanning = process.loop.create_task(scanner.run(interval_seconds=1.0, bytes_per_second=len(VALUE) / 10))
@@ -479,7 +481,7 @@ def test_a_second_voter_is_added_only_after_a_recent_scan_of_the_store(pause_sec
             call(cluster, 0, "/etcdserverpb.Cluster/MemberAdd", request)
         cluster.run_for(pause_seconds)
         call(cluster, 0, "/etcdserverpb.Cluster/MemberAdd", request)
-        assert running(cluster.machines[0]).replica.parts.scanner.scans == scans
+        assert running(cluster.machines[0]).replica.components.scanner.scans == scans
 
 
 def move_leader(cluster: SimulatedCluster, number: int) -> None:
@@ -666,7 +668,7 @@ def test_two_damaged_members_together_send_a_snapshot_to_the_third(mutant: str |
 
 def scan(machine: Machine) -> None:
     process = running(machine)
-    process.loop.create_task(process.replica.parts.scanner.run(interval_seconds=0.5, bytes_per_second=1e9))
+    process.loop.create_task(process.replica.components.scanner.run(interval_seconds=0.5, bytes_per_second=1e9))
 
 
 @with_and_without("damaged-leaders-take-turns")

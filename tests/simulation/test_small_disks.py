@@ -129,7 +129,7 @@ def test_a_learner_that_refuses_its_snapshot_is_not_promoted_and_holds_no_log(cl
     cluster.network.cuts.update([(leader.number, learner.number)])
     compact_log(cluster, leader)
     cluster.network.cuts.clear()
-    assert cluster.run_until(lambda: bool(replica(learner).parts.shortage.for_snapshot.problem), 5.0)
+    assert cluster.run_until(lambda: bool(replica(learner).components.shortage.for_snapshot.problem), 5.0)
     with pytest.raises(StatusError, match=errors.LearnerNotReady.TEXT):
         promote(cluster, leader, member)
     compact_log(cluster, leader)
@@ -143,7 +143,7 @@ def test_a_transfer_ends_when_another_program_fills_the_disk(cluster: SimulatedC
     used = follower.disk.used_bytes()
     assert cluster.run_until(lambda: follower.disk.used_bytes() > used + RESERVE, 5.0, step=0.0005)
     follower.disk.leave_free(RESERVE // 2)
-    assert cluster.run_until(lambda: bool(replica(follower).parts.shortage.for_snapshot.problem), 0.5)
+    assert cluster.run_until(lambda: bool(replica(follower).components.shortage.for_snapshot.problem), 0.5)
     assert not cluster.run_until(lambda: alarmed(leader), 5.0)
     assert (follower.snapshots, follower.disk.used_bytes() < used + RESERVE) == (0, True)
 
@@ -166,7 +166,9 @@ def test_a_damaged_member_leaves_only_when_a_second_store_fits(cluster: Simulate
     damage(follower)
     cluster.run_for(10.0)
     assert cluster.stops == 0
-    follower.disk.leave_free(follower.disk.free_bytes("") + replica(follower).parts.shortage.missing_bytes()["repair"])
+    follower.disk.leave_free(
+        follower.disk.free_bytes("") + replica(follower).components.shortage.missing_bytes()["repair"]
+    )
     assert cluster.run_until(lambda: cluster.repair_checks.repairs == 1, 40.0)
 
 

@@ -38,7 +38,7 @@ class Stage(StallTrial):
     def in_member(self, number: int, call: Callable[[Replica], object]) -> None:
         process = self.cluster.process(number)
         assert process is not None
-        process.loop.run_in(lambda: (call(process.replica), process.replica.parts.wakeup.set()))
+        process.loop.run_in(lambda: (call(process.replica), process.replica.components.wakeup.set()))
 
     def stall_during_membership_change(self, seconds: float) -> None:
         """Add a learner, and stall the leader when it writes the commit index of that change."""
@@ -62,7 +62,7 @@ class Stage(StallTrial):
     def stall_flush(self, seconds: float) -> None:
         """Start a flush on the leader that takes this long, while its log stays fast."""
         self.stall(self.first, seconds)
-        self.in_member(self.first, lambda replica: replica.parts.flusher.begin())
+        self.in_member(self.first, lambda replica: replica.components.flusher.begin())
         self.run_for(0.01)
         self.stall(self.first, 0.0)
 
@@ -103,8 +103,8 @@ def test_a_stalled_leader_hands_over_and_stays_a_follower(
         own = stage.renewers([stage.first])
         assert stage.serve(stage.others, 29.0) < HANDOVER_SECONDS
         assert own[0].stop() < HANDOVER_SECONDS
-        assert "a sync of the log has taken 2" in stage.replica(stage.first).parts.disk.problem
-        assert not any(stage.replica(number).parts.disk.problem for number in stage.others)
+        assert "a sync of the log has taken 2" in stage.replica(stage.first).components.disk.problem
+        assert not any(stage.replica(number).components.disk.problem for number in stage.others)
         stage.serve(stage.others, 2.0)
         assert stage.serve([stage.first], 5.0) < 0.6
     assert stage.elections() == 1
@@ -139,14 +139,14 @@ def test_a_leader_whose_store_alone_is_stalled_hands_over_later(start: Start) ->
     assert stage.elections() == 0
     assert stage.serve(stage.others, 5.0) < 0.8
     assert stage.elections() == 1
-    assert "a flush of the store" in stage.replica(stage.first).parts.disk.problem
+    assert "a flush of the store" in stage.replica(stage.first).components.disk.problem
     assert max(probe.stop() for probe in renewers) < 0.8
 
 
 def test_a_large_flush_is_not_a_stall(start: Start) -> None:
     stage = start()
     leader = stage.replica(stage.first)
-    stage.in_member(stage.first, lambda replica: replica.parts.flusher.begin())
+    stage.in_member(stage.first, lambda replica: replica.components.flusher.begin())
     for key in range(7):
         stage.call(PUT, rpc_pb2.PutRequest(key=b"%d" % key, value=bytes(1 << 20)).SerializeToString())
     assert leader.state.store.backend.pending_bytes > 7 << 20
@@ -185,7 +185,7 @@ def test_a_stall_is_noticed_without_any_write_of_a_client(start: Start) -> None:
     renewers = stage.renewers(stage.others)
     stage.stall(stage.first, 30.0)
     stage.run_for(8.5)
-    assert stage.replica(stage.first).parts.disk.problem
+    assert stage.replica(stage.first).components.disk.problem
     assert stage.leader().number != stage.first
     assert max(probe.stop() for probe in renewers) < 0.8
 
@@ -196,10 +196,10 @@ def test_a_stalled_leader_stays_if_an_election_needs_an_idle_follower_that_is_st
 ) -> None:
     """The followers flush later than the leader, and so still report fast disks when the leader notices its stall."""
     stage = start(nodes)
-    stage.in_member(stage.first, lambda replica: replica.parts.flusher.begin())
+    stage.in_member(stage.first, lambda replica: replica.components.flusher.begin())
     stage.run_for(1.5)
     for number in stage.others:
-        stage.in_member(number, lambda replica: replica.parts.flusher.begin())
+        stage.in_member(number, lambda replica: replica.components.flusher.begin())
     stage.run_for(0.1)
     for number in [stage.first, *stage.others[: nodes // 2]]:
         stage.stall(number, 30.0)
@@ -307,13 +307,13 @@ def test_a_stalled_follower_knows_it_and_does_not_accept_leadership(start: Start
     stalled, healthy = stage.others
     stage.stall(stalled, 20.0)
     assert stage.serve([stage.first, healthy], 3.0) < 0.6
-    assert stage.replica(stalled).parts.disk.problem
+    assert stage.replica(stalled).components.disk.problem
     leader = stage.replica(stage.first).node
     order = TimeoutNow(leader.id, stage.replica(stalled).node.id, leader.term)
     stage.in_member(stalled, lambda replica: replica.inbox.receive(order))
     assert stage.serve([stage.first, healthy], 20.0) < 0.6
     assert stage.elections() == 0
-    assert not stage.replica(stalled).parts.disk.problem
+    assert not stage.replica(stalled).components.disk.problem
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -12,7 +12,7 @@ from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
 from raftkv.replica.driver.watches import Watches
 from raftkv.replica.persistence.quota import Quota
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.timings import SlowRequestLog
 from raftkv.replica.runtime.wakeup import Wakeup
@@ -28,7 +28,7 @@ HELD_SECONDS = 0.02
 
 
 class Applier:
-    """Decides when committed entries are applied, and informs the parts that wait for them.
+    """Decides when committed entries are applied, and informs the components that wait for them.
 
     Invariants:
     1. `_steps` belongs to the first entry of `_committed`.
@@ -51,7 +51,7 @@ class Applier:
         start_compaction: Callable[[], None],
         on_puts: Callable[[int], None],
         on_term: Callable[[int], None],
-        lifecycle: Lifecycle,
+        fail_stop: FailStop,
         wakeup: Wakeup,
         clock: Callable[[], float],
     ) -> None:
@@ -75,7 +75,7 @@ class Applier:
         self._start_compaction = start_compaction
         self._on_puts = on_puts
         self._on_term = on_term
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._wakeup = wakeup
         self._clock = clock
         self._committed: deque[Entry] = deque()
@@ -115,22 +115,22 @@ class Applier:
         if self._watches.busy:
             self._watches.when_idle(self._continue)
         elif self._suspended or self._held_back():
-            self._loop.call_later(HELD_SECONDS, self._lifecycle.run, self._continue)
+            self._loop.call_later(HELD_SECONDS, self._fail_stop.run, self._continue)
         elif (job := self._apply_now()) is not None:
             self._run(job, 0)
         elif self._committed:
-            self._loop.call_soon(self._lifecycle.run, self._continue)
+            self._loop.call_soon(self._fail_stop.run, self._continue)
         else:
             self._continuing = False
 
     def _run(self, job: Job, failures: int) -> None:
-        self._run_job(job, lambda: self._lifecycle.run(lambda: self._ran(job, failures)))
+        self._run_job(job, lambda: self._fail_stop.run(lambda: self._ran(job, failures)))
 
     def _ran(self, job: Job, failures: int) -> None:
         """Repeat a failed read. An entry cannot be skipped, so its error would stop this member for a repair."""
         error = job.error if isinstance(job, ColdRead) else None
         if error is not None and error.may_pass and failures < len(REREAD_SECONDS):
-            self._loop.call_later(REREAD_SECONDS[failures], self._lifecycle.run, lambda: self._run(job, failures + 1))
+            self._loop.call_later(REREAD_SECONDS[failures], self._fail_stop.run, lambda: self._run(job, failures + 1))
         else:
             self._continue()
 

@@ -6,7 +6,7 @@ from raftkv import errors
 from raftkv.raft import RaftNode
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.entries import Proposal
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -15,7 +15,7 @@ from raftkv.store.cluster_version import BASE_LEVEL, OPERATION_LEVELS
 
 
 class Consensus:
-    """Queues writes and reads, and wakes the pump, which submits them to Raft."""
+    """Queues writes and reads, and wakes the Ready loop, which submits them to Raft."""
 
     def __init__(
         self,
@@ -23,7 +23,7 @@ class Consensus:
         state: ReplicatedState,
         proposals: Proposals,
         reads: LinearizableReads,
-        lifecycle: Lifecycle,
+        fail_stop: FailStop,
         wakeup: Wakeup,
     ) -> None:
         """`node` and `state` are only read: in a cluster of one, their indexes show that a read need not wait."""
@@ -31,7 +31,7 @@ class Consensus:
         self._state = state
         self._proposals = proposals
         self._reads = reads
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._wakeup = wakeup
         self.current: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """A completed future: what a serializable read waits for."""
@@ -61,7 +61,7 @@ class Consensus:
 
     def submit(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
         """Replicate a prepared request, like `propose`."""
-        if self._lifecycle.stopped:
+        if self._fail_stop.stopped:
             raise errors.Stopped
         if OPERATION_LEVELS[proposal.operation] > BASE_LEVEL:
             self._state.membership.versions.require(proposal.operation)
@@ -80,7 +80,7 @@ class Consensus:
         Raises:
             Stopped: this member has failed or is closed.
         """
-        if self._lifecycle.stopped:
+        if self._fail_stop.stopped:
             raise errors.Stopped
         index = self._node.sole_read_index()
         if index is not None and index <= self._state.index:

@@ -1,7 +1,7 @@
 """What the network reports to Raft: messages, unreachable and dead peers, and the outcome of snapshot transfers.
 
-Each input only changes memory and wakes the pump. It is ignored once the member has stopped, and an error stops the
-member.
+Each input only changes memory and wakes the Ready loop. It is ignored once the member has stopped, and an error stops
+the member.
 """
 
 from collections.abc import Sequence
@@ -9,23 +9,23 @@ from collections.abc import Sequence
 from raftkv import errors
 from raftkv.raft import InstallSnapshot, Message, NodeId, RaftNode
 from raftkv.replica.driver.leadership import Leadership
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 
 
 class Inbox:
     """Steps the Raft node with the input from other members."""
 
-    def __init__(self, node: RaftNode, leadership: Leadership, lifecycle: Lifecycle, wakeup: Wakeup) -> None:
+    def __init__(self, node: RaftNode, leadership: Leadership, fail_stop: FailStop, wakeup: Wakeup) -> None:
         """`leadership` learns which peers are reachable."""
         self._node = node
         self._leadership = leadership
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._wakeup = wakeup
 
     def receive(self, *messages: Message) -> None:
         """Process messages from a peer that arrived together."""
-        self._lifecycle.run(self._step, messages)
+        self._fail_stop.run(self._step, messages)
 
     def _step(self, messages: Sequence[Message]) -> None:
         for message in messages:
@@ -41,8 +41,8 @@ class Inbox:
         Raises:
             Stopped: this member has failed or is closed.
         """
-        self._lifecycle.run(self._step_snapshot, message)
-        if self._lifecycle.stopped:
+        self._fail_stop.run(self._step_snapshot, message)
+        if self._fail_stop.stopped:
             raise errors.Stopped
         return self._node.installing
 
@@ -53,11 +53,11 @@ class Inbox:
     def unreachable(self, peer: NodeId) -> None:
         """Report that messages to a peer are being lost."""
         self._leadership.lost_contact(peer)
-        self._lifecycle.run(self._node.report_unreachable, peer)
+        self._fail_stop.run(self._node.report_unreachable, peer)
 
     def down(self, peer: NodeId) -> None:
         """Report that a peer's stream has closed and that it refuses a new connection."""
-        self._lifecycle.run(self._report_down, peer)
+        self._fail_stop.run(self._report_down, peer)
 
     def _report_down(self, peer: NodeId) -> None:
         self._node.report_down(peer)
@@ -65,7 +65,7 @@ class Inbox:
 
     def snapshot_sent(self, peer: NodeId, ok: bool) -> None:
         """Report how the transfer of a snapshot to a peer ended."""
-        self._lifecycle.run(self._report_snapshot, peer, ok)
+        self._fail_stop.run(self._report_snapshot, peer, ok)
 
     def _report_snapshot(self, peer: NodeId, ok: bool) -> None:
         self._node.report_snapshot(peer, ok=ok)

@@ -21,8 +21,8 @@ class Leadership:
     def __init__(
         self, node: RaftNode, wake: Callable[[], None], *, timeout_seconds: float, election_ticks: int
     ) -> None:
-        """`node` is read, and asked to transfer leadership. `wake` schedules the pump. `timeout_seconds` is the timeout
-        of a request."""
+        """`node` is read, and asked to transfer leadership. `wake` schedules the Ready loop. `timeout_seconds` is the
+        timeout of a request."""
         self._loop = asyncio.get_running_loop()
         self._node = node
         self._wake = wake
@@ -89,7 +89,7 @@ class Leadership:
         """
         # `node.leader` is already cleared in the tick that starts an election; `changed` is called after it.
         if self._led_by:
-            # `changed` is not called if the leader was lost and returned between two runs of the pump.
+            # `changed` is not called if the leader was lost and returned between two runs of the Ready loop.
             self._wake_waiters()
             return
         self._leaderless_ticks += 1

@@ -12,7 +12,7 @@ from raftkv.raft import Message, RaftNode, Ready, SnapshotMetadata
 from raftkv.replica.driver.log_retention import LogRetention
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking, Work
 from raftkv.replica.runtime.disk_monitor import WriteTimer
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.membership import encode_conf_state
 from raftkv.store.wal import Log, RecordGroup
@@ -45,7 +45,7 @@ class LogWriter:
         jobs: BackgroundJobs,
         thread: Blocking,
         reclaim_thread: Blocking,
-        lifecycle: Lifecycle,
+        fail_stop: FailStop,
         wakeup: Wakeup,
         timer: WriteTimer,
         clock: Callable[[], float],
@@ -61,7 +61,7 @@ class LogWriter:
         self._jobs = jobs
         self._wal_thread = thread
         self._reclaim_thread = reclaim_thread
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._wakeup = wakeup
         self._timer = timer
         self._clock = clock
@@ -91,7 +91,7 @@ class LogWriter:
 
     def compact(self, durable_index: int, *, disk_full: bool, sending: bool) -> None:
         """Compact the log if it has grown enough. The arguments are those of `LogRetention.point`."""
-        if self._lifecycle.closed:
+        if self._fail_stop.closed:
             return
         point = self._retention.point(durable_index, disk_full=disk_full, sending=sending)
         if point is not None:
@@ -140,7 +140,7 @@ class LogWriter:
         self._on_synced(self._clock() - self._started_at)
         self.writing = False
         self._timer.end()
-        if not self._lifecycle.stopped:
+        if not self._fail_stop.stopped:
             self._persisted(batch)
             self._wakeup.run()
 

@@ -1,8 +1,8 @@
-"""The pump: the loop that drives Raft.
+"""The Ready loop: the loop that drives Raft.
 
-Inputs (ticks, messages, proposals, reads) only change memory and wake the pump, which then runs once for all of them.
-It submits the waiting proposals and reads, takes what Raft has ready, sends messages, and passes entries to the log
-writer and to the applier. Everything that arrives during an fsync becomes one append, one fsync and one message per
+Inputs (ticks, messages, proposals, reads) only change memory and wake the Ready loop, which then runs once for all of
+them. It submits the waiting proposals and reads, takes what Raft has ready, sends messages, and passes entries to the
+log writer and to the applier. Everything that arrives during an fsync becomes one append, one fsync and one message per
 follower. Messages that are safe to send go out before the fsync.
 """
 
@@ -20,8 +20,8 @@ BATCH_BYTES = 1 << 20
 """Maximum size of an entry with several proposals."""
 
 
-class Pump:
-    """Moves requests into the Raft node, and its output to the other parts."""
+class ReadyLoop:
+    """Moves requests into the Raft node, and its output to the other components."""
 
     def __init__(
         self,

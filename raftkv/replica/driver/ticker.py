@@ -1,4 +1,4 @@
-"""The clock of a member: Raft's ticks, and the periodic work of the other parts.
+"""The clock of a member: Raft's ticks, and the periodic work of the other components.
 
 The event loop provides the time, so the same code runs under the virtual time of the simulation.
 """
@@ -12,7 +12,7 @@ from raftkv.raft import RaftNode, Role
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.stalled_leader import StallHandover
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import Ticked
 from raftkv.replica.runtime.wakeup import Wakeup
 
@@ -32,7 +32,7 @@ class Ticker:
         proposals: Proposals,
         timeout_error: Callable[[], StatusError],
         update_addresses: Callable[[], None],
-        lifecycle: Lifecycle,
+        fail_stop: FailStop,
         wakeup: Wakeup,
     ) -> None:
         """`others` are ticked in order, after `node`. Calls in `proposals` whose time is up get a `timeout_error`."""
@@ -45,7 +45,7 @@ class Ticker:
         self._proposals = proposals
         self._timeout_error = timeout_error
         self._update_addresses = update_addresses
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._wakeup = wakeup
         self._stall_handover = stall_handover
         self._timer: asyncio.TimerHandle | None = None
@@ -71,7 +71,7 @@ class Ticker:
         # and split the vote. Delaying the last tick by a random fraction makes the timeout continuous.
         delay = self._rng.random() if self._node.times_out_next else 0.0
         ticks, self._delay = 1 + delay - self._delay, delay
-        self._timer = self._loop.call_later(ticks * self._tick_seconds, self._lifecycle.run, self._tick)
+        self._timer = self._loop.call_later(ticks * self._tick_seconds, self._fail_stop.run, self._tick)
 
     def _tick(self) -> None:
         node = self._node
@@ -88,6 +88,6 @@ class Ticker:
             self.late_heartbeats += 1
         self._ticked_at = now
         self._proposals.expire(now, self._timeout_error)
-        for part in self._others:
-            part.tick()
+        for component in self._others:
+            component.tick()
         self._wakeup.set()

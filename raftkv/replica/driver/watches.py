@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.cooperative import Steps, advance
@@ -24,14 +24,14 @@ class Watches:
     """
 
     def __init__(
-        self, hub: Hub, unsynced: Wakeup, *, run_job: RunJob, lifecycle: Lifecycle, budget: int = WATCH_BUDGET
+        self, hub: Hub, unsynced: Wakeup, *, run_job: RunJob, fail_stop: FailStop, budget: int = WATCH_BUDGET
     ) -> None:
         """The hub sets `unsynced` when it has history to send."""
         self._loop = asyncio.get_running_loop()
         self._hub = hub
         self._unsynced = unsynced
         self._run_job = run_job
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._budget = budget
         self._steps: Steps[None] | None = None
         self._sync_due = False
@@ -91,12 +91,12 @@ class Watches:
         left, job = advance(steps, self._budget)
         if job is not None and not notifying:
             patience = max(0.0, self._park_at - self._loop.time())
-            timer = self._loop.call_later(patience, self._lifecycle.run, self._park, steps, True)
-            self._run_job(job, lambda: self._lifecycle.run(self._history_read, steps, timer))
+            timer = self._loop.call_later(patience, self._fail_stop.run, self._park, steps, True)
+            self._run_job(job, lambda: self._fail_stop.run(self._history_read, steps, timer))
         elif job is not None:
-            self._run_job(job, lambda: self._lifecycle.run(self._continue, steps, notifying))
+            self._run_job(job, lambda: self._fail_stop.run(self._continue, steps, notifying))
         elif left is None:
-            self._loop.call_soon(self._lifecycle.run, self._continue, steps, notifying)
+            self._loop.call_soon(self._fail_stop.run, self._continue, steps, notifying)
         elif notifying and self._sync_due:
             # History and writes alternate, so that neither starves.
             self._start_sync()
@@ -119,7 +119,7 @@ class Watches:
     def _end(self) -> None:
         self._steps = None
         if self._waiting is not None:
-            self._loop.call_soon(self._lifecycle.run, self._hand_over)
+            self._loop.call_soon(self._fail_stop.run, self._hand_over)
         elif self._hub.can_sync:
             self._unsynced.set()
 

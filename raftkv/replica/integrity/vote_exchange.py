@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 from raftkv import errors
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, Message, NodeId, RaftNode, RequestVoteResponse, Role
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.transport.peer import codec
 
@@ -25,9 +25,9 @@ POLL_SECONDS = 0.01
 class VoteExchange:
     """Answers the calls of members that vote without a replica."""
 
-    def __init__(self, node: RaftNode, lifecycle: Lifecycle, wakeup: Wakeup) -> None:
+    def __init__(self, node: RaftNode, fail_stop: FailStop, wakeup: Wakeup) -> None:
         self._node = node
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._wakeup = wakeup
 
     async def exchange(self, voter: NodeId, batches: AsyncIterable[bytes]) -> bytes:
@@ -45,12 +45,12 @@ class VoteExchange:
                 raise StatusError(Code.INVALID_ARGUMENT, f"raftkv: malformed messages: {error}") from error
             for message in messages:
                 if (message.sender, message.to) == (voter, self._node.id):
-                    self._lifecycle.run(self._step, message)
+                    self._fail_stop.run(self._step, message)
         node, clock = self._node, asyncio.get_running_loop().time
         deadline = clock() + DURABLE_SECONDS
         while node.role is Role.CANDIDATE and not node.vote_is_durable and clock() < deadline:
             await asyncio.sleep(POLL_SECONDS)
-        if self._lifecycle.stopped:
+        if self._fail_stop.stopped:
             raise errors.Stopped
         request = node.vote_request(voter)
         return b"" if request is None else codec.encode_framed(request)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from raftkv import errors
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import Backend, Flush
 
@@ -42,7 +42,7 @@ class Flusher:
         on_flushed: Callable[[int], None],
         jobs: BackgroundJobs,
         thread: Blocking,
-        lifecycle: Lifecycle,
+        fail_stop: FailStop,
         disk: DiskMonitor,
     ) -> None:
         """`on_flushed` gets the index up to which the store is durable."""
@@ -50,7 +50,7 @@ class Flusher:
         self._on_flushed = on_flushed
         self._jobs = jobs
         self._flush_thread = thread
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._disk = disk
         self._loop = asyncio.get_running_loop()
         self.busy = False
@@ -131,7 +131,7 @@ class Flusher:
         if backend is not self._state.store.backend:
             self.busy = False
             self._wake()
-        elif not self._lifecycle.stopped:
+        elif not self._fail_stop.stopped:
             self._attempt(applied, backend, flush)
 
     def _wake(self, error: type[errors.EtcdError] | None = None) -> None:
@@ -157,13 +157,13 @@ class Flusher:
         """
         # A flush in progress started before the latest changes, so wait for the next one as well.
         for _ in range(2 if self.busy else 1):
-            if not self._lifecycle.stopped:
+            if not self._fail_stop.stopped:
                 self.begin()
             await self.ended()
 
     async def ended(self) -> None:
         """Wait for the end of the flush in progress, if there is one, with the errors of `flushed`."""
-        if self._lifecycle.stopped:
+        if self._fail_stop.stopped:
             raise errors.Stopped
         if self.busy:
             ended: asyncio.Future[None] = self._loop.create_future()

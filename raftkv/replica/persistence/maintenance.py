@@ -9,7 +9,7 @@ from typing import TypeVar
 from raftkv import errors
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import View
@@ -32,7 +32,7 @@ class Maintenance:
         wait_for_compaction: Callable[[], Awaitable[None]],
         jobs: BackgroundJobs,
         thread: Blocking,
-        lifecycle: Lifecycle,
+        fail_stop: FailStop,
         timings: Timings,
         clock: Callable[[], float],
     ) -> None:
@@ -40,7 +40,7 @@ class Maintenance:
         self._state = state
         self._store = state.store
         self._reclaimer = reclaimer
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._wait_for_compaction = wait_for_compaction
         self._jobs = jobs
         self._thread = thread
@@ -78,9 +78,9 @@ class Maintenance:
             await self._wait_for_compaction()
             taken: asyncio.Future[View | None] = asyncio.get_running_loop().create_future()
             self._state.between_entries(partial(take, taken))
-            while not taken.done() and not self._lifecycle.stopped:
+            while not taken.done() and not self._fail_stop.stopped:
                 await asyncio.wait([taken], timeout=STOPPED_POLL_SECONDS)
-            if self._lifecycle.stopped:
+            if self._fail_stop.stopped:
                 raise errors.Stopped
             if (view := taken.result()) is not None:
                 return view

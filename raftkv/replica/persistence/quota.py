@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from raftkv import errors
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import Proposer, RaftView, Volume
 from raftkv.replica.state.alarms import NOSPACE, Alarms, clear_alarm, raise_alarm
 from raftkv.store.mvcc import Store
@@ -46,7 +46,7 @@ class Quota:
         volume: Volume | None,
         jobs: BackgroundJobs,
         thread: Blocking,
-        lifecycle: Lifecycle,
+        fail_stop: FailStop,
     ) -> None:
         """`store` and `alarms` are only read. A `max_bytes` of 0 stands for etcd's default. `volume` is measured
         in the log's `thread`. Unless this member `may_raise` the alarm, it only refuses its own clients."""
@@ -58,7 +58,7 @@ class Quota:
         self._volume = volume
         self._reserve_bytes = RESERVE_BYTES if volume is None else volume.reserve_bytes
         self._jobs = jobs
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._wal_thread = thread
         self._loop = asyncio.get_running_loop()
         self._measured_bytes: int | None = None
@@ -89,7 +89,7 @@ class Quota:
 
     def _measured(self) -> None:
         self._measuring = False
-        if self.disk_full and not self._lifecycle.stopped:
+        if self.disk_full and not self._fail_stop.stopped:
             self.raise_alarm()
 
     def _measure(self) -> None:

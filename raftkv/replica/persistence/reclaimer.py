@@ -12,7 +12,7 @@ from collections.abc import Callable
 from raftkv import errors
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.runtime.background import BackgroundJobs, Blocking
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.engine import Backend, Rewrite, StoreDamaged
 from raftkv.store.mvcc import Store
@@ -44,7 +44,7 @@ class Reclaimer:
         jobs: BackgroundJobs,
         thread: Blocking,
         flush_thread: Blocking,
-        lifecycle: Lifecycle,
+        fail_stop: FailStop,
         timings: Timings,
     ) -> None:
         """`flusher` commits the rewrites, in `flush_thread`. `fits` returns whether the disk can spare some bytes."""
@@ -57,7 +57,7 @@ class Reclaimer:
         self._jobs = jobs
         self._thread = thread
         self._flush_thread = flush_thread
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
         self._timings = timings
         self._checked_at = self._loop.time()
         self._task: asyncio.Task[None] | None = None
@@ -84,7 +84,7 @@ class Reclaimer:
                 logger.warning("cannot reclaim the space of compacted history: %s", error)
                 self._checked_at = self._loop.time() + PATIENCE_SECONDS
             else:
-                self._lifecycle.fail(error)
+                self._fail_stop.fail(error)
         finally:
             self._task = None
 

@@ -35,7 +35,7 @@ REPAIR_TERM = 0
 """Term of the `InstallSnapshot` of a repair. Any member may send one, so it must not claim to lead a term."""
 
 SendSnapshot = Callable[[InstallSnapshot, StoreCopy, Callable[[int, int], Awaitable[bytes]]], Awaitable[None]]
-"""The type of `Ports.send_snapshot`."""
+"""The type of `Environment.send_snapshot`."""
 Install = Callable[[InstallSnapshot, LoadedStore], Awaitable[bool]]
 """The type of `SnapshotInstaller.install`."""
 Fail = Callable[[UnsupportedFormat], None]

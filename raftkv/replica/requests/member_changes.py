@@ -74,9 +74,9 @@ class MemberChanges:
         strict: bool,
         max_learners: int,
     ) -> None:
-        """`membership` is only read. `hand_over` transfers leadership, and `wake` schedules the pump. `is_damaged`
-        returns whether this member's store is, and `scan` is `Scanner.scan_now`. With `strict`, changes that could cost
-        the quorum are refused."""
+        """`membership` is only read. `hand_over` transfers leadership, and `wake` schedules the Ready loop.
+        `is_damaged` returns whether this member's store is, and `scan` is `Scanner.scan_now`. With `strict`, changes
+        that could cost the quorum are refused."""
         self._node = node
         self._membership = membership
         self._conf_changes = conf_changes

@@ -4,12 +4,12 @@ from raftkv.raft import NodeId, RaftNode, Role
 from raftkv.replica.driver.conf_changes import ConfChanges
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.store.mvcc import Store
 
 
 class MemberStatus:
-    """The current state of this member. It changes none of the parts that it reads."""
+    """The current state of this member. It changes none of the components that it reads."""
 
     def __init__(
         self,
@@ -18,14 +18,14 @@ class MemberStatus:
         headers: HeaderEncoder,
         conf_changes: ConfChanges,
         disk: DiskMonitor,
-        lifecycle: Lifecycle,
+        fail_stop: FailStop,
     ) -> None:
         self._node = node
         self._store = store
         self._headers = headers
         self._conf_changes = conf_changes
         self._disk = disk
-        self._lifecycle = lifecycle
+        self._fail_stop = fail_stop
 
     def header(self, revision: int | None = None) -> bytes:
         """Encode a response header with the current term, and the given or the current revision."""
@@ -74,4 +74,4 @@ class MemberStatus:
     @property
     def failed(self) -> bool:
         """Whether an error has stopped this member."""
-        return self._lifecycle.failed.done()
+        return self._fail_stop.failed.done()

@@ -12,7 +12,7 @@ from queue import SimpleQueue
 from typing import TypeVar
 
 from raftkv import errors
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 
 T = TypeVar("T")
 
@@ -77,8 +77,8 @@ def in_thread(run: Blocking, work: Callable[[], T]) -> "asyncio.Future[T]":
 class BackgroundJobs:
     """The jobs of one member that are in progress."""
 
-    def __init__(self, lifecycle: Lifecycle) -> None:
-        self._lifecycle = lifecycle
+    def __init__(self, fail_stop: FailStop) -> None:
+        self._fail_stop = fail_stop
         self._count = 0
         self._idle: asyncio.Future[None] | None = None
 
@@ -91,7 +91,7 @@ class BackgroundJobs:
                     raise error
                 then()
             except Exception as failure:
-                self._lifecycle.fail(failure)
+                self._fail_stop.fail(failure)
 
         self._run_counted(run, work, done)
 
@@ -101,7 +101,7 @@ class BackgroundJobs:
         Raises:
             Stopped: this member has failed or is closed.
         """
-        if self._lifecycle.stopped:
+        if self._fail_stop.stopped:
             raise errors.Stopped
         return in_thread(partial(self._run_counted, run), work)
 

@@ -10,7 +10,7 @@ from raftkv.replica.runtime.failures import explain
 logger = logging.getLogger(__name__)
 
 
-class Lifecycle:
+class FailStop:
     """The ways in which a member ends: it fails, is closed, or is removed from its cluster.
 
     Invariants:

@@ -1,4 +1,4 @@
-"""The narrow types through which a part uses another one, when it needs only a little of it."""
+"""The narrow types through which a component uses another one, when it needs only a little of it."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -24,7 +24,7 @@ class Proposer(Protocol):
 
 
 class RaftView(Protocol):
-    """A `RaftNode` for parts that only look at it."""
+    """A `RaftNode` for components that only look at it."""
 
     @property
     def id(self) -> NodeId:
@@ -65,7 +65,7 @@ class Volume(Protocol):
 
 
 class Ticked(Protocol):
-    """A part with periodic work."""
+    """A component with periodic work."""
 
     def tick(self) -> None:
         """Do what has become due since the last tick."""

@@ -23,7 +23,7 @@ from raftkv.protocol.enum_names import enum_name
 from raftkv.protocol.status import GO_NAMES
 from raftkv.raft import Role
 from raftkv.replica.runtime.timings import TransferTimings
-from raftkv.replica.wiring import Parts
+from raftkv.replica.wiring import Components
 from raftkv.server.config import Config
 from raftkv.server.config.etcd_flags import ENABLED_GATES, FEATURE_GATES
 from raftkv.server.gateway.health import HealthChecks
@@ -84,8 +84,8 @@ class Metrics:
     """The metrics of one member."""
 
     _config: Config
-    _parts: Parts
-    """The parts of the replica, whose counters are read."""
+    _components: Components
+    """The components of the replica, whose counters are read."""
     _transport: PeerTransport
     _checks: HealthChecks
     _methods: Mapping[str, Method]
@@ -106,40 +106,42 @@ class Metrics:
         own = chain(
             *(self._raft(), self._health(), self._storage(), self._keyspace(), self._compaction()),
             *(self._watches_and_leases(), self._membership_and_auth(), self._calls(), self._limits(), self._peers()),
-            _snapshots("send", "To", self._parts.outgoing.sent),
-            _snapshots("receive", "From", self._parts.incoming.received),
+            _snapshots("send", "To", self._components.outgoing.sent),
+            _snapshots("receive", "From", self._components.incoming.received),
             self._versions(),
             self._process(),
         )
         return "".join(chain(map(_library_metric, self._registry.collect()), own)).encode()
 
     def _raft(self) -> Iterator[str]:
-        parts, node = self._parts, self._parts.node
+        components, node = self._components, self._components.node
         learner = node.id not in node.conf_state.voters
         version = ETCD_API_VERSION
         yield gauge("etcd_server_has_leader", "1 if a leader is known.", bool(node.leader))
         yield gauge("etcd_server_is_leader", "1 if this member leads.", node.role is Role.LEADER)
         yield gauge("etcd_server_is_learner", "1 if this member is a learner.", learner)
-        yield counter("etcd_server_leader_changes_seen_total", "Leader changes.", parts.api.leadership.changes)
+        yield counter("etcd_server_leader_changes_seen_total", "Leader changes.", components.api.leadership.changes)
         yield gauge("etcd_server_proposals_committed_total", "Commit index.", node.log.commit)
-        yield gauge("etcd_server_proposals_applied_total", "Applied index.", parts.state.index)
-        yield gauge("etcd_server_proposals_pending", "Proposals in progress.", len(parts.proposals))
-        yield counter("etcd_server_proposals_failed_total", "Proposals that timed out.", parts.proposals.failed)
-        yield counter("etcd_server_heartbeat_send_failures_total", "Late heartbeats.", parts.ticker.late_heartbeats)
+        yield gauge("etcd_server_proposals_applied_total", "Applied index.", components.state.index)
+        yield gauge("etcd_server_proposals_pending", "Proposals in progress.", len(components.proposals))
+        yield counter("etcd_server_proposals_failed_total", "Proposals that timed out.", components.proposals.failed)
+        yield counter(
+            "etcd_server_heartbeat_send_failures_total", "Late heartbeats.", components.ticker.late_heartbeats
+        )
         yield gauge("raftkv_log_recovering", "1 while the log may lack acknowledged entries.", node.recovering)
         yield counter("raftkv_log_losses_total", "Times that the end of the log was dropped.", node.losses)
         heartbeat_seconds = self._config.heartbeat_interval_ms / 1000
         yield gauge("raftkv_heartbeat_interval_seconds", "The value of --heartbeat-interval.", heartbeat_seconds)
-        yield gauge("raftkv_disk_stalled", "Whether the disk is stalled.", int(parts.node.disk.stalled))
-        yield counter("etcd_server_slow_apply_total", "Slow batches of proposals.", parts.slow_requests.applies)
-        yield counter("etcd_server_slow_read_indexes_total", "Repeated ReadIndex rounds.", parts.reads.slow_rounds)
-        yield counter("etcd_server_read_indexes_failed_total", "Reads that timed out.", parts.reads.failed)
+        yield gauge("raftkv_disk_stalled", "Whether the disk is stalled.", int(components.node.disk.stalled))
+        yield counter("etcd_server_slow_apply_total", "Slow batches of proposals.", components.slow_requests.applies)
+        yield counter("etcd_server_slow_read_indexes_total", "Repeated ReadIndex rounds.", components.reads.slow_rounds)
+        yield counter("etcd_server_read_indexes_failed_total", "Reads that timed out.", components.reads.failed)
         yield gauge("etcd_server_id", "Always 1.", [({"server_id": f"{node.id:x}"}, 1)])
         yield gauge("etcd_server_version", "Always 1.", [({"server_version": version}, 1)])
         yield gauge("etcd_cluster_version", "Always 1.", [({"cluster_version": version.rpartition(".")[0]}, 1)])
-        applied = _by_operation(parts.timings.applied, "op", version="v3")
+        applied = _by_operation(components.timings.applied, "op", version="v3")
         yield histogram("etcd_server_apply_duration_seconds", "Time to apply an operation.", applied)
-        requests = _by_operation(parts.timings.requests, "type")
+        requests = _by_operation(components.timings.requests, "type")
         yield histogram("etcd_server_request_duration_seconds", "Time to serve a request.", requests)
         given = dict(self._config.feature_gates) | {"InitialCorruptCheck": self._config.initial_corrupt_check}
         gates = (
@@ -161,8 +163,8 @@ class Metrics:
         yield counter("etcd_server_healthchecks_total", "Health checks by result.", results)
 
     def _storage(self) -> Iterator[str]:
-        parts, disk, timings = self._parts, self._disk, self._parts.timings
-        backend = parts.state.store.backend
+        components, disk, timings = self._components, self._disk, self._components.timings
+        backend = components.state.store.backend
         yield histogram("etcd_disk_wal_fsync_duration_seconds", "Fsyncs of the write-ahead log.", disk.syncs)
         yield histogram("etcd_disk_wal_write_duration_seconds", "Writes to the write-ahead log.", disk.writes)
         yield gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log, including zeros.", disk.written_bytes)
@@ -171,25 +173,25 @@ class Metrics:
         yield histogram("etcd_disk_backend_snapshot_duration_seconds", "Snapshots for clients.", timings.backup)
         yield histogram("etcd_mvcc_hash_duration_seconds", "Hashes of the whole history.", timings.hash)
         yield histogram("etcd_mvcc_hash_rev_duration_seconds", "Hashes up to a revision.", timings.hash_kv)
-        yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", parts.reclaimer.defragmenting)
+        yield gauge("etcd_disk_defrag_inflight", "1 during a defragmentation.", components.reclaimer.defragmenting)
         yield gauge("raftkv_store_damaged", "1 if a file of the store is damaged.", backend.damage is not None)
-        yield missing_space(parts.shortage.missing_bytes())
-        yield counter("raftkv_store_scans_total", "Completed background scans.", parts.scanner.scans)
-        yield counter("raftkv_store_scanned_bytes_total", "Bytes read by them.", parts.scanner.scanned_bytes)
-        installing = parts.node.installing
+        yield missing_space(components.shortage.missing_bytes())
+        yield counter("raftkv_store_scans_total", "Completed background scans.", components.scanner.scans)
+        yield counter("raftkv_store_scanned_bytes_total", "Bytes read by them.", components.scanner.scanned_bytes)
+        installing = components.node.installing
         yield gauge("etcd_server_snapshot_apply_in_progress_total", "1 while a snapshot is installed.", installing)
         for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):
             yield gauge(f"{prefix}_db_total_size_in_bytes", "Size of the store's file.", backend.size_bytes)
         yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Part of the file in use.", backend.size_in_use_bytes)
-        yield gauge("etcd_server_quota_backend_bytes", "Quota of the store.", parts.api.quota.bytes)
+        yield gauge("etcd_server_quota_backend_bytes", "Quota of the store.", components.api.quota.bytes)
         alarms = (
             ({"server_id": f"{one.memberID:x}", "alarm_type": enum_name(rpc_pb2.AlarmType.DESCRIPTOR, one.alarm)}, 1)
-            for one in parts.state.alarms.get()
+            for one in components.state.alarms.get()
         )
         yield gauge("etcd_debugging_server_alarms", "1 for each active alarm.", alarms)
 
     def _keyspace(self) -> Iterator[str]:
-        store, counts = self._parts.state.store, self._parts.state.store.counts
+        store, counts = self._components.state.store, self._components.state.store.counts
         operations = {"put": counts.puts, "delete": counts.delete_ranges, "range": counts.ranges, "txn": counts.txns}
         for name, count in operations.items():
             for prefix in ("etcd_mvcc", "etcd_debugging_mvcc"):
@@ -199,29 +201,33 @@ class Metrics:
         yield gauge("etcd_debugging_mvcc_current_revision", "Current revision.", store.revision)
         compacted = max(store.compacted_revision, 0)
         yield gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.", compacted)
-        ranges = (({"success": str(ok).lower()}, seconds) for ok, seconds in self._parts.timings.ranges.items())
+        ranges = (({"success": str(ok).lower()}, seconds) for ok, seconds in self._components.timings.ranges.items())
         yield histogram("etcd_server_range_duration_seconds", "Time to read a range.", ranges)
 
     def _compaction(self) -> Iterator[str]:
-        timings, prefix = self._parts.timings, "etcd_debugging_mvcc_db_compaction"
+        timings, prefix = self._components.timings, "etcd_debugging_mvcc_db_compaction"
         ended = 0.0
         if timings.compacted_at is not None:
-            ended = round(time.time() - (self._parts.slow_requests.clock() - timings.compacted_at))
+            ended = round(time.time() - (self._components.slow_requests.clock() - timings.compacted_at))
         pauses, totals = timings.compaction_pause_ms, timings.compaction_ms
         yield counter(
-            f"{prefix}_keys_total", "Versions removed by compactions.", self._parts.state.store.counts.compacted
+            f"{prefix}_keys_total", "Versions removed by compactions.", self._components.state.store.counts.compacted
         )
         yield gauge(f"{prefix}_last", "Unix time of the end of the last compaction.", ended)
         yield histogram(f"{prefix}_pause_duration_milliseconds", "Pauses caused by a compaction.", pauses)
         yield histogram(f"{prefix}_total_duration_milliseconds", "Durations of whole compactions.", totals)
 
     def _watches_and_leases(self) -> Iterator[str]:
-        watches, leases, stored = self._parts.api.hub.count(), self._parts.api.leases, self._parts.state.leases
+        watches, leases, stored = (
+            self._components.api.hub.count(),
+            self._components.api.leases,
+            self._components.state.leases,
+        )
         yield gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", watches.streams)
         yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", watches.watchers)
         yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Unsynced watchers.", watches.unsynced)
         yield counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", watches.events)
-        ttls = self._parts.timings.lease_ttl
+        ttls = self._components.timings.lease_ttl
         yield histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.", ttls)
         yield counter("etcd_debugging_lease_granted_total", "Granted leases.", stored.granted_here)
         yield counter("etcd_debugging_lease_revoked_total", "Revoked leases.", stored.revoked_here)
@@ -229,16 +235,16 @@ class Metrics:
         yield counter("etcd_debugging_server_lease_expired_total", "Expired leases.", stored.expired_here)
 
     def _membership_and_auth(self) -> Iterator[str]:
-        changes = self._parts.api.member_changes
+        changes = self._components.api.member_changes
         refused = (({"Reason": reason}, count) for reason, count in changes.not_promoted.items())
         yield counter("etcd_server_learner_promote_successes", "Promotions as the leader.", changes.promoted)
         yield counter("etcd_server_learner_promote_failures", "Promotions refused as the leader.", refused)
-        earlier = self._parts.state.membership.lineage(self._parts.node.id).predecessors
+        earlier = self._components.state.membership.lineage(self._components.node.id).predecessors
         yield counter("raftkv_rejoins_total", "Times this member has rejoined with a new ID.", len(earlier))
-        yield gauge("etcd_debugging_auth_revision", "Auth revision.", self._parts.state.auth.revision)
+        yield gauge("etcd_debugging_auth_revision", "Auth revision.", self._components.state.auth.revision)
 
     def _versions(self) -> Iterator[str]:
-        versions = self._parts.state.membership.versions
+        versions = self._components.state.membership.versions
         yield gauge("raftkv_protocol_level", "Protocol level in force.", versions.level)
         members = (
             ({"member_id": f"{member:x}", "version": version}, level)
@@ -275,7 +281,7 @@ class Metrics:
         yield counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to clients.", sent_bytes)
 
     def _limits(self) -> Iterator[str]:
-        load, hub = self._load, self._parts.api.hub
+        load, hub = self._load, self._components.api.hub
         refused_calls = load.refused_calls + hub.rejected
         yield gauge("raftkv_client_connections", "Client connections.", load.connections)
         yield gauge("raftkv_inflight_bytes", "Bytes of requests in progress and unread responses.", load.bytes)
@@ -286,7 +292,7 @@ class Metrics:
         yield counter("raftkv_refused_connections_total", "Connections refused by limits.", load.refused_connections)
 
     def _peers(self) -> Iterator[str]:
-        transport, own = self._transport, f"{self._parts.node.id:x}"
+        transport, own = self._transport, f"{self._components.node.id:x}"
         peers = {peer: f"{peer:x}" for peer in transport.connected}
 
         def by_pair(values: Mapping[int, float]) -> list[tuple[dict[str, str], float]]:

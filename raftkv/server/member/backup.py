@@ -44,13 +44,13 @@ class Backup:
             now_us=lambda: time.time_ns() // 1000,
             rng=random.SystemRandom(),
         )
-        archiver = self._archiver = Archiver(replica.parts.feed, self._bucket, self._sealer, self._options, ports)
+        archiver = self._archiver = Archiver(replica.components.feed, self._bucket, self._sealer, self._options, ports)
         archiver.start()
 
         async def close() -> None:
             self._archiver = None
             # The state of a replica that has failed may be wrong.
-            await archiver.close(upload=not replica.lifecycle.failed.done())
+            await archiver.close(upload=not replica.fail_stop.failed.done())
 
         self._run.closing.push_async_callback(close)
 

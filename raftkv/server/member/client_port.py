@@ -109,7 +109,7 @@ class ClientPort:
             self._diversion.end()
         elif self._serving is not None:
             replica, app = self._serving
-            self._diversion.follow(app, replica.api.leadership, replica.parts.availability.outage)
+            self._diversion.follow(app, replica.api.leadership, replica.components.availability.outage)
 
     def _new_load(self) -> ServerLoad:
         config = self._config
@@ -147,7 +147,9 @@ class ClientPort:
             config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
         )
         versions = ClientVersionCounter(b"client-api-version")
-        metrics = Metrics(config, replica.parts, transport, checks, methods, versions, log_times, flush_seconds, load)
+        metrics = Metrics(
+            config, replica.components, transport, checks, methods, versions, log_times, flush_seconds, load
+        )
         max_receive_bytes = config.max_request_bytes + REQUEST_OVERHEAD_BYTES
         urgent = {*URGENT, *gateway_paths(URGENT)}
         app = App(methods, max_receive_bytes=max_receive_bytes, client_versions=versions, load=load, urgent=urgent)

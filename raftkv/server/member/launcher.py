@@ -103,7 +103,7 @@ class Launcher:
             try:
                 await data.known_peers.remember(member)
             except OSError as error:
-                replica.lifecycle.fail(error)
+                replica.fail_stop.fail(error)
                 raise errors.Stopped from error
 
         async def remember(member: NodeId) -> None:
@@ -115,9 +115,9 @@ class Launcher:
         replica, network = self._host.assemble(
             self.identity, data.wal, data.contents, data.store, data.membership, remember
         )
-        closing.push_async_callback(replica.parts.incoming.close)
+        closing.push_async_callback(replica.components.incoming.close)
         closing.push_async_callback(replica.close)
-        closing.push_async_callback(replica.parts.outgoing.close)
+        closing.push_async_callback(replica.components.outgoing.close)
         self._peers.attach(replica, network, record)
         if data.contents is not None:
             await self._peers.serve(self.identity, data.known_peers)
@@ -131,7 +131,7 @@ class Launcher:
             witnessed.set()
         network.start()
         replica.start()
-        self._run.task(hold_first_election(replica.node, network.is_connected, replica.parts.wakeup.set))
+        self._run.task(hold_first_election(replica.node, network.is_connected, replica.components.wakeup.set))
         return replica
 
     def open_log(self) -> tuple[Wal, WalContents]:

@@ -148,7 +148,7 @@ class MemberLifecycle:
 
     def _after_failure(self, replica: Replica) -> _Next:
         """Return what follows for a replica that has failed."""
-        error = replica.lifecycle.failed.result()
+        error = replica.fail_stop.failed.result()
         if isinstance(error, StoreDamaged | StateDiffers) and len(replica.state.membership.peers) > 1:
             return _Next(State.REPAIRING, error)
         if isinstance(error, LostEntries | Replaced) and self._may_rejoin:
@@ -199,8 +199,8 @@ class MemberLifecycle:
         self._caught_up.clear()
         self._repairs.returned()
         self._current.enter(State.JOINING if lacks_data(replica) else State.SERVING)
-        replica.parts.availability.subscribe(lambda _: self._follow(replica))
-        replica.lifecycle.subscribe(partial(self._drain_before_leaving, replica))
+        replica.components.availability.subscribe(lambda _: self._follow(replica))
+        replica.fail_stop.subscribe(partial(self._drain_before_leaving, replica))
         stay_seconds = min(2.0 ** min(max(0, self._relapses - PROMPT_REPAIRS), 10) - 1, MAX_REPAIR_PAUSE_SECONDS)
         self._start_tasks(replica, stay_seconds)
         if self._current.state is State.JOINING:
@@ -210,7 +210,7 @@ class MemberLifecycle:
         await self._host.serve_clients(replica)
         self.started.set()
 
-        error = await asyncio.shield(replica.lifecycle.failed)
+        error = await asyncio.shield(replica.fail_stop.failed)
         if markers.needs_mark(error):
             # A replica that has failed still answers serializable reads.
             self._current.withhold_data("this member has found that its data is wrong")
@@ -223,7 +223,7 @@ class MemberLifecycle:
         seconds = self._wait_until - asyncio.get_running_loop().time()
         if seconds > 0:
             caught_up = self._run.task(self._caught_up.wait())
-            ends: list[asyncio.Future[Any]] = [caught_up, replica.lifecycle.failed]
+            ends: list[asyncio.Future[Any]] = [caught_up, replica.fail_stop.failed]
             await asyncio.wait(ends, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
 
     def _follow(self, replica: Replica) -> None:
@@ -231,14 +231,14 @@ class MemberLifecycle:
         if replica is self.replica and self._current.state is not State.STOPPED:
             if self._current.state is State.JOINING and lacks_data(replica):
                 return
-            self._current.enter(State.SERVING if replica.parts.availability.outage is None else State.DRAINING)
+            self._current.enter(State.SERVING if replica.components.availability.outage is None else State.DRAINING)
             self._caught_up.set()
 
     def _drain_before_leaving(self, replica: Replica) -> None:
         """Send clients away from a replica that has just failed, unless the process exits at once."""
         stays = self._after_failure(replica).state is not State.STOPPED
-        if stays or markers.needs_mark(replica.lifecycle.failed.result()):
-            replica.parts.availability.damaged()
+        if stays or markers.needs_mark(replica.fail_stop.failed.result()):
+            replica.components.availability.damaged()
 
     def _start_tasks(self, replica: Replica, stay_seconds: float) -> None:
         """Start the background tasks of a replica. For `stay_seconds`, it leaves for a repair only if it must."""
@@ -267,15 +267,15 @@ class MemberLifecycle:
 
     async def _end_if_removed(self, replica: Replica) -> None:
         """Let a member that was removed end, unless another process has replaced it. It then rejoins."""
-        await asyncio.shield(replica.lifecycle.removed)
+        await asyncio.shield(replica.fail_stop.removed)
         if self._may_rejoin and await self._rejoiner(replica).was_replaced(self.identity, replica.state.membership):
-            replica.lifecycle.fail(Replaced("another process has replaced it"))
+            replica.fail_stop.fail(Replaced("another process has replaced it"))
         else:
             self.removed.set()
 
     async def _notice_replacement(self, replica: Replica) -> None:
         await self._rejoiner(replica).wait_until_replaced(self.identity, lambda: bool(replica.node.leader))
-        replica.lifecycle.fail(Replaced("another process has replaced it"))
+        replica.fail_stop.fail(Replaced("another process has replaced it"))
 
     async def _mark(self, error: BaseException) -> None:
         """Write a mark, however long that takes. If the member exited without it, a restart would use the data."""

@@ -152,13 +152,13 @@ class Member:
     async def _stop(self, lifecycle: MemberLifecycle, living: "asyncio.Task[BaseException]") -> None:
         lifecycle.prepare_to_stop()
         replica = lifecycle.replica
-        if replica is not None and lifecycle.started.is_set() and not replica.lifecycle.stopped:
+        if replica is not None and lifecycle.started.is_set() and not replica.fail_stop.stopped:
             await replica.api.leadership.hand_over()
-            if not replica.lifecycle.stopped:
+            if not replica.fail_stop.stopped:
                 # The lifecycle keeps running, because the disk may fail during the last flush.
                 await self._exit.aclose()
         # After a failure, it ends by itself once it has marked the data, if that is necessary.
-        if replica is None or not replica.lifecycle.failed.done():
+        if replica is None or not replica.fail_stop.failed.done():
             living.cancel()
         await asyncio.wait([living])
         await self._exit.aclose()

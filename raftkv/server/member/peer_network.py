@@ -44,9 +44,9 @@ class PeerNetwork:
             on_down=lambda peer: self._replica.inbox.down(peer),
             admit=remember,
             rng=rng,
-            on_snapshot=lambda message: self._replica.parts.outgoing.send(message),
+            on_snapshot=lambda message: self._replica.components.outgoing.send(message),
             is_removed=membership.is_removed,
-            on_removed=lambda: self._replica.lifecycle.set_removed(),
+            on_removed=lambda: self._replica.fail_stop.set_removed(),
             dial=dial,
         )
         self.client = PeerClient(identity.cluster_id, identity.member_id, self.transport.url, dial)
@@ -77,7 +77,7 @@ class PeerNetwork:
     async def send_snapshot(
         self, message: InstallSnapshot, copy: StoreCopy, read: Callable[[int, int], Awaitable[bytes]]
     ) -> None:
-        """Send a copy of the store, as `Ports.send_snapshot` does."""
+        """Send a copy of the store, as `Environment.send_snapshot` does."""
         url = self.transport.url(message.to)
         if url is None:
             raise ConnectionError(f"member {message.to:x} is not known")

@@ -72,7 +72,9 @@ class PeerPort:
             PEER_VOTE: Method.client_stream(self._exchange_votes, PEER_MESSAGE_BYTES, limited=False),
             SNAPSHOT: Method.client_stream(self._receive_snapshot, limited=False),
             **peer_methods(cluster_id, member_id, lambda: self._replica.api if self._replica else None),
-            **repair_methods(cluster_id, member_id, lambda: self._replica.parts.repairs if self._replica else None),
+            **repair_methods(
+                cluster_id, member_id, lambda: self._replica.components.repairs if self._replica else None
+            ),
             **(instead or {}),
         }
         pages = peer_pages(cluster_id, lambda: self._replica.state.membership.members if self._replica else ())
@@ -108,12 +110,12 @@ class PeerPort:
 
     async def _exchange_votes(self, batches: Requests, context: Context) -> bytes:
         replica, network = self._started()
-        return await replica.parts.votes.exchange(await network.admit(context), batches)
+        return await replica.components.votes.exchange(await network.admit(context), batches)
 
     async def _receive_snapshot(self, parts: Requests, context: Context) -> bytes:
         replica, network = self._started()
         sender = await network.admit(context)
-        return await peer_snapshot.receive_snapshot(parts, sender, replica.node.id, replica.parts.incoming.begin)
+        return await peer_snapshot.receive_snapshot(parts, sender, replica.node.id, replica.components.incoming.begin)
 
     async def _answer_members(self, identity: Identity, request: bytes, context: Context) -> bytes:
         """Return the member list to a joining member."""

@@ -11,7 +11,7 @@ from functools import partial
 from typing import TypeVar
 
 from raftkv import __version__
-from raftkv.replica.environment import Ports
+from raftkv.replica.environment import Environment
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking, WorkerThread, in_thread
 from raftkv.replica.runtime.protocols import Volume
@@ -122,7 +122,7 @@ class SystemHost:
         )
         self._run.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))
-        replica = assemble(identity, wal, contents, store, membership, self._ports(network), options)
+        replica = assemble(identity, wal, contents, store, membership, self._environment(network), options)
         network.attach(replica)
         # Closed after the replica, so that its last upload has every applied entry.
         self._backup.attach(replica, self._thread)
@@ -144,8 +144,8 @@ class SystemHost:
     def _forget_network(self) -> None:
         self._network = None
 
-    def _ports(self, network: PeerNetwork) -> Ports:
-        return Ports(
+    def _environment(self, network: PeerNetwork) -> Environment:
+        return Environment(
             send=network.transport.send,
             call_peer=network.client.call,
             send_snapshot=network.send_snapshot,

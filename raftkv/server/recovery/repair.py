@@ -106,7 +106,7 @@ class StoreRepair:
         volume: Volume | None,
     ) -> None:
         """`wal` is open for writing, and held `contents` then. `urls` are from `other_urls`. `volume` is as in
-        `Ports`."""
+        `Environment`."""
         self._damage = damage
         self._disk = disk
         self._data_dir = data_dir

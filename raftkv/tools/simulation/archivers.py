@@ -93,13 +93,13 @@ class Archivers:
             now_us=lambda: start_us + self._scheduler.now // 1000,
             rng=self._rng,
         )
-        replica, feed = process.replica, process.replica.parts.feed
+        replica, feed = process.replica, process.replica.components.feed
         archiver = self.archivers[replica] = Archiver(feed, self.bucket, Sealer(), self.options, ports)
         archiver.status = _ObservedStatus(self._fail)
         archiver.start()
         feed.subscribe(partial(self._note_entry, replica))
         self._closers.append(partial(process.loop.run_in, _close, process, archiver))
-        replica.lifecycle.subscribe(partial(_close, process, archiver))
+        replica.fail_stop.subscribe(partial(_close, process, archiver))
 
     def stop(self) -> None:
         """End the backup for good, so that it adds no more entries."""

@@ -389,7 +389,7 @@ class SimulatedCluster:
             self.repair_checks.observe(process.replica, self._too_few_agree)
         except Violation as violation:
             self.fail(str(violation))
-        self.paused_notifications += process.replica.parts.watches.busy
+        self.paused_notifications += process.replica.components.watches.busy
         if process.replica.state.applying:
             self.paused_entries += 1
             self.on_paused_entry.fire(process)

@@ -437,5 +437,5 @@ KINDS = (*FAULTS, *sorted(STATIC))
 
 def _defragment(process: Process) -> None:
     """Defragment a member's store, ignoring the outcome."""
-    task: asyncio.Task[tuple[int, int]] = process.loop.create_task(process.replica.parts.reclaimer.defragment())
+    task: asyncio.Task[tuple[int, int]] = process.loop.create_task(process.replica.components.reclaimer.defragment())
     task.add_done_callback(lambda done: done.cancelled() or done.exception())

@@ -161,7 +161,7 @@ class Invariants:
         # In the middle of an entry, the state belongs to no index.
         applied = before.applied if replica.state.applying else replica.state.index
         now = Progress(node.term, log.last_index, log.last_term, log.commit, applied, node.role, node.recovering)
-        failed = replica.lifecycle.failed
+        failed = replica.fail_stop.failed
         if now == before or (failed.done() and isinstance(failed.result(), InvariantViolation)):
             return
         self._progress[node.id] = now
@@ -309,7 +309,7 @@ class Invariants:
                 if (
                     leader.node.role is Role.LEADER
                     and leader.node.term > new[-1].term
-                    and not leader.lifecycle.failed.done()
+                    and not leader.fail_stop.failed.done()
                 ):
                     self._check_complete(leader)
 

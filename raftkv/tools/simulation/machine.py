@@ -20,7 +20,7 @@ from typing import Protocol, TypeVar
 from raftkv.pb import peer_pb2
 from raftkv.raft import Config as RaftConfig
 from raftkv.raft import LostEntries, Message, NodeId
-from raftkv.replica.environment import Ports
+from raftkv.replica.environment import Environment
 from raftkv.replica.integrity.vote_exchange import PEER_VOTE
 from raftkv.replica.replica import Replica
 from raftkv.replica.requests.availability import Outage
@@ -293,7 +293,7 @@ class Machine:
         return call
 
     def volume(self) -> DataVolume | None:
-        """Return the disk as `Ports.volume` and as the volume of a repair."""
+        """Return the disk as `Environment.volume` and as the volume of a repair."""
         reserve = self.options.reserve_bytes
         return None if reserve is None else DataVolume(self.disk, self.data_dir.path, reserve)
 
@@ -529,7 +529,7 @@ class Process:
         machine, state, cause = self.machine, self._current.state, self._current.cause
         if cause is None or self.loop.dead:
             return
-        if self is machine.process and isinstance(self.replica.lifecycle.failed.result(), LostEntries):
+        if self is machine.process and isinstance(self.replica.fail_stop.failed.result(), LostEntries):
             machine.rolled_back = 0
             machine.condemned.add((machine.disk, self.identity.member_id))
         if isinstance(cause, PowerCut):
@@ -541,7 +541,7 @@ class Process:
             machine.process = None
 
     def _outage_changed(self, outage: Outage | None) -> None:
-        self.has_chosen_to_leave = outage is Outage.DAMAGED and not self.replica.lifecycle.stopped
+        self.has_chosen_to_leave = outage is Outage.DAMAGED and not self.replica.fail_stop.stopped
 
     def _accepted(self, message: Message) -> None:
         if not self.machine.rolled_back:
@@ -640,11 +640,11 @@ class Process:
             max_uncommitted_bytes=drawn.uncommitted_bytes,
             max_apply_bytes=drawn.message_bytes,
         )
-        replica = assemble(identity, self.wal, contents, store, membership, self._ports(), options, raft_config)
+        replica = assemble(identity, self.wal, contents, store, membership, self._environment(), options, raft_config)
         self.replica, self.has_chosen_to_leave = replica, False
         self.replacements = ReplacementCheck(replica) if config.auto_rejoin else None
         self.transport.attach(replica)
-        replica.parts.availability.subscribe(self._outage_changed)
+        replica.components.availability.subscribe(self._outage_changed)
         self._check_heard(membership, contents)
         self.machine.replica_started(self)
         self._supervisor.member_started(self)
@@ -670,11 +670,11 @@ class Process:
     def collect_garbage(self) -> None:
         pass
 
-    def _ports(self) -> Ports:
+    def _environment(self) -> Environment:
         wal_thread, flush_thread, background_thread, reclaim_thread, read_thread, auth_thread = (
             thread.run for thread in self._threads[:-1]
         )
-        return Ports(
+        return Environment(
             send=self._send,
             call_peer=self.transport.call_peer,
             send_snapshot=self.transport.send_snapshot,

@@ -48,7 +48,7 @@ class ReplacementCheck:
         Raises:
             Violation: it has proposed a replacement against the rules.
         """
-        node, now = self._replica.node, self._replica.parts.ticker.ticks
+        node, now = self._replica.node, self._replica.components.ticker.ticks
         if node.role is Role.LEADER:
             if node.term != self._term:
                 self._term, self._since, self._heard = node.term, {}, {}

@@ -115,7 +115,9 @@ class RepairFaults(RejoinFaults):
             self._hiccups += 1
             for process in cluster.serving():
                 # Otherwise most current values would only be in memory.
-                process.loop.call_soon(process.replica.parts.lifecycle.run, process.replica.parts.flusher.begin)
+                process.loop.call_soon(
+                    process.replica.components.fail_stop.run, process.replica.components.flusher.begin
+                )
                 self._later(0.05, begin, process)
         return -1
 

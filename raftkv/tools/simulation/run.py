@@ -275,7 +275,7 @@ class Simulation:
                     yield f"member {process.number} waits for the promotion of {heir.member:x}"
             if replica.node.recovering:
                 yield f"member {process.number} is recovering"
-            if waiting := len(replica.parts.proposals):
+            if waiting := len(replica.components.proposals):
                 yield f"member {process.number} waits for {waiting} proposals"
         positions = {
             one.number: (one.replica.node.term, one.replica.node.log.last_index, one.replica.state.index)
@@ -335,7 +335,7 @@ class Simulation:
     def _check_before_stop(self, processes: list[Process]) -> None:
         """Check the members that will be gone at the end of the run, if their state belongs to an index."""
         self._excuse = excuse(self.cluster)
-        settled = [one for one in processes if not (one.replica.state.applying or one.replica.lifecycle.stopped)]
+        settled = [one for one in processes if not (one.replica.state.applying or one.replica.fail_stop.stopped)]
         self._check_applied(settled, self.replay())
 
     def _check_applied(self, members: list[Process], model: Model) -> None:

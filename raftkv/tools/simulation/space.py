@@ -75,7 +75,9 @@ class SpaceTrial(StallTrial):
         disk.leave_free(min(free, disk.free_bytes(machine.data_dir.path)))
 
         def reports() -> bool:
-            return machine.process is not None and bool(machine.process.replica.parts.shortage.for_snapshot.problem)
+            return machine.process is not None and bool(
+                machine.process.replica.components.shortage.for_snapshot.problem
+            )
 
         self._without_alarm(reports, f"member {machine.number} does not report that its snapshot does not fit")
         # Its own flushes may fail.

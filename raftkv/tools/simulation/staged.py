@@ -46,7 +46,7 @@ class StagedFaults:
         """End all faults for good."""
         self._healed = True
         for replica in self._not_applying:
-            replica.parts.applier.resume()
+            replica.components.applier.resume()
 
     def _later(self, seconds: float, callback: Callable[..., object], *args: object) -> None:
         """Call `callback` after a delay, unless the cluster has been healed by then."""
@@ -81,9 +81,9 @@ class StagedFaults:
     def _transfer_leadership(self, leader: Process, target: NodeId) -> None:
         def transfer() -> None:
             replica = leader.replica
-            if replica.node.role is Role.LEADER and not replica.lifecycle.failed.done():
+            if replica.node.role is Role.LEADER and not replica.fail_stop.failed.done():
                 replica.node.transfer_leader(target)
-                replica.parts.wakeup.set()
+                replica.components.wakeup.set()
 
         leader.loop.run_in(transfer)
 
@@ -258,13 +258,13 @@ class StagedFaults:
         """Make a member apply nothing until `heal`, as if it had a large backlog."""
         process = self._cluster.process(number)
         if process is not None:
-            process.replica.parts.applier.suspend()
+            process.replica.components.applier.suspend()
             self._not_applying.append(process.replica)
 
 
 def _request_changes(process: Process, changes: list[peer_pb2.MemberChange]) -> None:
     """Make member changes at the same time, ignoring the outcome."""
-    if not process.replica.lifecycle.failed.done():
+    if not process.replica.fail_stop.failed.done():
         for change in changes:
             task = process.loop.create_task(process.replica.api.member_changes.change(change))
             task.add_done_callback(lambda done: done.cancelled() or done.exception())

@@ -47,12 +47,12 @@ class StoreFaults(StagedFaults):
             if process in held or not process.replica.state.store.writing:
                 return
             held.add(process)
-            parts = process.replica.parts
-            parts.applier.suspend()
-            process.loop.call_soon(parts.lifecycle.run, parts.flusher.begin)
+            components = process.replica.components
+            components.applier.suspend()
+            process.loop.call_soon(components.fail_stop.run, components.flusher.begin)
             self._cluster.client_loop.call_soon(self._clients.read_everything, process.number)
             pause = rng.random() * 0.6
-            self._cluster.scheduler.after(pause, parts.applier.resume)
+            self._cluster.scheduler.after(pause, components.applier.resume)
             self._later(pause + 0.1, held.remove, process)
             if rng.random() < 0.2:
                 self._later(pause * 1.2 * rng.random(), self._restart, process, True)
@@ -68,7 +68,7 @@ class StoreFaults(StagedFaults):
         process = self._cluster.process(number)
         if process is None or not process.replica.state.store.backend.pending_bytes:
             return number
-        parts = process.replica.parts
+        components = process.replica.components
 
         def received(receiver: Process) -> None:
             receiver.machine.on_snapshot_received.disarm()
@@ -77,7 +77,7 @@ class StoreFaults(StagedFaults):
                 self._later(0.04, self._restart, receiver, rng.random() < 0.5)
 
         process.hold_flushes(seconds + 4.0)
-        process.loop.call_soon(parts.lifecycle.run, parts.flusher.begin)
+        process.loop.call_soon(components.fail_stop.run, components.flusher.begin)
         process.machine.on_snapshot_received.arm(received)
         self._cut(self._links(number), seconds + 1.0)
         return number

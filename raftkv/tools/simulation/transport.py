@@ -151,7 +151,7 @@ class Transport:
         for message in messages:
             self._peers.message_sent(message)
             if type(message) is InstallSnapshot:
-                self._replica.parts.outgoing.send(message)
+                self._replica.components.outgoing.send(message)
                 continue
             target = self._peers.members.get(message.to)
             if target is None:
@@ -255,7 +255,7 @@ class Transport:
 
     def _refuse(self, target: int) -> None:
         """Tell this member, as the member at `target` does when it refuses a stream, that it was removed."""
-        told = partial(self._loop.run_in, self._replica.lifecycle.set_removed)
+        told = partial(self._loop.run_in, self._replica.fail_stop.set_removed)
         self._network.post((target, self._number), told)
 
     # Calls between members

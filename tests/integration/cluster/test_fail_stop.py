@@ -54,7 +54,7 @@ def test_an_entry_that_cannot_be_applied_stops_the_member(tmp_path: Path) -> Non
         server = replica_of(member)
         await server.api.leadership.wait()
         server.node.propose([b"\xff\xff not a batch"])
-        server.parts.wakeup.set()
+        server.components.wakeup.set()
         assert await asyncio.wait_for(member.wait_failed(), 60)
         await member.stop()
 
@@ -80,7 +80,7 @@ def test_a_failed_background_task_stops_the_member(
             monkeypatch.setattr(type(server.state.store), "compaction_step", fail)
             await server.api.consensus.propose("compaction", rpc_pb2.CompactionRequest(revision=3).SerializeToString())
         else:
-            monkeypatch.setattr(type(server.parts.reads), "tick", fail)
+            monkeypatch.setattr(type(server.components.reads), "tick", fail)
         assert "on purpose" in str(await asyncio.wait_for(member.wait_failed(), 60))
         await member.stop()
 

@@ -44,7 +44,7 @@ def config_of(member: Process) -> Config:
 
 
 def damage(member: Member) -> None:
-    member.replica.lifecycle.fail(StoreDamaged(MANIFEST, "fails its checksum"))
+    member.replica.fail_stop.fail(StoreDamaged(MANIFEST, "fails its checksum"))
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -134,7 +134,7 @@ def test_a_store_that_differs_is_not_served_after_a_stop_at_that_moment(stopped:
     async def run() -> None:
         member = Member(config_of(stopped))
         await member.start()
-        member.replica.lifecycle.fail(StateDiffers("it differs"))
+        member.replica.fail_stop.fail(StateDiffers("it differs"))
         await member.stop()
         assert not list(stopped.data.glob("member/kept/*-differed"))
         member = Member(config_of(stopped))

@@ -9,7 +9,7 @@ from unittest.mock import patch
 from raftkv.pb import log_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.driver.applier import Applier
-from raftkv.replica.driver.ready_loop import Pump
+from raftkv.replica.driver.ready_loop import ReadyLoop
 from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.persistence.reclaimer import Reclaimer
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
@@ -56,7 +56,7 @@ def revision_not_persisted(original: Any) -> Any:
     return lambda self: self.backend.begin_flush()
 
 
-@replaces(Pump, "_handle")
+@replaces(ReadyLoop, "_handle")
 def proposes_twice(original: Any) -> Any:
     """Proposals that an earlier leader has received are also sent to the next one (etcd #14890, in the server)."""
 

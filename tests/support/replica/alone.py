@@ -1,4 +1,4 @@
-"""Helpers for tests that build parts without a replica."""
+"""Helpers for tests that build components without a replica."""
 
 import asyncio
 import random

@@ -20,7 +20,7 @@ from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import File, OsDisk
 from tests.support.disk import WrappedDisk
-from tests.support.replica.environment import make_ports
+from tests.support.replica.environment import make_environment
 from tests.support.replica.stores import receive
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
@@ -121,7 +121,7 @@ class Follower:
             store=self.store,
             membership=membership,
             headers=HeaderEncoder(1, 2),
-            ports=make_ports(
+            environment=make_environment(
                 rng,
                 send=self._sent.extend,
                 wal_thread=Thread().run,
@@ -133,7 +133,7 @@ class Follower:
             ),
             options=ReplicaOptions(tick_seconds=1.0, election_ticks=10, **options),
         )
-        self.parts, self.api, self.state = self.replica.parts, self.replica.api, self.replica.state
+        self.components, self.api, self.state = self.replica.components, self.replica.api, self.replica.state
 
     def commit(self, *batches: list[log_pb2.Proposal]) -> None:
         """Receive one committed entry for each batch."""
@@ -163,12 +163,12 @@ class Follower:
         return call
 
     async def flush(self) -> None:
-        await self.parts.flusher.flushed()
+        await self.components.flusher.flushed()
 
     async def compact(self) -> None:
         """Compact at the current revision, and wait for the end."""
         await self.apply(log_pb2.Proposal(compaction=rpc_pb2.CompactionRequest(revision=self.store.revision)))
-        await self.parts.compaction.wait()
+        await self.components.compaction.wait()
 
     async def range(self, **fields: Any) -> rpc_pb2.RangeResponse:
         """Read serializably."""
@@ -178,7 +178,7 @@ class Follower:
     async def install(self, leader: Path) -> None:
         """Install the store in a leader's directory."""
         receiver = receive(self.store.backend, leader)
-        assert await self.parts.installer.install(receiver.message, receiver.keep())
+        assert await self.components.installer.install(receiver.message, receiver.keep())
 
 
 @asynccontextmanager
@@ -191,5 +191,5 @@ async def follower(directory: Path, *, fails: bool = False, **options: Any) -> A
             thread.resume()
         await member.replica.close()
         member.store.backend.close()
-    failed = member.replica.lifecycle.failed
+    failed = member.replica.fail_stop.failed
     assert failed.done() == fails, failed

@@ -1,17 +1,17 @@
-"""Ports of a replica that do nothing, for tests that need only some of them."""
+"""Environment of a replica that do nothing, for tests that need only some of them."""
 
 import asyncio
 import random
 from typing import Any
 
-from raftkv.replica.environment import Ports
+from raftkv.replica.environment import Environment
 
 THREADS = ("wal_thread", "flush_thread", "background_thread", "reclaim_thread", "read_threads", "auth_threads")
 
 
-def make_ports(rng: random.Random, **given: Any) -> Ports:
-    """Return ports that lose messages and never run any work, except for those given."""
-    return Ports(
+def make_environment(rng: random.Random, **given: Any) -> Environment:
+    """Return environment that lose messages and never run any work, except for those given."""
+    return Environment(
         **{
             "send": lambda messages: None,
             "call_peer": lambda *_: asyncio.Future(),

@@ -1,4 +1,4 @@
-"""The basic parts of a follower, which a test drives by hand."""
+"""The basic components of a follower, which a test drives by hand."""
 
 import asyncio
 import random
@@ -12,7 +12,7 @@ from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.store.engine import Backend
@@ -24,13 +24,13 @@ TIMEOUT_SECONDS = 5.0
 
 
 class Follower:
-    """What most parts need, for member 1 of three. Nothing subscribes to `wakeup`."""
+    """What most components need, for member 1 of three. Nothing subscribes to `wakeup`."""
 
     def __init__(self) -> None:
         loop, rng = asyncio.get_running_loop(), random.Random(1)
         self.node, self.state = new_node(1, 2, 3), new_state(Store(Backend()))
-        self.lifecycle = Lifecycle(1)
-        self.wakeup, self.jobs = Wakeup(self.lifecycle), BackgroundJobs(self.lifecycle)
+        self.fail_stop = FailStop(1)
+        self.wakeup, self.jobs = Wakeup(self.fail_stop), BackgroundJobs(self.fail_stop)
         self.disk = DiskMonitor(election_ticks=10, tick_seconds=1.0)
         self.slow = SlowRequestLog(float, 1.0)
         self.proposals = Proposals(loop, 1, rng, timeout_seconds=TIMEOUT_SECONDS)

@@ -1,4 +1,4 @@
-"""Real parts of a member, for tests without a network. Compiled code accepts no imitations."""
+"""Real components of a member, for tests without a network. Compiled code accepts no imitations."""
 
 import asyncio
 import random
@@ -18,7 +18,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
-from tests.support.replica.environment import make_ports
+from tests.support.replica.environment import make_environment
 
 
 def idle_proposals(member_id: int = 1) -> Proposals:
@@ -39,7 +39,7 @@ async def idle_replica(**options: Any) -> Replica:
         store=store,
         membership=membership,
         headers=HeaderEncoder(1, 1),
-        ports=make_ports(rng),
+        environment=make_environment(rng),
         options=ReplicaOptions(tick_seconds=1.0, election_ticks=10, **options),
     )
 
@@ -59,7 +59,7 @@ async def leading_replica(directory: Path, store: Store, **options: Any) -> Repl
         store=store,
         membership=membership,
         headers=HeaderEncoder(1, 1),
-        ports=make_ports(rng, wal_thread=at_once, read_threads=at_once),
+        environment=make_environment(rng, wal_thread=at_once, read_threads=at_once),
         options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, **options),
     )
     replica.start()

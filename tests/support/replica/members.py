@@ -18,7 +18,7 @@ from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
-from tests.support.replica.environment import make_ports
+from tests.support.replica.environment import make_environment
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
 
@@ -34,6 +34,6 @@ def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> 
         store=store,
         membership=membership,
         headers=HeaderEncoder(1, 1),
-        ports=make_ports(rng, send=sent.extend, wal_thread=run_wal, flush_thread=Thread().run),
+        environment=make_environment(rng, send=sent.extend, wal_thread=run_wal, flush_thread=Thread().run),
         options=ReplicaOptions(tick_seconds=1.0, election_ticks=10),
     )

@@ -128,7 +128,7 @@ class Group:
     def take(self, node: int) -> None:
         """Process the output of a node: send messages and apply entries. Writes wait for `sync`."""
         core = self.nodes[node]
-        # Before the Readys, as in `Pump`.
+        # Before the Readys, as in `ReadyLoop`.
         self._send(core.take_messages())
         while core.has_ready():
             ready = core.ready()

@@ -37,7 +37,7 @@ from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.transport.grpc import App, Method
 from raftkv.transport.grpc.framing import Deframer, frame
 from raftkv.transport.http import ServerLoad, frames
-from tests.support.replica.environment import make_ports
+from tests.support.replica.environment import make_environment
 from tests.support.store_steps import open_backend
 from tests.unit.transport.http.memory import POST, Client, run_iterations
 
@@ -90,7 +90,7 @@ class Member:
             store=self.store,
             membership=membership,
             headers=HeaderEncoder(1, 1),
-            ports=make_ports(rng, wal_thread=lambda work, done: loop.call_soon(done, None)),
+            environment=make_environment(rng, wal_thread=lambda work, done: loop.call_soon(done, None)),
             options=ReplicaOptions(tick_seconds=0.1, election_ticks=10, quota_bytes=-1),
         )
         self.server_load = ServerLoad()
@@ -109,7 +109,7 @@ class Member:
                 numbers = [next(self.new_keys) if lease else (first + n) % KEYS for n in range(self.load.puts)]
                 puts = [pb.PutRequest(key=b"k%04d" % number, value=value, lease=lease) for number in numbers]
                 self.store.txn(pb.TxnRequest(success=[pb.RequestOp(request_put=put) for put in puts]))
-            self.replica.parts.watches.notify(overloaded=False)
+            self.replica.components.watches.notify(overloaded=False)
             self.iterations += 1
             await asyncio.sleep(0)
             for reader in self.readers:
@@ -118,7 +118,7 @@ class Member:
     async def _wait_for_watches(self) -> None:
         """Like the applier, write nothing while the hub takes steps. It must not hold up the writes for long."""
         for _ in range(MAX_WAITS):
-            if not self.replica.parts.watches.busy:
+            if not self.replica.components.watches.busy:
                 return
             await asyncio.sleep(0)
         pytest.fail("the watchers hold up the writes")
@@ -339,7 +339,7 @@ def test_each_compaction_ends_before_the_next_one_begins(load: Load, tmp_path: P
             await member.iterate(20)
             for _ in range(3):
                 store.compact(store.revision - 10 * load.requests)
-                member.replica.parts.compaction.start()
+                member.replica.components.compaction.start()
                 for _ in range(12):
                     before = store.counts.compacted
                     await member.iterate()

@@ -1,4 +1,4 @@
-"""The parts that drive Raft and serve requests, each built without a replica.
+"""The components that drive Raft and serve requests, each built without a replica.
 
 Their collaborators are real, because compiled code accepts no imitations. Only the test calls them.
 """
@@ -33,7 +33,7 @@ from raftkv.replica.driver.inbox import Inbox
 from raftkv.replica.driver.installer import SnapshotInstaller
 from raftkv.replica.driver.log_retention import LogRetention
 from raftkv.replica.driver.log_writer import LogWriter
-from raftkv.replica.driver.ready_loop import Pump
+from raftkv.replica.driver.ready_loop import ReadyLoop
 from raftkv.replica.driver.stalled_leader import StallHandover
 from raftkv.replica.driver.ticker import Ticker
 from raftkv.replica.driver.watches import Watches
@@ -63,12 +63,12 @@ PUT = rpc_pb2.PutRequest(key=b"a")
 
 
 def new_consensus(one: Follower) -> Consensus:
-    return Consensus(one.node, one.state, one.proposals, one.reads, one.lifecycle, one.wakeup)
+    return Consensus(one.node, one.state, one.proposals, one.reads, one.fail_stop, one.wakeup)
 
 
 def new_status(one: Follower) -> MemberStatus:
     changes = ConfChanges(one.node, one.state.membership, set_addresses=lambda book: None, on_removed=pytest.fail)
-    return MemberStatus(one.node, one.state.store, HeaderEncoder(7, 1), changes, one.disk, one.lifecycle)
+    return MemberStatus(one.node, one.state.store, HeaderEncoder(7, 1), changes, one.disk, one.fail_stop)
 
 
 def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: None) -> Applier:
@@ -83,14 +83,14 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         volume=None,
         jobs=one.jobs,
         thread=pytest.fail,
-        lifecycle=one.lifecycle,
+        fail_stop=one.fail_stop,
     )
     hub = Hub(store, lambda revision: b"", rng=random.Random(1))
     return Applier(
         one.node,
         one.state,
         budget=1,
-        watches=Watches(hub, Wakeup(one.lifecycle), run_job=pytest.fail, lifecycle=one.lifecycle),
+        watches=Watches(hub, Wakeup(one.fail_stop), run_job=pytest.fail, fail_stop=one.fail_stop),
         run_job=pytest.fail,
         held_back=bool,
         reads=one.reads,
@@ -100,7 +100,7 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         start_compaction=lambda: None,
         on_puts=on_puts,
         on_term=lambda term: None,
-        lifecycle=one.lifecycle,
+        fail_stop=one.fail_stop,
         wakeup=one.wakeup,
         clock=float,
     )
@@ -115,7 +115,7 @@ def new_writer(one: Follower, directory: Path, thread: Thread) -> LogWriter:
         jobs=one.jobs,
         thread=thread.run,
         reclaim_thread=thread.run,
-        lifecycle=one.lifecycle,
+        fail_stop=one.fail_stop,
         wakeup=one.wakeup,
         timer=WriteTimer(),
         clock=float,
@@ -143,13 +143,13 @@ async def test_entries_beyond_the_budget_are_applied_in_later_iterations() -> No
     assert (one.state.index, one.node.log.applied, puts) == (3, 3, [1, 1, 1])
 
 
-# Pump
+# ReadyLoop
 
 
 @in_virtual_time
 async def test_proposals_wait_for_a_stream_to_the_leader_and_leave_as_one_batch(tmp_path: Path) -> None:
     one, sent, connected = Follower(), list[Message](), set[int]()
-    pump = Pump(
+    ready_loop = ReadyLoop(
         one.node,
         one.state,
         proposals=one.proposals,
@@ -164,11 +164,11 @@ async def test_proposals_wait_for_a_stream_to_the_leader_and_leave_as_one_batch(
     one.node.step(HEARTBEAT)
     for _ in range(2):
         one.proposals.add(one.proposals.prepare("put", PUT.SerializeToString()))
-    pump.run()
+    ready_loop.run()
     await settle()
     assert (one.proposals.queued, one.leadership.changes) == (True, 1)
     connected.add(2)
-    pump.run()
+    ready_loop.run()
     ((batch,),) = (message.data for message in sent if isinstance(message, Propose))
     assert len(log_pb2.Batch.FromString(batch).proposals) == 2
 
@@ -177,7 +177,7 @@ async def test_proposals_wait_for_a_stream_to_the_leader_and_leave_as_one_batch(
 
 
 class Counter:
-    """A part that counts its ticks."""
+    """A component that counts its ticks."""
 
     ticks = 0
 
@@ -186,43 +186,43 @@ class Counter:
 
 
 @in_virtual_time
-async def test_ticks_reach_the_parts_and_end_late_proposals_until_they_are_cancelled() -> None:
-    one, part = Follower(), Counter()
+async def test_ticks_reach_the_components_and_end_late_proposals_until_they_are_cancelled() -> None:
+    one, component = Follower(), Counter()
     ticker = Ticker(
         one.node,
         one.disk,
-        [part],
+        [component],
         stall_handover=StallHandover(one.node),
         tick_seconds=2.0,
         rng=random.Random(1),
         proposals=one.proposals,
         timeout_error=errors.Timeout,
         update_addresses=lambda: None,
-        lifecycle=one.lifecycle,
+        fail_stop=one.fail_stop,
         wakeup=one.wakeup,
     )
     call = one.proposals.add(one.proposals.prepare("put", PUT.SerializeToString()))
     ticker.start()
     await asyncio.sleep(5)
-    assert (part.ticks, call.done()) == (2, False)
+    assert (component.ticks, call.done()) == (2, False)
     await asyncio.sleep(2)
     assert isinstance(call.exception(), errors.Timeout)
     ticker.cancel()
     await asyncio.sleep(10)
-    assert part.ticks == 3
+    assert component.ticks == 3
 
 
 # Inbox
 
 
 @in_virtual_time
-async def test_messages_step_raft_and_wake_the_pump_until_the_member_stops() -> None:
+async def test_messages_step_raft_and_wake_the_ready_loop_until_the_member_stops() -> None:
     one, terms = Follower(), list[int]()
     one.wakeup.subscribe(lambda: terms.append(one.node.term))
-    inbox = Inbox(one.node, one.leadership, one.lifecycle, one.wakeup)
+    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup)
     inbox.receive(HEARTBEAT)
     await settle()
-    one.lifecycle.close()
+    one.fail_stop.close()
     inbox.receive(Heartbeat(3, 1, 2, 0, b""))
     assert (terms, one.node.leader) == ([1], 2)
 
@@ -230,7 +230,7 @@ async def test_messages_step_raft_and_wake_the_pump_until_the_member_stops() -> 
 @in_virtual_time
 async def test_a_snapshot_message_counts_only_with_its_store() -> None:
     one = Follower()
-    inbox = Inbox(one.node, one.leadership, one.lifecycle, one.wakeup)
+    inbox = Inbox(one.node, one.leadership, one.fail_stop, one.wakeup)
     inbox.receive(SNAPSHOT)
     assert not one.node.installing
     assert inbox.offer_snapshot(SNAPSHOT)
@@ -251,7 +251,7 @@ async def test_the_state_changes_only_after_the_log_has_recorded_the_snapshot(tm
     one, leader, thread, replaced = Follower(), new_state(Store(Backend())), Thread(), list[Backend]()
     apply(leader, put=PUT)
     received, previous = Store(leader.store.backend), one.state.store.backend
-    writer, inbox = new_writer(one, tmp_path, thread), Inbox(one.node, one.leadership, one.lifecycle, one.wakeup)
+    writer, inbox = new_writer(one, tmp_path, thread), Inbox(one.node, one.leadership, one.fail_stop, one.wakeup)
     installer = SnapshotInstaller(
         one.state, writer, offer=inbox.offer_snapshot, on_received=lambda: None, on_restored=replaced.append
     )
@@ -273,7 +273,7 @@ async def test_the_state_changes_only_after_the_log_has_recorded_the_snapshot(tm
 
 
 @in_virtual_time
-async def test_writes_and_reads_are_queued_for_the_pump_until_the_member_stops() -> None:
+async def test_writes_and_reads_are_queued_for_the_ready_loop_until_the_member_stops() -> None:
     one, queued = Follower(), list[bool]()
     one.wakeup.subscribe(lambda: queued.append(one.proposals.queued))
     consensus = new_consensus(one)
@@ -282,7 +282,7 @@ async def test_writes_and_reads_are_queued_for_the_pump_until_the_member_stops()
     write = consensus.propose("put", PUT.SerializeToString())
     await settle()
     assert (queued, read.done(), write.done()) == ([False, True], False, False)
-    one.lifecycle.close()
+    one.fail_stop.close()
     with pytest.raises(errors.Stopped):
         consensus.propose("put", PUT.SerializeToString())
     with pytest.raises(errors.Stopped):
@@ -325,7 +325,7 @@ async def test_only_a_serializable_read_is_served_before_the_leader_confirms(ran
 async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
     one = Follower()
     flusher = Flusher(
-        one.state, on_flushed=pytest.fail, jobs=one.jobs, thread=pytest.fail, lifecycle=one.lifecycle, disk=one.disk
+        one.state, on_flushed=pytest.fail, jobs=one.jobs, thread=pytest.fail, fail_stop=one.fail_stop, disk=one.disk
     )
     reclaimer = Reclaimer(
         one.state.store,
@@ -334,14 +334,14 @@ async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
         jobs=one.jobs,
         thread=pytest.fail,
         flush_thread=pytest.fail,
-        lifecycle=one.lifecycle,
+        fail_stop=one.fail_stop,
         timings=Timings(),
     )
     maintenance = Maintenance(
         one.state,
         reclaimer,
         wait_for_compaction=settle,
-        lifecycle=one.lifecycle,
+        fail_stop=one.fail_stop,
         jobs=one.jobs,
         thread=Thread().run,
         timings=Timings(),
@@ -357,13 +357,13 @@ async def test_a_hash_needs_an_applied_revision(tmp_path: Path) -> None:
 
 
 @in_virtual_time
-async def test_the_status_follows_the_parts_that_it_reads() -> None:
+async def test_the_status_follows_the_components_that_it_reads() -> None:
     one = Follower()
     status = new_status(one)
     assert (status.leader, status.failed) == (0, False)
     one.node.step(Heartbeat(2, 1, 4, 0, b""))
     apply(one.state, put=PUT)
-    one.lifecycle.fail(OSError("fsync failed"))
+    one.fail_stop.fail(OSError("fsync failed"))
     assert (status.leader, status.role, status.failed) == (2, Role.FOLLOWER, True)
     header = rpc_pb2.RangeResponse.FromString(status.header()).header
     assert header == rpc_pb2.ResponseHeader(cluster_id=7, member_id=1, revision=2, raft_term=4)

@@ -28,7 +28,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
-from tests.support.replica.environment import make_ports
+from tests.support.replica.environment import make_environment
 from tests.support.replica.stores import OLD, contents, copy_of, generations, make_store, receive
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import compact, open_backend
@@ -59,7 +59,7 @@ class Follower:
             store=self.store,
             membership=membership,
             headers=HeaderEncoder(1, FOLLOWER),
-            ports=make_ports(
+            environment=make_environment(
                 rng, wal_thread=Thread().run, flush_thread=self.flushes.run, reclaim_thread=self.rewrites.run
             ),
             options=ReplicaOptions(
@@ -121,20 +121,20 @@ def test_defragmentation_keeps_changes_flushed_at_the_same_time(
         member = Follower(place)
         member.leave_a_dead_record()
         member.rewrites.held = True
-        defragmenting = asyncio.ensure_future(member.server.parts.reclaimer.defragment())
+        defragmenting = asyncio.ensure_future(member.server.components.reclaimer.defragment())
         await run_iterations()
         ((copying, copied),) = member.rewrites.waiting
         member.rewrites.waiting.clear()
         copying()
         put(member.store, b"meanwhile")
-        member.server.parts.flusher.begin()
+        member.server.components.flusher.begin()
         await run_iterations()
         member.rewrites.held = False
         copied(None)
         await defragmenting
         assert member.store.newest(b"meanwhile")
         put(member.store, b"later")
-        await member.server.parts.flusher.flushed()
+        await member.server.components.flusher.flushed()
         await member.close()
 
     run(scenario)
@@ -152,11 +152,11 @@ def test_defragmentation_does_not_undo_a_snapshot_installed_at_the_same_time(
         message, loaded = member.load(leader)
         member.leave_a_dead_record()
         member.rewrites.held = True
-        defragmenting = asyncio.ensure_future(member.server.parts.reclaimer.defragment())
+        defragmenting = asyncio.ensure_future(member.server.components.reclaimer.defragment())
         await run_iterations()
         copying, copied = member.rewrites.waiting.pop()
         copying()
-        assert await member.server.parts.installer.install(message, loaded)
+        assert await member.server.components.installer.install(message, loaded)
         copied(None)
         member.rewrites.resume()
         with pytest.raises(errors.Stopped):
@@ -180,7 +180,7 @@ def test_the_log_is_compacted_only_after_the_store_is_flushed(directories: tuple
         member.server.inbox.receive(AppendEntries(LEADER, FOLLOWER, TERM, OLD, 1, entries, 40))
         await run_iterations()
         assert member.server.state.index == 40
-        member.server.parts.flusher.begin()
+        member.server.components.flusher.begin()
         await run_iterations()
         assert member.server.node.log.snapshot_index == OLD
         member.flushes.resume()
@@ -202,13 +202,13 @@ def test_an_earlier_flush_does_not_overwrite_the_applied_index_of_a_snapshot(
         message, loaded = member.load(leader)
         member.flushes.held = True
         put(member.store, b"before")
-        member.server.parts.flusher.begin()
-        assert await member.server.parts.installer.install(message, loaded)
+        member.server.components.flusher.begin()
+        assert await member.server.components.installer.install(message, loaded)
         member.flushes.resume()
         await run_iterations()
         assert member.server.state.index == 40
         put(member.store, b"after")
-        await member.server.parts.flusher.flushed()
+        await member.server.components.flusher.flushed()
         await member.close()
 
     run(scenario)
@@ -223,12 +223,12 @@ def test_two_snapshots_in_quick_succession_are_both_installed(directories: tuple
         member = Follower(place)
         for source, index in ((leader, 40), (later, 60)):
             message, loaded = member.load(source)
-            assert await member.server.parts.installer.install(message, loaded)
+            assert await member.server.components.installer.install(message, loaded)
             assert (member.server.state.index, member.server.node.log.snapshot_index) == (index, index)
             assert member.store.revision == index
         # A late snapshot changes nothing.
         message, loaded = member.load(leader)
-        assert not await member.server.parts.installer.install(message, loaded)
+        assert not await member.server.components.installer.install(message, loaded)
         loaded.store.backend.close()
         assert member.store.revision == 60
         await member.close()

@@ -1,4 +1,4 @@
-"""Parts of a replica, each built alone from what its constructor asks for."""
+"""Components of a replica, each built alone from what its constructor asks for."""
 
 import random
 from pathlib import Path
@@ -15,7 +15,7 @@ from raftkv.replica.persistence.flush import Flusher
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.disk_monitor import DiskMonitor, WriteTimer
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.alarms import ACTIVATE, NOSPACE
 from raftkv.replica.state.membership import Membership
@@ -36,15 +36,15 @@ from tests.support.store_steps import open_backend
 
 @in_virtual_time
 async def test_requests_of_one_iteration_share_a_run_and_an_error_stops_the_member() -> None:
-    lifecycle, runs = Lifecycle(1), [None]
-    wakeup = Wakeup(lifecycle)
+    fail_stop, runs = FailStop(1), [None]
+    wakeup = Wakeup(fail_stop)
     wakeup.subscribe(runs.pop)
     wakeup.set()
     wakeup.set()
     await settle()
-    assert (runs, lifecycle.stopped) == ([], False)
+    assert (runs, fail_stop.stopped) == ([], False)
     wakeup.run()
-    assert isinstance(lifecycle.failed.result(), IndexError)
+    assert isinstance(fail_stop.failed.result(), IndexError)
 
 
 # LogWriter
@@ -54,7 +54,7 @@ class Voter:
     """A log writer whose thread waits for the test."""
 
     def __init__(self, directory: Path) -> None:
-        self.node, self.lifecycle, self.thread = new_node(1, 2, 3), Lifecycle(1), Thread()
+        self.node, self.fail_stop, self.thread = new_node(1, 2, 3), FailStop(1), Thread()
         self.thread.held = True
         self.sent: list[Message] = []
         self.writer = LogWriter(
@@ -62,11 +62,11 @@ class Voter:
             Wal.create(OsDisk(), str(directory / "wal"), b""),
             LogRetention(self.node, snapshot_count=10, catch_up_entries=5),
             send=self.sent.extend,
-            jobs=BackgroundJobs(self.lifecycle),
+            jobs=BackgroundJobs(self.fail_stop),
             thread=self.thread.run,
             reclaim_thread=self.thread.run,
-            lifecycle=self.lifecycle,
-            wakeup=Wakeup(self.lifecycle),
+            fail_stop=self.fail_stop,
+            wakeup=Wakeup(self.fail_stop),
             timer=WriteTimer(),
             clock=float,
             on_synced=lambda seconds: None,
@@ -99,7 +99,7 @@ async def test_a_failed_write_stops_the_member_and_acknowledges_nothing(tmp_path
     voter.vote(1)
     ((_, done),) = voter.thread.waiting
     done(OSError("fsync failed"))
-    assert (voter.lifecycle.stopped, voter.sent) == (True, [])
+    assert (voter.fail_stop.stopped, voter.sent) == (True, [])
 
 
 # ReplicatedState
@@ -130,13 +130,13 @@ def test_restore_replaces_keys_leases_users_members_and_alarms() -> None:
 @in_virtual_time
 async def test_a_flush_writes_and_reports_the_state_at_its_start(tmp_path: Path) -> None:
     backend = open_backend(tmp_path / "store")
-    state, lifecycle, thread, flushed = new_state(Store(backend)), Lifecycle(1), Thread(), list[int]()
+    state, fail_stop, thread, flushed = new_state(Store(backend)), FailStop(1), Thread(), list[int]()
     flusher = Flusher(
         state,
         on_flushed=flushed.append,
-        jobs=BackgroundJobs(lifecycle),
+        jobs=BackgroundJobs(fail_stop),
         thread=thread.run,
-        lifecycle=lifecycle,
+        fail_stop=fail_stop,
         disk=DiskMonitor(election_ticks=10, tick_seconds=0.1),
     )
     apply(state, put=rpc_pb2.PutRequest(key=b"before"))

@@ -43,7 +43,7 @@ def test_a_failed_member_does_not_acknowledge_writes_that_end_later(tmp_path: Pa
         await asyncio.sleep(0)
         ((work, done),) = writes
         work()
-        server.lifecycle.fail(OSError("the store cannot be written"))
+        server.fail_stop.fail(OSError("the store cannot be written"))
         done(None)
         await asyncio.sleep(0)
         assert sent == []
@@ -194,7 +194,7 @@ def test_a_leader_with_a_stalled_disk_keeps_leading_during_a_membership_change(t
             await asyncio.sleep(1.0)
             await exchange_messages()
         server.node.propose_conf_change(log_pb2.ConfChange(remove=3).SerializeToString())
-        server.parts.wakeup.set()
+        server.components.wakeup.set()
         await asyncio.sleep(0)
         stalls = True
         await exchange_messages()
@@ -222,17 +222,17 @@ def test_a_full_member_raises_its_alarm_once_the_proposal_queue_has_room(tmp_pat
         server.api.quota.bytes = 0
         batch = log_pb2.Batch(proposals=[log_pb2.Proposal(put=rpc_pb2.PutRequest(key=b"k"))]).SerializeToString()
         entries = [Entry(1, index, EntryKind.NORMAL, batch) for index in (1, 2, 3)]
-        most, server.parts.proposals.max_pending_bytes = server.parts.proposals.max_pending_bytes, 0
+        most, server.components.proposals.max_pending_bytes = server.components.proposals.max_pending_bytes, 0
         server.inbox.receive(AppendEntries(2, 1, 1, 0, 0, entries[:1], 1))
         await asyncio.sleep(0)
-        assert (server.state.index, len(server.parts.proposals)) == (1, 0)
-        assert not server.lifecycle.stopped
-        server.parts.proposals.max_pending_bytes = most
+        assert (server.state.index, len(server.components.proposals)) == (1, 0)
+        assert not server.fail_stop.stopped
+        server.components.proposals.max_pending_bytes = most
         for index in (2, 3):
             server.inbox.receive(AppendEntries(2, 1, 1, index - 1, 1, [entries[index - 1]], index))
             await asyncio.sleep(0)
             # The alarm is proposed only once.
-            assert (server.state.index, len(server.parts.proposals)) == (index, 1)
+            assert (server.state.index, len(server.components.proposals)) == (index, 1)
 
     asyncio.run(scenario())
 
@@ -318,7 +318,7 @@ def test_a_compaction_that_begins_as_another_ends_is_completed(
         for _ in range(20):
             await asyncio.sleep(0)
         assert server.state.store.compacted_revision == 6
-        await server.parts.compaction.wait()
+        await server.components.compaction.wait()
         assert not server.state.store.compacting
 
     asyncio.run(scenario())
@@ -351,7 +351,7 @@ def test_compaction_pauses_between_its_steps_until_it_is_complete(
     asyncio.run(scenario())
 
 
-def test_a_wait_for_a_leader_ends_if_the_same_leader_returns_before_the_pump(tmp_path: Path) -> None:
+def test_a_wait_for_a_leader_ends_if_the_same_leader_returns_before_the_ready_loop(tmp_path: Path) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         server = member_of_three(tmp_path, [], write_immediately)

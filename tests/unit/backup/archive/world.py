@@ -21,7 +21,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
-from tests.support.replica.environment import THREADS, make_ports
+from tests.support.replica.environment import THREADS, make_environment
 from tests.support.replica.threads import Thread
 from tests.support.store_steps import open_backend
 
@@ -95,10 +95,10 @@ class World:
             membership.bootstrap([rpc_pb2.Member(ID=1)])
             store.flush()
             self._wal = Wal.create(OsDisk(), log, b"")
-        ports = make_ports(self._rng, **{name: Thread().run for name in THREADS})
+        environment = make_environment(self._rng, **{name: Thread().run for name in THREADS})
         options = ReplicaOptions(tick_seconds=0.5, election_ticks=10)
         identity = Identity(cluster_id=1, member_id=1, cluster_token="")
-        self.replica = assemble(identity, self._wal, contents, store, membership, ports, options)
+        self.replica = assemble(identity, self._wal, contents, store, membership, environment, options)
         own = ArchivePorts(
             upload_thread=self.upload_thread.run,
             upkeep_thread=Thread().run,
@@ -106,7 +106,7 @@ class World:
             now_us=self.now_us,
             rng=self._rng,
         )
-        self.archiver = Archiver(self.replica.parts.feed, self.bucket, Sealer(), self.options, own)
+        self.archiver = Archiver(self.replica.components.feed, self.bucket, Sealer(), self.options, own)
         self.archiver.start()
         self.replica.start()
         # Writes should not coincide with uploads.
@@ -132,7 +132,7 @@ class World:
     @property
     def timeline(self) -> Timeline:
         """The objects of the member's timeline."""
-        return Catalog(self.listing()).timeline(self.replica.parts.feed.mark.timeline)
+        return Catalog(self.listing()).timeline(self.replica.components.feed.mark.timeline)
 
     def listing(self) -> dict[str, int]:
         return {name: len(data) for name, data in self.bucket.objects.items()}

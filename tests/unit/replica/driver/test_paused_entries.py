@@ -47,7 +47,7 @@ async def pause_within(member: Follower, deletion: log_pb2.Proposal) -> None:
     await fill(member)
     member.commit([deletion])
     await until(lambda: member.store.writing)
-    member.parts.applier.suspend()
+    member.components.applier.suspend()
     await iterations()
     assert 0 < member.store.counts.deletes < KEYS
 
@@ -75,7 +75,7 @@ async def test_reads_see_no_part_of_a_revision(tmp_path: Path, deletion: log_pb2
         assert (await member.range(key=b"k00000")).count == 1
         with pytest.raises(errors.FutureRev):
             await member.range(**ALL, revision=3)
-        member.parts.applier.resume()
+        member.components.applier.resume()
         await asyncio.sleep(1)
         await until(lambda: member.caught_up)
         assert (await member.range(**ALL)).count == 0
@@ -94,7 +94,7 @@ async def test_the_keys_of_a_lease_are_listed_between_two_entries(tmp_path: Path
         abandoned.cancel()
         await asyncio.sleep(1)
         assert not listed.done()
-        member.parts.applier.resume()
+        member.components.applier.resume()
         found = rpc_pb2.LeaseTimeToLiveResponse.FromString(await listed)
         assert (found.TTL, list(found.keys)) == (60 if member.state.leases.exists(LEASE) else -1, [])
         await until(lambda: member.caught_up)
@@ -108,7 +108,7 @@ async def test_flushes_and_hashes_wait_for_the_end_of_an_entry(tmp_path: Path) -
         waiting = asyncio.gather(member.flush(), maintenance.hash(0), state_hash(member))
         await asyncio.sleep(1)
         assert on_disk(member) == (0, 1, 0)
-        member.parts.applier.resume()
+        member.components.applier.resume()
         _, history, state = await waiting
         assert on_disk(member) == (2, 3, 0)
         assert (history.revision, state.applied_index) == (3, 2)
@@ -134,7 +134,7 @@ async def test_a_snapshot_leaves_no_part_of_an_entry(tmp_path: Path, deletion: l
         await pause_within(member, deletion)
         waiting = asyncio.gather(member.flush(), state_hash(member))
         await member.install(tmp_path / "leader")
-        member.parts.applier.resume()
+        member.components.applier.resume()
         assert (await waiting)[1].applied_index == NEW
         await asyncio.sleep(1)
         assert (member.store.writing, list(member.state.leases.leases)) == (False, [9])
@@ -186,11 +186,11 @@ async def test_many_or_large_puts_are_spread_over_iterations(
     tmp_path: Path, entries: int, puts: int, size: int, most: int
 ) -> None:
     async with follower(tmp_path, apply_budget=50) as member:
-        member.parts.applier.suspend()
+        member.components.applier.suspend()
         member.commit(*[[put(b"k", bytes(size))] * puts] * entries)
         await iterations(50)
-        member.parts.applier.resume()
-        member.parts.applier._continue()
+        member.components.applier.resume()
+        member.components.applier._continue()
         assert member.store.counts.puts <= most
         assert await most_per_iteration(member, lambda: member.store.counts.puts) <= most
 
@@ -234,7 +234,7 @@ async def test_entries_wait_for_a_slow_flush_but_not_for_a_full_disk(
     monkeypatch.setattr(flush, "MAX_PENDING_BYTES", 1000)
     async with follower(tmp_path) as member:
         member.flushes.held = True
-        member.parts.flusher.begin()
+        member.components.flusher.begin()
         await member.apply(put(b"large", bytes(2000)))
         member.commit([put(b"waits")])
         await asyncio.sleep(1)
@@ -244,7 +244,7 @@ async def test_entries_wait_for_a_slow_flush_but_not_for_a_full_disk(
         # On a full disk, the next attempt is slow as well.
         member.flushes.held = True
         await asyncio.sleep(1)
-        assert (member.caught_up, member.parts.flusher.busy) == (True, full)
+        assert (member.caught_up, member.components.flusher.busy) == (True, full)
         await member.apply(put(b"later"))
         member.disk.full = False
         member.flushes.resume()
@@ -287,7 +287,7 @@ async def test_damage_stops_the_member_and_is_never_the_result_of_a_write(
         await damaged_key(member)
         with pytest.raises(errors.Stopped):
             await (await member.propose(proposal))
-        assert isinstance(member.replica.lifecycle.failed.result(), StoreDamaged)
+        assert isinstance(member.replica.fail_stop.failed.result(), StoreDamaged)
         assert member.store.revision == (3 if proposal in NEEDS_VALUE.values() else 4)
     assert applied_position(read_tables(OsDisk(), str(member.directory / MANIFEST)))[0] == 1
 

@@ -20,7 +20,7 @@ def test_a_late_response_confirms_its_own_round_but_not_the_next(
     async def scenario() -> None:
         replica = member_of_three(tmp_path, [], lambda work, done: None)
         replica.node.step(Heartbeat(2, 1, 1, 0, b""))
-        rounds = replica.parts.reads
+        rounds = replica.components.reads
         first = rounds.wait()
         rounds.start_round()
         rounds.tick()
@@ -75,7 +75,7 @@ async def test_rounds_in_flight_are_limited_and_further_reads_share_the_next_one
 
 
 @in_virtual_time
-async def test_a_read_that_is_too_early_for_a_round_wakes_the_pump_later() -> None:
+async def test_a_read_that_is_too_early_for_a_round_wakes_the_ready_loop_later() -> None:
     one = await distant_follower()
     sent: list[bytes] = []
     one.wakeup.subscribe(lambda: sent.extend(one.start_round()))

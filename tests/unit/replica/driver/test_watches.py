@@ -66,7 +66,7 @@ async def test_a_compaction_in_the_same_batch_waits_for_the_events(tmp_path: Pat
         member.reads.resume()
         await until(lambda: stream.events_sent == 3)
         assert b"first" in stream.take()
-        await member.parts.compaction.wait()
+        await member.components.compaction.wait()
         assert member.store.counts.compacted == 2
 
 
@@ -143,7 +143,7 @@ async def test_an_overdue_slice_lets_entries_pass_and_serves_no_compacted_watche
     async with follower(tmp_path, watch_budget=1) as member:
         keys = await put_large_revision(member, 32)
         early = watch(member, start_revision=2)
-        await until(lambda: member.parts.applier._watches.busy)
+        await until(lambda: member.components.applier._watches.busy)
         loop = asyncio.get_running_loop()
         later = loop.time() + PATIENCE_SECONDS
         with monkeypatch.context() as patch:

@@ -33,7 +33,7 @@ async def waste(member: Follower, dead: int) -> None:
 
 async def tick(member: Follower, seconds: float = CHECK_SECONDS) -> None:
     await asyncio.sleep(seconds + 0.01)
-    member.parts.reclaimer.tick()
+    member.components.reclaimer.tick()
     await iterations()
 
 
@@ -87,7 +87,7 @@ async def test_old_files_are_removed_at_once_if_the_copies_reach_the_reserve(
 ) -> None:
     async with follower(tmp_path, free_bytes=RESERVE_BYTES + spare * VALUE_BYTES) as member:
         await waste(member, 7)
-        member.parts.api.quota.tick()
+        member.components.api.quota.tick()
         await tick(member)
         await iterations()
         assert stored_values(member) == stored
@@ -103,7 +103,7 @@ async def test_a_copy_counts_until_any_two_flushes_have_freed_its_old_files(
         await waste(member, 7)
         await member.apply(put(b"7"), put(b"8"), put(b"last"))
         await member.flush()
-        member.parts.api.quota.tick()
+        member.components.api.quota.tick()
         await tick(member)
         for _ in range(flushes):
             await member.flush()
@@ -148,7 +148,7 @@ async def test_a_snapshot_during_a_rewrite_and_a_flush_leaves_only_its_own_files
         await member.apply(put(b"unflushed"))
         member.rewrites.held = member.flushes.held = True
         await tick(member)
-        member.parts.flusher.begin()
+        member.components.flusher.begin()
         await member.install(tmp_path / "leader")
         member.disk.full = full
         for thread in (getattr(member, first), member.rewrites, member.flushes):

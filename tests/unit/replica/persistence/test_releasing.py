@@ -19,7 +19,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
-from tests.support.replica.environment import THREADS, make_ports
+from tests.support.replica.environment import THREADS, make_environment
 
 
 @pytest.fixture(autouse=True)
@@ -48,23 +48,23 @@ def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Path) -> 
         membership = Membership(store)
         membership.bootstrap([rpc_pb2.Member(ID=1)])
         wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"")
-        parts = Replica(
+        components = Replica(
             node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
             wal=wal,
             store=store,
             membership=membership,
             headers=HeaderEncoder(1, 1),
-            ports=make_ports(rng, **dict.fromkeys(THREADS, at_once)),
+            environment=make_environment(rng, **dict.fromkeys(THREADS, at_once)),
             options=ReplicaOptions(tick_seconds=1e6, election_ticks=10),
-        ).parts
+        ).components
         for key in (b"a", b"a", b"b"):
             store.put(rpc_pb2.PutRequest(key=key, value=b"value"))
-        await parts.flusher.flushed()
+        await components.flusher.flushed()
         before = open_files(directory)
         store.compact(store.revision)
         while store.compaction_step():
             pass
-        await parts.reclaimer.defragment()
+        await components.reclaimer.defragment()
         after = open_files(directory)
         store.backend.close()
         wal.close()
@@ -87,14 +87,14 @@ def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tmp_path
             store=store,
             membership=membership,
             headers=HeaderEncoder(1, 1),
-            ports=make_ports(rng, **threads),
+            environment=make_environment(rng, **threads),
             options=ReplicaOptions(tick_seconds=1e6, election_ticks=10, snapshot_count=1, catch_up_entries=0),
         )
         replica.start()
         put = rpc_pb2.PutRequest(key=b"k", value=bytes(3000)).SerializeToString()
         for _ in range(3):
             await replica.api.consensus.propose("put", put)
-        await replica.parts.flusher.flushed()
+        await replica.components.flusher.flushed()
         for _ in range(2):
             await replica.api.consensus.propose("put", put)
         assert any(name.endswith("(deleted)") for name in open_files(tmp_path / "wal"))

@@ -12,7 +12,7 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import Entry, EntryKind
 from raftkv.replica.persistence.quota import MEASURE_SECONDS, Quota
 from raftkv.replica.runtime.background import BackgroundJobs
-from raftkv.replica.runtime.fail_stop import Lifecycle
+from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.state.alarms import ACTIVATE, CORRUPT, DEACTIVATE, NOSPACE, Alarms, stored_alarms
 from raftkv.replica.state.entries import encode_proposal
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -130,7 +130,7 @@ class Member:
         self.proposed: list[int] = []
         self.delayed = False
         self.future: asyncio.Future[list[bytes]]
-        lifecycle = Lifecycle(1)
+        fail_stop = FailStop(1)
         self.quota = Quota(
             cast("Any", SimpleNamespace(id=1, leader=1)),
             self.store,
@@ -139,9 +139,9 @@ class Member:
             may_raise=lambda: True,
             max_bytes=max_bytes,
             volume=self.volume,
-            jobs=BackgroundJobs(lifecycle),
+            jobs=BackgroundJobs(fail_stop),
             thread=self.thread.run,
-            lifecycle=lifecycle,
+            fail_stop=fail_stop,
         )
 
     def _propose(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:

@@ -196,12 +196,12 @@ async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) ->
         open_backend(newer.data / "store")
     (tmp_path / "older").mkdir()
     async with World(tmp_path / "older") as older:
-        incoming = older.replica.parts.incoming.begin(message)
+        incoming = older.replica.components.incoming.begin(message)
         with pytest.raises(StatusError, match=TOO_NEW):
             await incoming.write(data)
         incoming.abandon()
-        await older.replica.parts.incoming.close()
-        assert TOO_NEW in str(explain(older.replica.lifecycle.failed.result(), 1))
+        await older.replica.components.incoming.close()
+        assert TOO_NEW in str(explain(older.replica.fail_stop.failed.result(), 1))
 
 
 @in_virtual_time

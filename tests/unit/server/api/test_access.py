@@ -156,7 +156,7 @@ def test_a_learner_refuses_calls_of_every_kind(kind: Kind, monkeypatch: pytest.M
     world, handler = World(), Handler()
     monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
     method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
-    world.replica.parts.conf_changes.learner = True
+    world.replica.components.conf_changes.learner = True
     with pytest.raises(errors.NotSupportedForLearner):
         run(call_method(method, ""))
     assert not handler.started
@@ -189,11 +189,11 @@ def test_a_stream_that_requires_a_leader_waits_for_one_and_is_checked_then(
         monkeypatch.setitem(RULES, RANGE, Rule.ANYONE)
         method = with_call_checks(world.replica.api, RANGE, handler.method(kind))
         for learner in (False, True):
-            world.node.leader, world.replica.parts.conf_changes.learner = 0, False
+            world.node.leader, world.replica.components.conf_changes.learner = 0, False
             answer = asyncio.ensure_future(anext(method.handler(b"", requiring_leader())))
             await asyncio.sleep(0)
             assert not answer.done()
-            world.node.leader, world.replica.parts.conf_changes.learner = 1, learner
+            world.node.leader, world.replica.components.conf_changes.learner = 1, learner
             world.replica.api.leadership.changed(1)
             if learner:
                 with pytest.raises(errors.NotSupportedForLearner):

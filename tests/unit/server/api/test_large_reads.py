@@ -96,7 +96,7 @@ async def test_a_read_returns_its_revision_after_later_writes_and_a_compaction(w
     await world.service.compact(pb.CompactionRequest(revision=store.revision).SerializeToString(), CONTEXT)
     for response in await asyncio.gather(*reads):
         assert (response.header.revision, response.kvs, response.count) == (revision, expected.kvs, KEYS)
-    await world.replica.parts.compaction.wait()
+    await world.replica.components.compaction.wait()
     assert store.counts.compacted == 2 * KEYS
 
 
@@ -126,7 +126,7 @@ async def test_cancelled_reads_end(world: World) -> None:
 async def test_reads_end_when_the_member_fails(world: World) -> None:
     read = world.range(ALL)
     await asyncio.sleep(0)
-    world.replica.lifecycle.fail(OSError("the log cannot be written"))
+    world.replica.fail_stop.fail(OSError("the log cannot be written"))
     with pytest.raises(errors.Stopped):
         await read
 
@@ -160,7 +160,7 @@ async def test_the_ranges_of_a_write_do_not_delay_later_writes(world: World) -> 
     await asyncio.sleep(0)
     await world.txn(pb.TxnRequest(success=[put(b"k-later")]))
     assert not call.done()
-    assert not world.replica.parts.proposals, "an applied proposal must not be proposed again in a later term"
+    assert not world.replica.components.proposals, "an applied proposal must not be proposed again in a later term"
     before, _, between, _ = (await call).responses
     assert (len(before.response_range.kvs), len(between.response_range.kvs)) == (KEYS, KEYS + 1)
 

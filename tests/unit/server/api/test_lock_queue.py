@@ -39,7 +39,7 @@ A, B = 0xA, 0xB
 
 
 class Member:
-    """The parts of a replica that the services use. `commit` applies all proposals in one batch."""
+    """The components of a replica that the services use. `commit` applies all proposals in one batch."""
 
     def __init__(self, max_watch_bytes: int = 1 << 62) -> None:
         self.headers = HeaderEncoder(1, 1)

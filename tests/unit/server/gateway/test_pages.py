@@ -13,7 +13,7 @@ from raftkv.transport.http.asgi import CERTIFICATE_USER
 
 
 class HealthReplica:
-    """The parts of a replica that the health checks use."""
+    """The components of a replica that the health checks use."""
 
     def __init__(self) -> None:
         self.status = SimpleNamespace(leader=1, learner=False, disk_problem="")
