@@ -1,0 +1,125 @@
+"""Check that the repository refers only to things that exist, and declares the packages that it imports.
+
+Prose and strings name files, tests and methods, and nothing else notices when one of those is renamed.
+"""
+
+import ast
+import re
+import sys
+import tomllib
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from importlib.metadata import packages_distributions
+from pathlib import Path
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from packaging.version import Version
+
+ROOT = Path(__file__).parent.parent
+TREES = ("raftkv", "cli", "benchmarks", "deploy", "docs", "examples", "proto", "scripts", "tests", ".ci", ".github")
+CODE_TOURS = ("README.md", "CONTRIBUTING.md", "docs/explanations/architecture.md")
+"""Pages on which every `module.py` and `Class.attribute` is ours. Other pages also name those of other projects."""
+
+
+def main() -> int:
+    """Print each problem, and return the exit status."""
+    files = [*ROOT.iterdir(), *(path for tree in TREES for path in (ROOT / tree).rglob("*"))]
+    texts = {
+        file.relative_to(ROOT).as_posix(): file.read_text(errors="replace")
+        for file in sorted(files)
+        if file.is_file() and file.suffix not in (".pyc", ".png", ".so") and ".egg-info" not in str(file)
+    }
+    shipped = [ast.parse(text) for name, text in texts.items() if re.fullmatch(r"(raftkv|cli)/.*\.py", name)]
+    nodes = [node for module in shipped for node in ast.walk(module)]
+    problems = [*missing_paths(texts), *missing_tests(texts), *missing_code(texts, nodes), *wrong_dependencies(nodes)]
+    for problem in dict.fromkeys(problems):
+        print(problem, file=sys.stderr)
+    return 1 if problems else 0
+
+
+def missing_paths(texts: dict[str, str]) -> Iterator[str]:
+    """Report paths of pages and tests that do not exist. `texts` has the contents of each file."""
+    # A decision may be named by its number alone, and Sphinx names a page without its suffix.
+    short_names = {re.sub(r"(/\d{4})-.*|\.md$", r"\1", name) for name in texts}
+    for name, text in texts.items():
+        for path in re.findall(r"(?<![\w/-])(?:docs|tests)/[\w/*%{-]*(?:\.\w+)?", text):
+            is_pattern = re.search("[*%{]", path)
+            if not is_pattern and path not in short_names and not (ROOT / path).exists():
+                yield f"{name}: {path} does not exist"
+
+
+def missing_tests(texts: dict[str, str]) -> Iterator[str]:
+    """Report test functions that a page names, but that are not in the last test file which it has named."""
+    for name, text in texts.items():
+        if name.endswith(".md"):
+            file = ""
+            for path, test in re.findall(r"`(tests/[\w/]+\.py)`|`(test_\w+)`", text):
+                file = path or file
+                if test and file in texts and f"def {test}(" not in texts[file]:
+                    yield f"{name}: {file} has no {test}"
+
+
+def missing_code(texts: dict[str, str], nodes: list[ast.AST]) -> Iterator[str]:
+    """Report modules and attributes that the `CODE_TOURS` name in vain. `nodes` are those of the shipped code."""
+    classes = defaultdict(list)
+    for node in nodes:
+        if isinstance(node, ast.ClassDef):
+            classes[node.name].append(node)
+    for page in CODE_TOURS:
+        for module in re.findall(r"`([\w/]+\.py)`", texts[page]):
+            if not any(f"/{name}".endswith(f"/{module}") for name in texts):
+                yield f"{page}: {module} does not exist"
+        for owner, attribute in re.findall(r"\b([A-Z][a-z]\w+)\.([a-z_]+)\b", texts[page]):
+            if not any(attribute in _defined_names(one) for one in classes[owner]):
+                yield f"{page}: {owner}.{attribute} is not defined"
+
+
+def _defined_names(owner: ast.ClassDef) -> Iterator[str]:
+    for node in ast.walk(owner):
+        match node:
+            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
+                yield name
+            case ast.Attribute(attr=name, ctx=ast.Store()) | ast.AnnAssign(target=ast.Name(id=name)):
+                yield name
+
+
+def wrong_dependencies(nodes: list[ast.AST]) -> Iterator[str]:
+    """Report where pyproject.toml disagrees with the imports of the shipped code, or with the lock files."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = project["optional-dependencies"]
+    declared = _versions(project["dependencies"] + extras["age"] + extras["s3"])
+    imported = _imported_packages(nodes)
+    for name in sorted(imported - declared.keys()):
+        yield f"pyproject.toml: {name} is imported, but not declared with a lower bound"
+    for name in sorted(declared.keys() - imported):
+        yield f"pyproject.toml: {name} is declared, but not imported"
+    for name, version in sorted(declared.items() - _pins("lowest").items()):
+        yield f"requirements/lowest.lock: {name} is not pinned to its lower bound, {version}"
+    # Generated code needs a protobuf that is at least as new as its protoc.
+    if _pins("protoc")["protobuf"].release[:2] != declared["protobuf"].release[:2]:
+        yield "requirements/protoc.lock: protobuf is not the oldest supported version"
+
+
+def _imported_packages(nodes: list[ast.AST]) -> set[str]:
+    modules = {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
+    modules |= {node.module for node in nodes if isinstance(node, ast.ImportFrom) and node.module and not node.level}
+    # Only pytest loads the plugin that imports it. Since Python 3.14, `compression` replaces backports.zstd.
+    provided = sys.stdlib_module_names | {"raftkv", "raftctl", "pytest", "compression"}
+    packages = {**packages_distributions(), "backports": ["backports.zstd"]}
+    external = {module.partition(".")[0] for module in modules} - provided
+    return {canonicalize_name(package) for module in external for package in packages.get(module, [module])}
+
+
+def _pins(lock: str) -> dict[str, Version]:
+    return _versions(re.findall(r"^\w\S*==\S+", (ROOT / f"requirements/{lock}.lock").read_text(), re.MULTILINE))
+
+
+def _versions(requirements: Iterable[str]) -> dict[str, Version]:
+    """Return the one version that each requirement names, by the normalised name of its package."""
+    parsed = map(Requirement, requirements)
+    return {canonicalize_name(one.name): Version(specifier.version) for one in parsed for specifier in one.specifier}
+
+
+if __name__ == "__main__":
+    sys.exit(main())

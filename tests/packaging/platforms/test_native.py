@@ -1,0 +1,24 @@
+"""The check and the wheel builds that are meant for real macOS and Windows, as far as Linux can run them."""
+
+import re
+import sys
+
+import pytest
+
+from tests.support.installation import run
+from tests.support.paths import ROOT
+
+
+@pytest.mark.etcd
+def test_the_program_for_windows_works_on_linux() -> None:
+    assert run(sys.executable, "-m", "tests.packaging.platforms.native_client", cwd=ROOT) == "OK\n"
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("platform", ["linux", "macos"])
+def test_cibuildwheel_builds_one_wheel_for_each_supported_python(platform: str) -> None:
+    run("make", ".venv/cibuildwheel/ready", cwd=ROOT)
+    tool = ROOT / ".venv/cibuildwheel/bin/cibuildwheel"
+    builds = run(tool, "--print-build-identifiers", "--platform", platform, cwd=ROOT).split()
+    supported = re.findall(r"Python :: 3\.(\d+)", (ROOT / "pyproject.toml").read_text())
+    assert [build.partition("-")[0] for build in builds] == [f"cp3{minor}" for minor in supported]
