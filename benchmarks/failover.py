@@ -24,7 +24,7 @@ from raftkv.pb import rpc_pb2 as pb
 ATTEMPT_SECONDS = 0.25
 """Timeout of a write, which is then retried."""
 PAUSE_SECONDS = 0.01
-PATIENCE_SECONDS = 60.0
+FAILOVER_TIMEOUT_SECONDS = 60.0
 TARGET_RATIO = 0.15
 WRITE = pb.PutRequest(key=b"failover", value=b"accepted").SerializeToString()
 
@@ -44,12 +44,14 @@ def fail_over(engine: Engine) -> float:
     leader.kill()
     for thread in threads:
         thread.start()
-    accepted.wait(PATIENCE_SECONDS)
+    accepted.wait(FAILOVER_TIMEOUT_SECONDS)
     accepted.set()
     for thread in threads:
         thread.join()
     if not times:
-        raise EngineError(f"{engine.kind} accepted no write for {PATIENCE_SECONDS:.0f} s after its leader was killed")
+        raise EngineError(
+            f"{engine.kind} accepted no write for {FAILOVER_TIMEOUT_SECONDS:.0f} s after its leader was killed"
+        )
     leader.restart()
     return min(times) - killed
 

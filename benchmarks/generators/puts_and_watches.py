@@ -84,11 +84,11 @@ class Marks:
     def __init__(self) -> None:
         self._tail = b""
 
-    def count(self, piece: bytes) -> int:
-        """Return the number of markers that end in this piece."""
-        seam = self._tail + piece[: len(MARK) - 1]
-        self._tail = (self._tail + piece[1 - len(MARK) :])[1 - len(MARK) :]
-        return piece.count(MARK) + seam.count(MARK)
+    def count(self, chunk: bytes) -> int:
+        """Return the number of markers that end in this chunk."""
+        seam = self._tail + chunk[: len(MARK) - 1]
+        self._tail = (self._tail + chunk[1 - len(MARK) :])[1 - len(MARK) :]
+        return chunk.count(MARK) + seam.count(MARK)
 
 
 class Messages:
@@ -122,7 +122,7 @@ class Listener:
             number = stream * plan.watchers
             requests = [_create(plan, number + offset) for offset in range(plan.watchers)]
             self._first[self.connection.request(requests, last=False)] = number
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
         self._times: list[int] = []
         self._marks = Marks()
 
@@ -140,7 +140,7 @@ class Listener:
                     if not response.created or response.canceled:
                         raise BadResponse(f"a watcher was not created: {response.cancel_reason}")
                     count -= 1
-        self._pieces.append(self.connection.rest)
+        self._chunks.append(self.connection.rest)
         self._times.append(0)
 
     def take(self) -> int:
@@ -149,21 +149,21 @@ class Listener:
         Raises:
             ConnectionError: the server closed the connection.
         """
-        piece = self.connection.socket.recv(RECEIVE_BYTES)
-        if not piece:
+        chunk = self.connection.socket.recv(RECEIVE_BYTES)
+        if not chunk:
             raise ConnectionError("the server closed the connection")
         self._times.append(time.perf_counter_ns())
-        self._pieces.append(piece)
-        return self._marks.count(piece)
+        self._chunks.append(chunk)
+        return self._marks.count(chunk)
 
     def deliveries(self) -> Iterator[tuple[int, int, pb.WatchResponse]]:
         """Yield the number of the watcher, the time of arrival (ns) and the response for everything received."""
-        data, messages = b"".join(self._pieces), Messages()
-        place, arrived = 0, len(self._pieces[0])
+        data, messages = b"".join(self._chunks), Messages()
+        place, arrived = 0, len(self._chunks[0])
         for one, end in split(data):
             while arrived < end:
                 place += 1
-                arrived += len(self._pieces[place])
+                arrived += len(self._chunks[place])
             for message in messages.take(one) if one.stream else ():
                 response = pb.WatchResponse.FromString(message)
                 yield self._first[one.stream] + response.watch_id, self._times[place], response

@@ -54,7 +54,7 @@ class ArchivedHash(_message.Message):
     digest: bytes
     def __init__(self, index: _Optional[int] = ..., version: _Optional[int] = ..., digest: _Optional[bytes] = ...) -> None: ...
 
-class ArchivedPiece(_message.Message):
+class ArchivedChunk(_message.Message):
     __slots__ = ("copy", "offset", "data")
     COPY_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]

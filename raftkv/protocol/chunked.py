@@ -4,8 +4,8 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import chain
 
-PIECE_BYTES = 128 << 10
-"""Larger bodies are sent in pieces of this size. Otherwise, a body that a slow client reads would block the other
+CHUNK_BYTES = 128 << 10
+"""Larger bodies are sent in chunks of this size. Otherwise, a body that a slow client reads would block the other
 streams of its connection."""
 _SMALL_BYTES = 4 << 10
 """Smaller parts are joined with the next one."""
@@ -14,38 +14,38 @@ Part = tuple[list[bytes], int]
 
 
 class ChunkedMessage:
-    """A message created over several event-loop iterations, or a response body that is sent in several pieces.
+    """A message created over several event-loop iterations, or a response body that is sent in several chunks.
 
-    It is never joined as a whole. Each piece is joined when it is sent, and each part is released afterwards.
+    It is never joined as a whole. Each chunk is joined when it is sent, and each part is released afterwards.
     """
 
     __slots__ = ("bytes", "parts")
 
-    def __init__(self, *pieces: bytes) -> None:
+    def __init__(self, *chunks: bytes) -> None:
         self.bytes = 0
         self.parts: deque[Part] = deque()
-        """Pieces that were added together, with their total size."""
-        if pieces:
-            self.add(list(pieces))
+        """Chunks that were added together, with their total size."""
+        if chunks:
+            self.add(list(chunks))
 
-    def add(self, pieces: list[bytes], size: int = -1) -> None:
-        """Append pieces, whose total size may be given. The list belongs to the message afterwards."""
+    def add(self, chunks: list[bytes], size: int = -1) -> None:
+        """Append chunks, whose total size may be given. The list belongs to the message afterwards."""
         if size < 0:
-            size = sum(map(len, pieces))
+            size = sum(map(len, chunks))
         self.bytes += size
         parts = self.parts
         if parts:
             last, last_size = parts[-1]
-            if last_size + size <= PIECE_BYTES:
-                last += pieces
+            if last_size + size <= CHUNK_BYTES:
+                last += chunks
                 parts[-1] = last, last_size + size
                 return
-        parts.append((pieces, size))
+        parts.append((chunks, size))
 
     def extend(self, other: "ChunkedMessage") -> None:
         """Append another message, which must not be used afterwards."""
-        for pieces, size in other.parts:
-            self.add(pieces, size)
+        for chunks, size in other.parts:
+            self.add(chunks, size)
 
     def __len__(self) -> int:
         return self.bytes
@@ -53,10 +53,10 @@ class ChunkedMessage:
     def __iter__(self) -> Iterator[bytes]:
         if len(self.parts) == 1:
             return iter(self.parts[0][0])
-        return chain.from_iterable(pieces for pieces, _ in self.parts)
+        return chain.from_iterable(chunks for chunks, _ in self.parts)
 
-    def pieces(self) -> Iterator[bytes]:
-        """Yield everything, once, in pieces of about `PIECE_BYTES`."""
+    def chunks(self) -> Iterator[bytes]:
+        """Yield everything, once, in chunks of about `CHUNK_BYTES`."""
         parts = self.parts
         small: list[bytes] = []
         while parts:
@@ -66,12 +66,12 @@ class ChunkedMessage:
             if size < _SMALL_BYTES and parts:
                 small = part
                 continue
-            # Use the average size: adding up the sizes would take as long as joining the pieces.
-            step = max(1, PIECE_BYTES * len(part) // max(size, 1))
+            # Use the average size: adding up the sizes would take as long as joining the chunks.
+            step = max(1, CHUNK_BYTES * len(part) // max(size, 1))
             for begin in range(0, len(part), step):
-                piece = part[begin] if step == 1 else b"".join(part[begin : begin + step])
-                if len(piece) <= 2 * PIECE_BYTES:
-                    yield piece
+                chunk = part[begin] if step == 1 else b"".join(part[begin : begin + step])
+                if len(chunk) <= 2 * CHUNK_BYTES:
+                    yield chunk
                 else:
-                    for at in range(0, len(piece), PIECE_BYTES):
-                        yield piece[at : at + PIECE_BYTES]
+                    for at in range(0, len(chunk), CHUNK_BYTES):
+                        yield chunk[at : at + CHUNK_BYTES]

@@ -12,7 +12,7 @@ from .configuration import NodeId
 from .log import RaftLog
 from .messages import RequestVote
 
-PATIENCE_TICKS: Final = 2
+PRE_VOTE_TIMEOUT_TICKS: Final = 2
 """Ticks after which a pre-candidate stops waiting for silent voters. The first one may come at any moment."""
 
 
@@ -37,4 +37,6 @@ class Succession:
 
         Of five members, the second in order gets a quorum too. Only the first gets the pre-votes of all survivors.
         """
-        return self.ticks < PATIENCE_TICKS and not all(votes.get(voter) for voter in voters if voter != self._dead)
+        return self.ticks < PRE_VOTE_TIMEOUT_TICKS and not all(
+            votes.get(voter) for voter in voters if voter != self._dead
+        )

@@ -23,7 +23,7 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
-from raftkv.store.watch import Hub
+from raftkv.store.watch import WatchHub
 
 
 class StateView(Protocol):
@@ -74,7 +74,7 @@ class ReplicaApi:
     """Runs other long work in steps."""
     quota: Quota
     """Admits writes that need space."""
-    hub: Hub
+    hub: WatchHub
     """Sends changes to watchers."""
     authenticator: Authenticator
     """Checks passwords, and identifies callers."""

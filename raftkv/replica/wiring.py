@@ -27,7 +27,7 @@ from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.reads import LinearizableReads
 from raftkv.replica.driver.ready_loop import ReadyLoop
 from raftkv.replica.driver.responder import Responder
-from raftkv.replica.driver.stalled_leader import StallHandover
+from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.driver.ticker import Ticker
 from raftkv.replica.driver.watches import Watches
 from raftkv.replica.environment import Environment, ReplicaOptions
@@ -65,7 +65,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.lease import Lessor
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Log
-from raftkv.store.watch import Hub
+from raftkv.store.watch import WatchHub
 
 TOKEN_TTL_SECONDS = 300.0
 
@@ -160,7 +160,7 @@ def connect(
     # Requests
     reader = KeyReader(state, consensus, status, scheduler, timings=timings, slow_requests=slow_requests, clock=clock)
     unsynced = Wakeup(fail_stop)
-    hub = Hub(
+    hub = WatchHub(
         store,
         status.header,
         on_unsynced=unsynced.set,
@@ -198,7 +198,7 @@ def connect(
         membership,
         conf_changes,
         linearizable=linearizable,
-        hand_over=leadership.hand_over,
+        transfer_leadership=leadership.transfer_leadership,
         wake=wakeup.set,
         call_peer=environment.call_peer,
         is_connected=environment.is_connected,
@@ -355,9 +355,9 @@ def connect(
         flusher=flusher,
         outgoing=outgoing,
         room=shortage.for_repair,
-        hand_over=partial(availability.leave, leadership.hand_over, proposals),
+        prepare_to_leave=partial(availability.leave, leadership.transfer_leadership, proposals),
         stay=availability.stay,
-        transfer_leadership=leadership.hand_over,
+        transfer_leadership=leadership.transfer_leadership,
         in_thread=maintenance.in_thread,
         fail=fail_stop.fail,
     )
@@ -368,7 +368,7 @@ def connect(
         disk,
         # An outage ends watches with an error after which clients resume them, before `leadership` ends them for good.
         (reads, availability, leadership, leases, alarm_owners, quota, shortage, flusher, reclaimer, RecoveryLog(node)),
-        stall_handover=StallHandover(node),
+        stalled_leader=StalledLeaderPolicy(node),
         tick_seconds=options.tick_seconds,
         rng=rng,
         proposals=proposals,

@@ -20,12 +20,12 @@ T = TypeVar("T")
 
 Job = Callable[[], None]
 """Blocking work that the next step needs."""
-Steps = Generator[int | Job, None, T]
+Task = Generator[int | Job, None, T]
 """Yields the cost of each step, or a job, and returns the result. Unfinished steps must be closed."""
 
 LARGE: Final = -1
 """Yielded instead of a cost before a large result is collected. Only a few such results may be in progress."""
-SLICE_ITEMS: Final = 256
+BATCH_ITEMS: Final = 256
 """Maximum number of keys, or similar items, per step."""
 OPERATION_COST: Final = 8
 """Cost of handling one message of a request, such as a compare or an operation of a transaction."""
@@ -35,11 +35,11 @@ BYTES_PER_UNIT: Final = 4096
 """Number of bytes that cost one unit to copy."""
 
 
-def finish(steps: Steps[T]) -> T:
+def finish(task: Task[T]) -> T:
     """Run all steps and their jobs now, and return the result."""
     try:
         while True:
-            step = next(steps)
+            step = next(task)
             if not isinstance(step, int):
                 step()
     except StopIteration as end:
@@ -47,12 +47,12 @@ def finish(steps: Steps[T]) -> T:
         return result
 
 
-def advance(steps: Steps[object], budget: int) -> tuple[int | None, Job | None]:
+def advance(task: Task[object], budget: int) -> tuple[int | None, Job | None]:
     """Run steps until they end, need a job, or have spent the budget.
 
     Return the remaining budget if they have ended, and otherwise None. The second result is the job, if there is one.
     """
-    for step in steps:
+    for step in task:
         if not isinstance(step, int):
             return None, step
         budget -= step
@@ -61,14 +61,14 @@ def advance(steps: Steps[object], budget: int) -> tuple[int | None, Job | None]:
     return budget, None
 
 
-def slices(items: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Split items into the slices for one step each."""
-    for start in range(0, len(items), SLICE_ITEMS):
-        yield items[start : start + SLICE_ITEMS]
+def batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Split items into the batches for one step each."""
+    for start in range(0, len(items), BATCH_ITEMS):
+        yield items[start : start + BATCH_ITEMS]
 
 
 class Ranking(Generic[T]):
-    """Sorts items slice by slice. A single sort of a million items would block the event loop, also from a thread.
+    """Sorts items batch by batch. A single sort of a million items would block the event loop, also from a thread.
 
     >>> ranking = Ranking[int](limit=3, descending=True)
     >>> ranking.add([2, 9, 4]), ranking.add([7, 1])
@@ -85,7 +85,7 @@ class Ranking(Generic[T]):
         self._first, self._last = (-1, 0) if descending else (0, -1)
 
     def add(self, items: Sequence[Any]) -> int:
-        """Add a slice of items. Return by how many items the ranking has grown."""
+        """Add a batch of items. Return by how many items the ranking has grown."""
         kept, limit = self._items, self._limit
         before = len(kept)
         if limit and before == limit:
@@ -96,14 +96,14 @@ class Ranking(Generic[T]):
             kept.pop(self._last)
         return len(kept) - before
 
-    def take(self, max_items: int = SLICE_ITEMS) -> list[T]:
-        """Remove and return the first slice of items; empty if none are left."""
+    def take(self, max_items: int = BATCH_ITEMS) -> list[T]:
+        """Remove and return the first batch of items; empty if none are left."""
         kept = self._items
         return [kept.pop(self._first) for _ in range(min(max_items, len(kept)))]
 
 
 def in_order(items: Collection[bytes], max_items: int) -> Iterator[tuple[list[bytes], int]]:
-    """Sort items in steps. Yield the next slice of the result, which is empty at first, and the cost of the step."""
+    """Sort items in steps. Yield the next batch of the result, which is empty at first, and the cost of the step."""
     if len(items) <= max_items:
         yield sorted(items), len(items)
         return

@@ -24,7 +24,7 @@ from raftkv.testing.namespaces import Namespaces
 from raftkv.testing.process import MemberProcess
 from raftkv.testing.program import RAFTKV, Program
 from raftkv.testing.proxies import Proxies
-from raftkv.testing.waiting import PATIENCE_SECONDS, until
+from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 
 HEARTBEAT_MS, ELECTION_MS = 50, 500
 """Default timeouts: half of those in production, so that tests wait less."""
@@ -400,13 +400,13 @@ class Cluster(MemberGroup):
             with contextlib.suppress(TimeoutError):
                 yield _QUORUM_SECONDS
         else:
-            yield PATIENCE_SECONDS
+            yield WAIT_TIMEOUT_SECONDS
 
     def _end_alarms(self) -> None:
         for member in {fault.member for fault in self._faults if fault.kind == "full_disk"}:
             self._wait_cleared(member)
 
-    def _wait_cleared(self, member: MemberProcess, seconds: float = PATIENCE_SECONDS) -> None:
+    def _wait_cleared(self, member: MemberProcess, seconds: float = WAIT_TIMEOUT_SECONDS) -> None:
         def cleared() -> bool:
             with self._leader_client(seconds) as client:
                 return ("NOSPACE", member.id) not in {(one.kind, one.member_id) for one in client.admin.alarms()}

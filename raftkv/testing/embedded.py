@@ -11,7 +11,7 @@ from raftkv.server.member import Member
 from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.loop_thread import LoopThread
-from raftkv.testing.waiting import PATIENCE_SECONDS
+from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
 
 
 class EmbeddedMember(Endpoints):
@@ -47,7 +47,7 @@ class EmbeddedMember(Endpoints):
 
 
 async def _start(member: Member) -> None:
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
         await member.start()
         # Some clients replace their endpoints with those of the member list, so these must have been published.
         while not all(one.clientURLs for one in member.replica.state.membership.members):

@@ -17,7 +17,7 @@ from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.links import Loopback, Network
 from raftkv.testing.process import MemberProcess, reported_leader
 from raftkv.testing.program import RAFTKV, Program
-from raftkv.testing.waiting import PATIENCE_SECONDS, until
+from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 
 MemberRef = MemberProcess | str
 """A member or its name."""
@@ -147,7 +147,7 @@ class MemberGroup(Endpoints):
         excluded = [self[member] for member in without]
         return [member for member in self.members if member not in excluded]
 
-    def leader(self, *, other_than: MemberRef | None = None, timeout: float = PATIENCE_SECONDS) -> MemberProcess:
+    def leader(self, *, other_than: MemberRef | None = None, timeout: float = WAIT_TIMEOUT_SECONDS) -> MemberProcess:
         """Wait for a leader that a majority follows, and return it.
 
         Raises:
@@ -254,5 +254,5 @@ class MemberGroup(Endpoints):
         until(removed, f"{member} is removed")
         member.kill()
 
-    def _leader_client(self, timeout: float = PATIENCE_SECONDS) -> Client:
+    def _leader_client(self, timeout: float = WAIT_TIMEOUT_SECONDS) -> Client:
         return self.leader(timeout=timeout).client(direct=True, **self._client_options)

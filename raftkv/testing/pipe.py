@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection
 from raftkv.testing.links import CLIENTS, MEMBERS, Link
 
 _READ_BYTES = 1 << 16
-_QUEUED_PIECES = 256
-"""Number of pieces in a pipe at which it stops reading, so that the sender notices the congestion."""
+_QUEUED_CHUNKS = 256
+"""Number of chunks in a pipe at which it stops reading, so that the sender notices the congestion."""
 
 
 class LinkFaults:
@@ -23,19 +23,19 @@ class LinkFaults:
         self.losses: list[float] = []
         self.late_seconds = 0.0
         """Total time by which delayed data was written after it was due."""
-        self.delayed_pieces = 0
+        self.delayed_chunks = 0
         self._rng = rng
 
     def is_cut(self, source: str, target: str) -> bool:
         return any(_contains(links, source, target) for links in self.cuts)
 
     def delay(self, source: str, target: str) -> float:
-        """Return the delay of the next piece of data (seconds)."""
+        """Return the delay of the next chunk of data (seconds)."""
         delays = (delay for delay in self.delays if _contains(delay[0], source, target))
         return sum(seconds + self._rng.uniform(0, jitter) for _, seconds, jitter in delays)
 
     def loses(self) -> bool:
-        """Return whether the next piece of data is lost."""
+        """Return whether the next chunk of data is lost."""
         return any(self._rng.random() < probability for probability in self.losses)
 
 
@@ -70,13 +70,13 @@ class Pipe:
                     break
                 forward(data)
                 await self._writer.drain()
-                await self._wait_below(_QUEUED_PIECES)
+                await self._wait_below(_QUEUED_CHUNKS)
         # The end of a connection is also a packet that can be lost.
         self.send(b"")
         await self._wait_below(1)
 
-    async def _wait_below(self, pieces: int) -> None:
-        while len(self._queue) >= pieces:
+    async def _wait_below(self, chunks: int) -> None:
+        while len(self._queue) >= chunks:
             self._moved.clear()
             await self._moved.wait()
 
@@ -102,7 +102,7 @@ class Pipe:
                 return
             if any(_contains(links, *self._link) for links, _, _ in self._faults.delays):
                 self._faults.late_seconds += late
-                self._faults.delayed_pieces += 1
+                self._faults.delayed_chunks += 1
             self._queue.popleft()
             self._moved.set()
             self.write(data)

@@ -16,7 +16,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.system import SIGCONT, SIGSTOP, is_stopped
 from raftkv.testing.addresses import Address
 from raftkv.testing.program import RAFTKV, Program, spawn
-from raftkv.testing.waiting import PATIENCE_SECONDS, until
+from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 
 _POLL_SECONDS = 0.01
 """Time between two attempts to reach a member that is starting."""
@@ -228,7 +228,7 @@ class MemberProcess:
         self.signal(SIGSTOP)
         until(lambda: not self.running() or is_stopped(self.pid), f"{self} is paused", pause=0.002)
 
-    def wait(self, seconds: float = PATIENCE_SECONDS) -> int:
+    def wait(self, seconds: float = WAIT_TIMEOUT_SECONDS) -> int:
         """Wait until the process exits, and return its status.
 
         Raises:

@@ -108,7 +108,7 @@ class Proxies:
         return self._add(self._faults.losses, probability)
 
     def delay(self, links: Collection[Link], seconds: float, jitter: float) -> Undo:
-        """Delay each piece of data by `seconds` and a random part of `jitter` seconds."""
+        """Delay each chunk of data by `seconds` and a random part of `jitter` seconds."""
         return self._add(self._faults.delays, (links, seconds, jitter))
 
     def take_lateness(self) -> float:
@@ -119,8 +119,8 @@ class Proxies:
 
         async def take() -> float:
             faults = self._faults
-            mean = faults.late_seconds / max(1, faults.delayed_pieces)
-            faults.late_seconds, faults.delayed_pieces = 0.0, 0
+            mean = faults.late_seconds / max(1, faults.delayed_chunks)
+            faults.late_seconds, faults.delayed_chunks = 0.0, 0
             return mean
 
         return self._thread.run(take())

@@ -144,8 +144,8 @@ class MessageTap:
             del self._unsent[:size]
             for stream in self._credit:
                 self._credit[stream] -= size
-            pieces = (data[start : start + _FRAME_BYTES] for start in range(0, size, _FRAME_BYTES))
-            self._forth.send(b"".join(frames.frame(frames.DATA, 0, _STREAM, piece) for piece in pieces))
+            chunks = (data[start : start + _FRAME_BYTES] for start in range(0, size, _FRAME_BYTES))
+            self._forth.send(b"".join(frames.frame(frames.DATA, 0, _STREAM, chunk) for chunk in chunks))
 
 
 def _take_frames(buffer: bytearray) -> Iterator[tuple[int, int, bytes]]:

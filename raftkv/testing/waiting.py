@@ -7,7 +7,7 @@ from typing import TypeVar
 from raftkv.client import ClientError
 from raftkv.system import real_monotonic
 
-PATIENCE_SECONDS = 120.0
+WAIT_TIMEOUT_SECONDS = 120.0
 """Timeout for events that must happen eventually. It is generous, so that a busy machine does not fail a test."""
 
 T = TypeVar("T")
@@ -16,7 +16,7 @@ T = TypeVar("T")
 def until(
     condition: Callable[[], T | None],
     what: str = "the condition",
-    seconds: float = PATIENCE_SECONDS,
+    seconds: float = WAIT_TIMEOUT_SECONDS,
     pause: float = 0.05,
 ) -> T:
     """Call `condition` every `pause` seconds until its result is true, and return that result.

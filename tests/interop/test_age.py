@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.backup.archive.block_codec import Opener, Sealer, read_identities, zstd
-from tests.support.blocks import framed, pieces
+from tests.support.blocks import chunks, framed
 
 
 @pytest.mark.skipif(not shutil.which("age"), reason="needs age")
@@ -20,8 +20,8 @@ def test_the_age_program_uses_the_same_keys_and_format(tmp_path: Path) -> None:
     key = tmp_path / "key.txt"
     run("age-keygen", "-o", key)
     public = run("age-keygen", "-y", key).decode().strip()
-    decrypted = [run("age", "-d", "-i", key, stdin=file) for file in pieces(Sealer([public]).seal(large))]
-    assert [len(piece) for piece in decrypted[:-1]] == [1 << 20] * 2
+    decrypted = [run("age", "-d", "-i", key, stdin=file) for file in chunks(Sealer([public]).seal(large))]
+    assert [len(chunk) for chunk in decrypted[:-1]] == [1 << 20] * 2
     assert zstd.decompress(b"".join(decrypted)) == large
     written = framed(run("age", "-r", public, stdin=zstd.compress(b"x")))
     assert list(Opener(read_identities(key)).open("object", written)) == [b"x"]

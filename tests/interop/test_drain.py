@@ -16,7 +16,7 @@ from benchmarks.servers.engines import tls_flags
 from raftkv.client._core.tls import ClientTls
 from raftkv.pb import rpc_pb2
 from raftkv.testing import Cluster
-from raftkv.testing.waiting import PATIENCE_SECONDS, until
+from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 from tests.integration.cluster.store_files import flip_bit
 
 AWAY_SECONDS = 4.0
@@ -48,7 +48,7 @@ def test_no_put_fails_once_the_member_sends_its_clients_away(stalled: bool, tls:
         urls = [f"{'https' if tls else 'http'}://{member.direct_endpoint}" for member in cluster.members]
         put = channel.unary_unary("/etcdserverpb.KV/Put", response_deserializer=rpc_pb2.PutResponse.FromString)
         request = rpc_pb2.PutRequest(key=b"steady/grpcio").SerializeToString()
-        until(lambda: put(request, PATIENCE_SECONDS).header.member_id == victim.id, "grpcio uses the member")
+        until(lambda: put(request, WAIT_TIMEOUT_SECONDS).header.member_id == victim.id, "grpcio uses the member")
         with steady_puts(urls, 50, ca=ca, streams=True) as puts:
             if stalled:
                 cluster.slow_disk(victim, 600.0)
@@ -57,7 +57,7 @@ def test_no_put_fails_once_the_member_sends_its_clients_away(stalled: bool, tls:
             until(lambda: "sending clients to the other members" in victim.log(), "the member sends its clients away")
             since = time.time()
             while time.time() < since + AWAY_SECONDS:
-                for call in [put.future(request, PATIENCE_SECONDS) for _ in range(4)]:
+                for call in [put.future(request, WAIT_TIMEOUT_SECONDS) for _ in range(4)]:
                     assert call.result().header.member_id != victim.id
         assert puts.failures, "the fault did not affect the Go client"
         assert [error for began, error in puts.failures if began > since] == []

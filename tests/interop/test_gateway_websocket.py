@@ -55,16 +55,16 @@ def talk(endpoint: str) -> list[object]:
 
 def send_fragments(endpoint: str) -> list[object]:
     """Return the responses to a request that is split into several messages, and to invalid JSON."""
-    responses: list[object] = [ask_in_pieces(endpoint, "/v3/lease/keepalive", '{"ID":', '"77"', "}")]
+    responses: list[object] = [ask_in_chunks(endpoint, "/v3/lease/keepalive", '{"ID":', '"77"', "}")]
     responses += [refusal(endpoint, "/v3/kv/range", broken) for broken in ("nonsense", '{"key', "{5")]
     return responses
 
 
-def ask_in_pieces(endpoint: str, path: str, *pieces: str) -> bytes:
+def ask_in_chunks(endpoint: str, path: str, *chunks: str) -> bytes:
     client = WebSocket(endpoint, path)
-    for piece in pieces[:-1]:
-        client.send(piece)
-    response = client.ask(pieces[-1])
+    for chunk in chunks[:-1]:
+        client.send(chunk)
+    response = client.ask(chunks[-1])
     client.close()
     return response
 
@@ -82,7 +82,7 @@ def test_the_messages_match_etcd(tmp_path: Path) -> None:
     with serve("raftkv", tmp_path / "raftkv") as endpoint:
         found = talk(endpoint)
         # etcd responds neither to a unary call, whose body never ends, nor to invalid JSON in a stream.
-        assert b'"revision"' in ask_in_pieces(endpoint, "/v3/kv/put", '{"key":', '"YQ=="}')
+        assert b'"revision"' in ask_in_chunks(endpoint, "/v3/kv/put", '{"key":', '"YQ=="}')
         assert b'{"code":3,' in refusal(endpoint, "/v3/watch", "nonsense")
         rejected = WebSocket(endpoint, "/health")
         assert isinstance(rejected.opened, RejectConnection)

@@ -41,8 +41,8 @@ class Ports:
                 connection = opened.enter_context(context.wrap_socket(connection, server_hostname="127.0.0.1"))
             connection.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
             response = b""
-            while piece := connection.recv(1 << 16):
-                response += piece
+            while chunk := connection.recv(1 << 16):
+                response += chunk
             head, _, body = response.partition(b"\r\n\r\n")
             lines = head.decode().split("\r\n")
             if len(lines) > 1:

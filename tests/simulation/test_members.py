@@ -188,7 +188,7 @@ def test_an_update_succeeds_promptly_before_the_member_has_moved(
     assert cluster.scheduler.now - started < SECOND // 2
 
 
-def test_a_leader_that_cannot_hand_over_does_not_remove_itself(cluster: SimulatedCluster) -> None:
+def test_a_leader_that_cannot_transfer_leadership_does_not_remove_itself(cluster: SimulatedCluster) -> None:
     """It would stop before the last voter has recorded the commit, and that voter could not elect itself."""
     leader = leader_of(cluster)
     number = cluster.members[leader]

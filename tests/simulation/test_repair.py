@@ -226,11 +226,11 @@ def test_a_member_that_finds_damage_does_not_count_on_one_that_is_leaving(
     """The member with the lower ID usually goes first, but here the other has already decided to go."""
     low, high, _ = (quiet.machines[quiet.members[member]] for member in sorted(quiet.members))
 
-    async def slow_hand_over() -> None:
+    async def slow_prepare_to_leave() -> None:
         report_damage(low)
         await asyncio.sleep(2.0)
 
-    monkeypatch.setattr(running(high).replica.components.repairs, "_hand_over", slow_hand_over)
+    monkeypatch.setattr(running(high).replica.components.repairs, "_prepare_to_leave", slow_prepare_to_leave)
     report_damage(high)
     await_repairs(quiet, 2)
 
@@ -261,19 +261,19 @@ def change_members(cluster: SimulatedCluster, number: int, method: str, request:
 
 
 @replaces_methods
-def test_a_member_stays_if_a_voter_that_it_counted_on_is_removed_while_it_hands_over(
+def test_a_member_stays_if_a_voter_that_it_counted_on_is_removed_while_it_transfers_leadership(
     quiet: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     move_leader(quiet, 1)
     process, removed = running(quiet.machines[0]), running(quiet.machines[2]).identity.member_id
     repairs = process.replica.components.repairs
-    hand_over = repairs._hand_over
+    prepare_to_leave = repairs._prepare_to_leave
 
-    async def slow_hand_over() -> None:
-        await hand_over()
+    async def slow_prepare_to_leave() -> None:
+        await prepare_to_leave()
         await asyncio.sleep(3.0)
 
-    monkeypatch.setattr(repairs, "_hand_over", slow_hand_over)
+    monkeypatch.setattr(repairs, "_prepare_to_leave", slow_prepare_to_leave)
     report_damage(process.machine)
     assert quiet.run_until(lambda: process.has_chosen_to_leave, 10.0)
     change_members(quiet, 1, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=removed))
@@ -630,7 +630,7 @@ def test_a_write_without_any_intact_copy_is_beyond_repair_and_is_not_dropped(sim
 
 
 @with_and_without("does-not-borrow-values")
-def test_a_damaged_leader_hands_over_to_an_intact_voter(mutant: str | None, simulation: Simulation) -> None:
+def test_a_damaged_leader_transfers_leadership_to_an_intact_voter(mutant: str | None, simulation: Simulation) -> None:
     """Member 2 needs a snapshot. The leader could borrow the damaged value, but does not depend on that."""
     cluster = simulation.cluster
     commit_last_value(cluster, lose_tail=False)

@@ -12,7 +12,7 @@ from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.options import Options
 from raftkv.tools.simulation.stalls import GRANT, PUT, Probe, StallTrial
 
-HANDOVER_SECONDS = 1.8
+TRANSFER_SECONDS = 1.8
 """An election timeout, a few ticks, and the pause between two requests of a probe."""
 
 
@@ -94,15 +94,15 @@ def start() -> Iterator[Start]:
 
 
 @pytest.mark.parametrize("nodes", [3, 4, 5])
-def test_a_stalled_leader_hands_over_and_stays_a_follower(
+def test_a_stalled_leader_transfers_leadership_and_stays_a_follower(
     start: Start, nodes: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     stage = start(nodes)
     stage.stall(stage.first, 30.0)
     with caplog.at_level(logging.INFO, "raftkv.replica"):
         own = stage.renewers([stage.first])
-        assert stage.serve(stage.others, 29.0) < HANDOVER_SECONDS
-        assert own[0].stop() < HANDOVER_SECONDS
+        assert stage.serve(stage.others, 29.0) < TRANSFER_SECONDS
+        assert own[0].stop() < TRANSFER_SECONDS
         assert "a sync of the log has taken 2" in stage.replica(stage.first).components.disk.problem
         assert not any(stage.replica(number).components.disk.problem for number in stage.others)
         stage.serve(stage.others, 2.0)
@@ -125,11 +125,11 @@ def test_a_single_write_does_not_end_the_renewals_of_an_idle_cluster(start: Star
     stage.run_for(3.0)
     stage.stall(stage.first, 30.0)
     stage.run_for(20.0)
-    assert max(probe.stop() for probe in renewers) < HANDOVER_SECONDS
+    assert max(probe.stop() for probe in renewers) < TRANSFER_SECONDS
     assert not stage.leader().replica.state.leases.exists(2)
 
 
-def test_a_leader_whose_store_alone_is_stalled_hands_over_later(start: Start) -> None:
+def test_a_leader_whose_store_alone_is_stalled_transfers_leadership_later(start: Start) -> None:
     """Such a member serves its clients, but cannot compact its log or free memory."""
     stage = start()
     renewers = stage.renewers(stage.others)
@@ -225,8 +225,8 @@ def test_a_member_that_has_recovered_takes_over_from_a_long_stall(start: Start) 
         stage.stall(stalled, 10.0)
         outages.append(stage.serve([number for number in range(3) if number != stalled], 11.0))
     assert stage.elections() == 4
-    assert max(outages[:2]) < HANDOVER_SECONDS
-    assert max(outages) < HANDOVER_SECONDS + 2.0
+    assert max(outages[:2]) < TRANSFER_SECONDS
+    assert max(outages) < TRANSFER_SECONDS + 2.0
 
 
 @pytest.mark.parametrize(("nodes", "dead"), [(1, 0), (2, 0), (3, 1), (5, 2)])
@@ -251,7 +251,7 @@ def test_a_stalled_follower_is_not_chosen(start: Start, which: int) -> None:
     stage = start(5)
     stage.stall(stage.first, 20.0)
     stage.stall(stage.others.pop(which), 20.0)
-    assert stage.serve(stage.others, 19.0) < HANDOVER_SECONDS
+    assert stage.serve(stage.others, 19.0) < TRANSFER_SECONDS
     stage.serve(stage.others, 5.0)
     assert stage.elections() == 1
     assert stage.leader().number in stage.others
@@ -270,7 +270,7 @@ def test_another_successor_is_chosen_if_the_first_one_dies(start: Start) -> None
     stage.stall(stage.first, 20.0)
     renewers = stage.renewers(stage.others)
     stage.serve(stage.others, 10.0)
-    assert max(probe.stop() for probe in renewers if probe.number in stage.others) < HANDOVER_SECONDS + 1.2
+    assert max(probe.stop() for probe in renewers if probe.number in stage.others) < TRANSFER_SECONDS + 1.2
     assert stage.leader().number in stage.others
 
 
@@ -294,11 +294,11 @@ def test_transfers_that_keep_failing_become_rare(start: Start) -> None:
     assert writer.stop() < 0.6
 
 
-def test_a_stall_while_a_membership_change_is_being_committed_delays_it_only_until_the_handover(start: Start) -> None:
+def test_a_stall_while_a_membership_change_is_being_committed_delays_it_only_until_the_transfer(start: Start) -> None:
     """The leader commits a change only after it has written the commit index."""
     stage = start()
     stage.stall_during_membership_change(20.0)
-    assert stage.serve(stage.others, 10.0) < HANDOVER_SECONDS
+    assert stage.serve(stage.others, 10.0) < TRANSFER_SECONDS
     assert stage.leader().replica.node.conf_state.learners == (9,)
 
 

@@ -13,7 +13,7 @@ def block(payload: bytes, *, encrypted: bool, version: int = 1) -> bytes:
     return fields + struct.pack("<I", google_crc32c.value(fields + payload)) + payload
 
 
-def pieces(data: bytes) -> list[bytes]:
+def chunks(data: bytes) -> list[bytes]:
     """Return the age files in an encrypted block."""
     found, rest = [], data[HEADER_BYTES:]
     while rest:

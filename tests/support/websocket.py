@@ -53,10 +53,10 @@ def first_message(url: str, headers: Mapping[str, str] | None = None) -> Any:
     with contextlib.closing(WebSocket(parts.netloc, f"{parts.path}?{parts.query}", headers=headers)) as stream:
         if not isinstance(stream.opened, AcceptConnection):
             return None
-        pieces = []
+        chunks = []
         while True:
             event = stream.next()
             assert isinstance(event, TextMessage), event
-            pieces.append(event.data)
+            chunks.append(event.data)
             if event.message_finished:
-                return json.loads("".join(pieces))
+                return json.loads("".join(chunks))

@@ -5,7 +5,7 @@ A block has this layout, with integers in little-endian order:
     magic "RKVA" | version u8 | encrypted u8 | length of the payload u32 | CRC-32C u32 | payload
 
 The CRC covers the fields before it and the payload, so blocks can be checked and merged without a key. The payload is
-one zstd frame with a checksum. For encryption, that frame is cut into pieces. Each piece becomes a complete age file,
+one zstd frame with a checksum. For encryption, that frame is cut into chunks. Each chunk becomes a complete age file,
 preceded by its length (u32).
 
 Encryption keeps the contents secret, but does not prove who wrote them: anyone with the public key can seal a block.
@@ -32,7 +32,7 @@ _MAGIC = b"RKVA"
 _VERSION = 1
 _FIELDS = struct.Struct("<4sBBI")
 _U32 = struct.Struct("<I")
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 """Maximum bytes encrypted at once. pyrage holds the interpreter lock meanwhile, which stalls the event loop."""
 _ZSTD_OPTIONS: dict[int, int] = {
     zstd.CompressionParameter.compression_level: 1,
@@ -55,9 +55,9 @@ class Sealer:
         """Return one block that contains `plain`."""
         payload = zstd.compress(plain, options=_ZSTD_OPTIONS)
         if self._recipients:
-            encrypt, starts = _pyrage().encrypt, range(0, len(payload), _PIECE_BYTES)
-            pieces = (encrypt(payload[start : start + _PIECE_BYTES], self._recipients) for start in starts)
-            payload = b"".join(_U32.pack(len(piece)) + piece for piece in pieces)
+            encrypt, starts = _pyrage().encrypt, range(0, len(payload), _CHUNK_BYTES)
+            chunks = (encrypt(payload[start : start + _CHUNK_BYTES], self._recipients) for start in starts)
+            payload = b"".join(_U32.pack(len(chunk)) + chunk for chunk in chunks)
         fields = _FIELDS.pack(_MAGIC, _VERSION, bool(self._recipients), len(payload))
         return b"".join((fields, _checksum(fields, payload), payload))
 
@@ -93,7 +93,7 @@ class Opener:
             start = end + _U32.size
             end = start + _U32.unpack_from(payload, end)[0]
             try:
-                piece = pyrage.decrypt(payload[start:end], self._identities)
+                chunk = pyrage.decrypt(payload[start:end], self._identities)
             except (pyrage.DecryptError, OSError) as error:
                 if "no matching keys" not in str(error).lower():
                     raise _damaged(name, "a block was altered after it was encrypted") from None
@@ -102,7 +102,7 @@ class Opener:
                     f"{name} was encrypted for another key than {given}: "
                     "pass the private key of the cluster's --backup-recipient as --identity"
                 ) from None
-            yield piece
+            yield chunk
 
 
 def check_blocks(name: str, data: bytes) -> None:

@@ -1,4 +1,4 @@
-"""The contents of an archive's objects: blocks of changes, and pieces of a store (proto/raftkv/pb/archive.proto).
+"""The contents of an archive's objects: blocks of changes, and chunks of a store (proto/raftkv/pb/archive.proto).
 
 An archive holds the effects of entries, not their requests. So a restore does not depend on the code that applied them,
 needs no clock, and finds no login tokens. Each block says where it belongs, so a renamed object is noticed.
@@ -17,7 +17,7 @@ from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.replica.state.changes import StateHash
 from raftkv.store.mvcc.encoding import encode_tombstone
 
-Block = TypeVar("Block", archive_pb2.ArchivedChanges, archive_pb2.ArchivedPiece)
+Block = TypeVar("Block", archive_pb2.ArchivedChanges, archive_pb2.ArchivedChunk)
 _ENTRY = field_tag(archive_pb2.ArchivedChanges, "entries")
 
 
@@ -72,23 +72,23 @@ def decode_changes(stretch: Stretch, blocks: Iterable[bytes]) -> Iterator[archiv
         raise ArchiveError(f"{stretch.name} is truncated: it ends before entry {expected}")
 
 
-def encode_pieces(copy: Copy, offset: int, data: bytes, block_bytes: int) -> Iterator[bytes]:
+def encode_chunks(copy: Copy, offset: int, data: bytes, block_bytes: int) -> Iterator[bytes]:
     """Yield the blocks for the bytes of a packed store that begin at an offset."""
     for start in range(0, len(data), block_bytes):
-        piece = archive_pb2.ArchivedPiece(copy=copy.stem, offset=offset + start, data=data[start : start + block_bytes])
-        yield piece.SerializeToString()
+        chunk = archive_pb2.ArchivedChunk(copy=copy.stem, offset=offset + start, data=data[start : start + block_bytes])
+        yield chunk.SerializeToString()
 
 
-def decode_piece(copy: Copy, name: str, offset: int, encoded: bytes) -> bytes:
+def decode_chunk(copy: Copy, name: str, offset: int, encoded: bytes) -> bytes:
     """Return the bytes in a block of the object `name`, which must begin at an offset of the packed store.
 
     Raises:
         ArchiveError: the block belongs elsewhere.
     """
-    piece = _decode(archive_pb2.ArchivedPiece, name, encoded)
-    if (piece.copy, piece.offset) != (copy.stem, offset):
+    chunk = _decode(archive_pb2.ArchivedChunk, name, encoded)
+    if (chunk.copy, chunk.offset) != (copy.stem, offset):
         raise _foreign(name)
-    return piece.data
+    return chunk.data
 
 
 def _decode(kind: type[Block], name: str, encoded: bytes) -> Block:

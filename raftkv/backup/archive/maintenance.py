@@ -15,7 +15,7 @@ from typing import TypeVar
 from raftkv import errors
 from raftkv.backup.archive import retention
 from raftkv.backup.archive.block_codec import Sealer, check_blocks
-from raftkv.backup.archive.blocks import encode_pieces
+from raftkv.backup.archive.blocks import encode_chunks
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span, Timeline
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
@@ -151,7 +151,7 @@ class Upkeep:
     async def _upload_part(self, packer: Packer, copy: Copy, name: str, offset: int) -> None:
         options = self._options
         data = await self._feed.read(self._ports.store_thread, partial(packer.read, options.object_bytes))
-        blocks = encode_pieces(copy, offset, data, options.block_bytes)
+        blocks = encode_chunks(copy, offset, data, options.block_bytes)
         upload = partial(self._bucket.put, name, await self._call(lambda: b"".join(map(self._sealer.seal, blocks))))
         for _ in range(PART_ATTEMPTS - 1):
             with contextlib.suppress(ArchiveError):

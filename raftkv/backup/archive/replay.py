@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 
 from raftkv import errors
 from raftkv.backup.archive.block_codec import Opener
-from raftkv.backup.archive.blocks import decode_changes, decode_piece
+from raftkv.backup.archive.blocks import decode_changes, decode_chunk
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.catalog import Catalog, Span, Timeline
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing
@@ -94,7 +94,7 @@ class Replay:
                 blocks = self._blocks(name)
                 try:
                     for block in blocks:
-                        data = decode_piece(copy, name, offset, block)
+                        data = decode_chunk(copy, name, offset, block)
                         unpacker.write(data)
                         offset += len(data)
                 except ArchiveError as error:

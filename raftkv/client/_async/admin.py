@@ -167,15 +167,15 @@ class AsyncAdmin:
         self, file: IO[bytes], endpoint: str | None, progress: Callable[[int, int], None] | None, timeout: float | None
     ) -> Snapshot:
         digest, last = hashlib.sha256(), pb.SnapshotResponse()
-        pieces = self._session.connections.call_stream(rpcs.SNAPSHOT, pb.SnapshotRequest(), timeout, endpoint)
-        async with contextlib.aclosing(pieces):
-            async for piece in pieces:
-                # The last piece is the checksum of the others.
+        chunks = self._session.connections.call_stream(rpcs.SNAPSHOT, pb.SnapshotRequest(), timeout, endpoint)
+        async with contextlib.aclosing(chunks):
+            async for chunk in chunks:
+                # The last chunk is the checksum of the others.
                 digest.update(last.blob)
-                last = piece
-                file.write(piece.blob)
+                last = chunk
+                file.write(chunk.blob)
                 if progress is not None:
-                    progress(file.tell(), file.tell() + piece.remaining_bytes)
+                    progress(file.tell(), file.tell() + chunk.remaining_bytes)
         if last.blob != digest.digest():
             raise Unavailable(Code.DATA_LOSS, "the snapshot does not match its SHA-256 checksum: save it again")
         return Snapshot(file.tell(), last.version, may_be_stale=last.HasField("header"))

@@ -20,8 +20,8 @@ from raftkv.client.errors import ClientError, Unavailable
 from raftkv.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from raftkv.protocol.status import Code
 
-MIN_PATIENCE_SECONDS = 1.0
-MAX_PATIENCE_SECONDS = 3.0
+MIN_RENEWAL_TIMEOUT_SECONDS = 1.0
+MAX_RENEWAL_TIMEOUT_SECONDS = 3.0
 """Limits of the time, a third of the TTL, after which unanswered renewals go to another endpoint."""
 MAX_ROUNDS = 3
 """Maximum number of times that this time is extended, once for each round over all endpoints without a response."""
@@ -81,7 +81,7 @@ class AsyncLeaseStream(AsyncSharedStream[LeaseKeepAliveRequest, LeaseKeepAliveRe
         self._unanswered: deque[tuple[Validity, float]] = deque()
         """The renewals on the stream, in order, and the times at which they were sent."""
         self._answered_at = 0.0
-        self._patience = MAX_PATIENCE_SECONDS
+        self._renewal_timeout = MAX_RENEWAL_TIMEOUT_SECONDS
         """Seconds for which the shortest lease in `_unanswered` can wait."""
         self._timeouts = 0
         """Number of streams that were given up since the last response."""
@@ -133,7 +133,7 @@ class AsyncLeaseStream(AsyncSharedStream[LeaseKeepAliveRequest, LeaseKeepAliveRe
             return math.inf
         # If all members are slow, none is frozen. Long leases must still get through.
         rounds = self._timeouts // len(self.connections.rotation.targets)
-        return max(self._unanswered[0][1], self._answered_at) + self._patience * (1 + min(rounds, MAX_ROUNDS))
+        return max(self._unanswered[0][1], self._answered_at) + self._renewal_timeout * (1 + min(rounds, MAX_ROUNDS))
 
     async def _work(self, stream: Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
         now = time.monotonic()
@@ -146,8 +146,8 @@ class AsyncLeaseStream(AsyncSharedStream[LeaseKeepAliveRequest, LeaseKeepAliveRe
             if lease.loss():
                 self._remove(lease)
             elif lease in self._leases:
-                longest = self._patience if self._unanswered else MAX_PATIENCE_SECONDS
-                self._patience = min(max(lease.ttl / 3, MIN_PATIENCE_SECONDS), longest)
+                longest = self._renewal_timeout if self._unanswered else MAX_RENEWAL_TIMEOUT_SECONDS
+                self._renewal_timeout = min(max(lease.ttl / 3, MIN_RENEWAL_TIMEOUT_SECONDS), longest)
                 self._unanswered.append((lease, now))
                 stream.send(LeaseKeepAliveRequest(ID=lease.id))
 

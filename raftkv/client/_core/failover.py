@@ -25,7 +25,7 @@ PAUSE_SECONDS = 0.1
 """Pause before an operation is repeated at the same endpoint."""
 FIRST_PROBE_SECONDS = 0.5
 """Time limit of a probe in the first round over several endpoints. It doubles with each round."""
-MAX_PATIENCE_SECONDS = 2.0
+MAX_ATTEMPT_TIMEOUT_SECONDS = 2.0
 """Maximum time after which a read moves on (rule 3)."""
 MAX_RESERVE_SECONDS = 1.0
 """Maximum time at the end of a call in which no attempt begins. A write that is cut off has an unknown outcome."""
@@ -94,7 +94,9 @@ class Attempts:
         self._dial_timeout = dial_timeout
         self._dial_until = self._last_start if dial_timeout >= timeout else min(self._last_start, now + dial_timeout)
         self._endpoints = 1 if only else len(rotation.targets)
-        self._patience = min(quarter, MAX_PATIENCE_SECONDS) if repeatable and self._endpoints > 1 else math.inf
+        self._attempt_timeout = (
+            min(quarter, MAX_ATTEMPT_TIMEOUT_SECONDS) if repeatable and self._endpoints > 1 else math.inf
+        )
         self._failed_connects = 0
         self._failed_calls = 0
         self._causes: dict[str, str] = {}
@@ -122,7 +124,7 @@ class Attempts:
 
     def call_seconds(self, now: float) -> float:
         """Return how long the request may take once it is sent."""
-        return max(0.0, min(self.deadline - now, self._patience))
+        return max(0.0, min(self.deadline - now, self._attempt_timeout))
 
     def connect_failed(self, target: str, cause: str, now: float) -> float:
         """Record why `target` could not be reached. Return the seconds to wait before the next attempt.
@@ -173,7 +175,7 @@ class Attempts:
         if self._repeatable and isinstance(error, errors.LeaderChanged):
             return PAUSE_SECONDS
         if error.code is Code.DEADLINE_EXCEEDED:
-            self._patience = math.inf
+            self._attempt_timeout = math.inf
         self._failed_calls += 1
         may_repeat = self._repeatable and error.code in _UNANSWERED and self._failed_calls < max(2, self._endpoints)
         return 0.0 if may_repeat else None

@@ -17,7 +17,7 @@ from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.timings import SlowRequestLog
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, Job, Steps, advance
+from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, Job, Task, advance
 from raftkv.store.engine.files import REREAD_SECONDS
 from raftkv.store.engine.history import ColdRead
 
@@ -31,7 +31,7 @@ class Applier:
     """Decides when committed entries are applied, and informs the components that wait for them.
 
     Invariants:
-    1. `_steps` belongs to the first entry of `_committed`.
+    1. `_task` belongs to the first entry of `_committed`.
     2. No step runs while `watches` is busy.
     """
 
@@ -80,7 +80,7 @@ class Applier:
         self._clock = clock
         self._committed: deque[Entry] = deque()
         """Committed entries that are not applied yet."""
-        self._steps: Steps[None] | None = None
+        self._task: Task[None] | None = None
         self._backlog = (0, 0.0)
         """Index of the last entry that waited to be applied at some time, and that time (seconds)."""
         self._continuing = False
@@ -97,9 +97,9 @@ class Applier:
 
     def discard(self) -> None:
         """Drop the entries that wait, and the one in progress, because a snapshot contains them."""
-        if self._steps is not None:
-            self._steps.close()
-            self._steps = None
+        if self._task is not None:
+            self._task.close()
+            self._task = None
         self._committed.clear()
 
     def suspend(self) -> None:
@@ -145,7 +145,7 @@ class Applier:
         state = self._state
         counts, leases = state.store.counts, state.leases
         puts, additions = counts.puts, counts.puts + leases.granted_here
-        job = self._run_steps()
+        job = self._run_tasks()
         if self._quota.used_up and counts.puts + leases.granted_here > additions:
             self._quota.raise_alarm()
         self._watches.notify(overloaded=self._overloaded(started))
@@ -156,14 +156,14 @@ class Applier:
         self._proposals.report(self._slow_requests, started)
         return job
 
-    def _run_steps(self) -> Job | None:
+    def _run_tasks(self) -> Job | None:
         budget = self._budget
         while self._committed and budget > 0:
-            steps = self._steps = self._steps or self._state.apply(self._committed[0])
-            left, job = advance(steps, budget)
+            task = self._task = self._task or self._state.apply(self._committed[0])
+            left, job = advance(task, budget)
             if left is None:
                 return job
-            self._steps = None
+            self._task = None
             budget = left - OPERATION_COST - len(self._committed.popleft().data) // BYTES_PER_UNIT
         return None
 

@@ -41,7 +41,7 @@ class Consensus:
         """Replicate an operation: the name of a field of `raftkvpb.Proposal`, and the encoded message for it.
 
         `caller` is the authenticated user, if any; `MEMBER` stands for this member itself. The future returns the
-        pieces of the encoded response once the operation is applied here. It raises the error of the operation, or
+        chunks of the encoded response once the operation is applied here. It raises the error of the operation, or
         `Timeout` or a subclass if the outcome is unknown.
 
         Raises:

@@ -11,7 +11,7 @@ from raftkv.raft import NodeId, RaftNode, Role
 logger = logging.getLogger(__name__)
 
 POLL_SECONDS = 0.01
-HAND_OVER_SECONDS = 1.0
+TRANSFER_TIMEOUT_SECONDS = 1.0
 """Longest wait for a successor before this member stops."""
 
 
@@ -133,7 +133,7 @@ class Leadership:
         if not await self._transfer(target, lambda leader: leader == target, self._timeout_seconds):
             raise errors.TimeoutLeaderTransfer
 
-    async def hand_over(self, among: Collection[NodeId] | None = None) -> None:
+    async def transfer_leadership(self, among: Collection[NodeId] | None = None) -> None:
         """If this member leads, transfer leadership to the most advanced reachable voter, and wait for it briefly.
 
         A voter whose disk is stalled comes last. `among` limits the choice.
@@ -146,7 +146,7 @@ class Leadership:
         if node.role is Role.LEADER and candidates:
             target = max(candidates, key=lambda voter: (followers[voter].disk_ticks < limit, followers[voter].match))
             logger.info("transferring leadership to member %x", target)
-            await self._transfer(target, lambda leader: leader not in (0, node.id), HAND_OVER_SECONDS)
+            await self._transfer(target, lambda leader: leader not in (0, node.id), TRANSFER_TIMEOUT_SECONDS)
 
     async def _transfer(self, target: NodeId, done: Callable[[NodeId], bool], seconds: float) -> bool:
         """Transfer leadership, and wait until `done` accepts the current leader. Return False if the time is up."""

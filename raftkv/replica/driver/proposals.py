@@ -27,7 +27,7 @@ from raftkv.transport.grpc.framing import decode
 class _Call:
     """A call that waits for its proposal."""
 
-    __slots__ = ("deadline", "future", "handed_over", "proposal", "term")
+    __slots__ = ("deadline", "future", "proposal", "submitted", "term")
 
     def __init__(self, proposal: Proposal, future: asyncio.Future[list[bytes]], deadline: float) -> None:
         self.proposal = proposal
@@ -35,7 +35,7 @@ class _Call:
         self.deadline = deadline
         self.term = 0
         """Term of the leader that has the proposal; 0 while it is queued."""
-        self.handed_over = 0.0
+        self.submitted = 0.0
         """When the leader got it (loop time, seconds)."""
 
 
@@ -96,7 +96,7 @@ class Proposals:
         return Proposal(self._next_id, operation, decode(log_pb2.Batch, framed).proposals[0], framed)
 
     def add(self, proposal: Proposal) -> asyncio.Future[list[bytes]]:
-        """Queue a prepared proposal. The future returns the pieces of the encoded response once it is applied.
+        """Queue a prepared proposal. The future returns the chunks of the encoded response once it is applied.
 
         Raises:
             RequestTooManyRequests: `max_pending_bytes` are waiting already.
@@ -117,7 +117,7 @@ class Proposals:
         """Whether proposals wait to be submitted to a leader."""
         return bool(self._queued)
 
-    def hand_over(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
+    def submit_batch(self, term: int, max_bytes: int, propose: Callable[[bytes], None]) -> None:
         """Submit queued proposals to the leader of `term`, in batches of at most `max_bytes`, or of one larger
         proposal.
 
@@ -138,7 +138,7 @@ class Proposals:
             now = self._loop.time()
             for call in batch:
                 call.term = term
-                call.handed_over = now
+                call.submitted = now
 
     def _take_batch(self, max_bytes: int) -> list[_Call]:
         batch: list[_Call] = []
@@ -209,7 +209,7 @@ class Proposals:
         call, self._oldest = self._oldest, None
         if call is not None:
             added = call.deadline - self.timeout_seconds
-            slow.applied(call.proposal.framed, added=added, handed_over=call.handed_over, started=started)
+            slow.applied(call.proposal.framed, added=added, submitted=call.submitted, started=started)
 
     def entries_skipped(self, error: Callable[[], StatusError]) -> None:
         """End all submitted calls, because a snapshot replaces entries that were never seen here.

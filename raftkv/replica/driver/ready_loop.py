@@ -51,8 +51,8 @@ class ReadyLoop:
 
     def run(self) -> None:
         """Do everything that is possible without waiting."""
-        if self._proposals.queued and self._may_hand_over():
-            self._proposals.hand_over(self._node.term, BATCH_BYTES, lambda batch: self._node.propose([batch]))
+        if self._proposals.queued and self._may_submit():
+            self._proposals.submit_batch(self._node.term, BATCH_BYTES, lambda batch: self._node.propose([batch]))
         self._reads.start_round()
         messages = self._node.take_messages()
         if messages:
@@ -62,7 +62,7 @@ class ReadyLoop:
         while self._writer.sync():
             self._handle_readys()
 
-    def _may_hand_over(self) -> bool:
+    def _may_submit(self) -> bool:
         if self._node.role is Role.LEADER:
             # Proposals accumulate during an fsync: they become one entry.
             return not self._writer.writing

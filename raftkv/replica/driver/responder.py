@@ -13,7 +13,7 @@ from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import Timings
 from raftkv.replica.state.entries import Proposal, decode_proposals
 from raftkv.replica.state.results import ResultListener
-from raftkv.store.cooperative import BYTES_PER_UNIT, Steps
+from raftkv.store.cooperative import BYTES_PER_UNIT, Task
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Body, StoreReplacedError
 
@@ -77,8 +77,8 @@ class Responder(ResultListener):
         elif (future := self._proposals.take_applied(proposal_id)) is not None:
             self._scheduler.start(partial(self._read_response, header, body), future)
 
-    def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Steps[None]]) -> Steps[list[bytes]]:
-        """Return the pieces of the response to a write that has been applied."""
+    def _read_response(self, header: bytes, read: Callable[[ChunkedMessage], Task[None]]) -> Task[list[bytes]]:
+        """Return the chunks of the response to a write that has been applied."""
         body = ChunkedMessage()
         try:
             yield from read(body)
@@ -91,9 +91,9 @@ class Responder(ResultListener):
                 raise errors.Timeout from None
             self._on_damage(error)
             raise errors.Stopped from None
-        pieces = [header]
-        for piece in body.pieces():
-            pieces.append(piece)
-            if len(piece) > BYTES_PER_UNIT:
-                yield len(piece) // (BYTES_PER_UNIT // 16)
-        return pieces
+        chunks = [header]
+        for chunk in body.chunks():
+            chunks.append(chunk)
+            if len(chunk) > BYTES_PER_UNIT:
+                yield len(chunk) // (BYTES_PER_UNIT // 16)
+        return chunks

@@ -21,7 +21,7 @@ MAX_RETRY_ELECTIONS = 16
 """Maximum election timeouts between two attempts. The pause doubles, because an attempt blocks proposals."""
 
 
-class StallHandover:
+class StalledLeaderPolicy:
     """Transfers leadership away from a stalled disk.
 
     Invariants:

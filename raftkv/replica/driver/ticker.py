@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from raftkv.protocol.status import StatusError
 from raftkv.raft import RaftNode, Role
 from raftkv.replica.driver.proposals import Proposals
-from raftkv.replica.driver.stalled_leader import StallHandover
+from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
 from raftkv.replica.runtime.protocols import Ticked
@@ -26,7 +26,7 @@ class Ticker:
         disk: DiskMonitor,
         others: Sequence[Ticked],
         *,
-        stall_handover: StallHandover,
+        stalled_leader: StalledLeaderPolicy,
         tick_seconds: float,
         rng: random.Random,
         proposals: Proposals,
@@ -47,7 +47,7 @@ class Ticker:
         self._update_addresses = update_addresses
         self._fail_stop = fail_stop
         self._wakeup = wakeup
-        self._stall_handover = stall_handover
+        self._stalled_leader = stalled_leader
         self._timer: asyncio.TimerHandle | None = None
         self._delay = 0.0
         """Fraction of a tick by which the scheduled one is late. The next one makes up for it."""
@@ -79,7 +79,7 @@ class Ticker:
         node.tick()
         self.ticks += 1
         self._schedule()
-        self._stall_handover.tick(self._disk.blocked_ticks)
+        self._stalled_leader.tick(self._disk.blocked_ticks)
         if not node.leader:
             # An election may need addresses from entries that cannot be applied until there is a leader.
             self._update_addresses()

@@ -57,14 +57,14 @@ class Repairs:
         flusher: Flusher,
         outgoing: OutgoingSnapshots,
         room: Room,
-        hand_over: Callable[[], Awaitable[None]],
+        prepare_to_leave: Callable[[], Awaitable[None]],
         stay: Callable[[], None],
         transfer_leadership: Callable[[Collection[NodeId]], Awaitable[None]],
         in_thread: Callable[[Callable[[], bytes]], Awaitable[bytes]],
         fail: Callable[[StoreDamaged], None],
     ) -> None:
-        """`state` is only read. `lasting_damage` reads damaged files again. `hand_over` also sends clients away, and
-        `stay` accepts them again. `fail` stops this member."""
+        """`state` is only read. `lasting_damage` reads damaged files again. `prepare_to_leave` also sends clients away,
+        and `stay` accepts them again. `fail` stops this member."""
         self._node = node
         self._state = state
         self._hashes = hashes
@@ -73,7 +73,7 @@ class Repairs:
         self._flusher = flusher
         self._outgoing = outgoing
         self._room = room
-        self._hand_over = hand_over
+        self._prepare_to_leave = prepare_to_leave
         self._stay = stay
         self._transfer_leadership = transfer_leadership
         self._in_thread = in_thread
@@ -103,7 +103,7 @@ class Repairs:
                 continue
             voters = self._node.conf_state.voters
             if await self._may_leave():
-                await self._hand_over()
+                await self._prepare_to_leave()
                 if self._node.conf_state.voters == voters:
                     self._fail(damage)
                     return

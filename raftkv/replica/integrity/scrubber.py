@@ -106,7 +106,7 @@ class Scanner:
         file = scan.segment.file
         assert file is not None
         try:
-            await self._read(scan.pieces(), bytes_per_second)
+            await self._read(scan.chunks(), bytes_per_second)
         except StoreDamaged as error:
             return error
         except FileNotFoundError:
@@ -119,7 +119,7 @@ class Scanner:
         file.passed_scan()
         return None
 
-    async def _read(self, pieces: Iterator[int], bytes_per_second: float) -> None:
-        while size_bytes := await self._jobs.in_thread(self._thread, partial(next, pieces, 0)):
+    async def _read(self, chunks: Iterator[int], bytes_per_second: float) -> None:
+        while size_bytes := await self._jobs.in_thread(self._thread, partial(next, chunks, 0)):
             self.scanned_bytes += size_bytes
             await asyncio.sleep(size_bytes / bytes_per_second)

@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 
 CHECK_SECONDS = 0.5
 """Interval at which the segments are examined."""
-PATIENCE_SECONDS = 10.0
+COMPACTION_WAIT_SECONDS = 10.0
 """Longest wait for the end of a compaction, which may remove the records that a rewrite would copy. Also the pause
 after a rewrite has found the disk full."""
 _FREEING_FLUSHES = 2
@@ -65,7 +65,7 @@ class Reclaimer:
 
     def tick(self) -> None:
         """Start to rewrite segments, if there is something to gain."""
-        pause = PATIENCE_SECONDS if self._store.compacting else CHECK_SECONDS
+        pause = COMPACTION_WAIT_SECONDS if self._store.compacting else CHECK_SECONDS
         if self._task is None and self._defragmentation is None and self._loop.time() - self._checked_at >= pause:
             self._checked_at = self._loop.time()
             if (rewrite := self._store.backend.begin_rewrite()) is not None:
@@ -82,7 +82,7 @@ class Reclaimer:
         except Exception as error:
             if isinstance(error, OSError) and error.errno == errno.ENOSPC:
                 logger.warning("cannot reclaim the space of compacted history: %s", error)
-                self._checked_at = self._loop.time() + PATIENCE_SECONDS
+                self._checked_at = self._loop.time() + COMPACTION_WAIT_SECONDS
             else:
                 self._fail_stop.fail(error)
         finally:

@@ -51,10 +51,10 @@ class Availability:
         """Call `listener` whenever `outage` changes."""
         self._listeners.append(listener)
 
-    async def leave(self, hand_over: Callable[[], Awaitable[None]], proposals: Sized) -> None:
+    async def leave(self, transfer_leadership: Callable[[], Awaitable[None]], proposals: Sized) -> None:
         """Prepare for a repair: send clients away, transfer leadership, and wait briefly for the `proposals`."""
         self._set(Outage.DAMAGED)
-        await hand_over()
+        await transfer_leadership()
         for _ in range(round(LEAVE_SECONDS / POLL_SECONDS)):
             await asyncio.sleep(POLL_SECONDS)
             if not len(proposals):

@@ -17,7 +17,7 @@ from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.auth.permissions import NOBODY
-from raftkv.store.cooperative import Steps
+from raftkv.store.cooperative import Task
 from raftkv.store.mvcc import Txn
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.transport.grpc import Deferred, Response
@@ -65,7 +65,7 @@ class KeyReader:
         if isinstance(request, rpc_pb2.RangeRequest) and is_plain_get(request):
             # The newest version of one key is usually cached, so the scheduler would only add overhead.
             return Deferred(ready, partial(self._at_once, request, caller, requested))
-        return self._scheduler.run(partial(self._in_steps, request, caller, requested), after=ready)
+        return self._scheduler.run(partial(self._read_task, request, caller, requested), after=ready)
 
     def _at_once(
         self, request: rpc_pb2.RangeRequest, caller: Caller | None, requested: float
@@ -90,7 +90,7 @@ class KeyReader:
             future.set_exception(error.with_traceback(None) if isinstance(error, StatusError) else error)
             return
         if response is None:
-            self._scheduler.start(partial(self._in_steps, request, caller, requested), future)
+            self._scheduler.start(partial(self._read_task, request, caller, requested), future)
         else:
             future.set_result(response)
 
@@ -110,7 +110,7 @@ class KeyReader:
         self._record(request, requested, started, response)
         return response
 
-    def _in_steps(self, request: Read, caller: Caller | None, requested: float) -> Steps[Response]:
+    def _read_task(self, request: Read, caller: Caller | None, requested: float) -> Task[Response]:
         response = ChunkedMessage(self._status.header())
         started, ok = self._clock(), False
         user = (caller or NOBODY) if self._auth.enabled else None

@@ -23,7 +23,7 @@ from raftkv.protocol.wire import bytes_field, field_tag
 from raftkv.raft import NodeId, Role
 from raftkv.replica.runtime.protocols import CallPeer, Linearizable, Proposer, RaftView
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
-from raftkv.store.cooperative import SLICE_ITEMS, Ranking, Steps, in_order
+from raftkv.store.cooperative import BATCH_ITEMS, Ranking, Task, in_order
 from raftkv.store.lease import LeaseStore, Lessor
 from raftkv.store.mvcc.keyspace import StoreCounters
 
@@ -34,12 +34,12 @@ logger = logging.getLogger(__name__)
 PEER_RENEW = "/raftkvpb.Peer/LeaseRenew"
 PEER_TIME_TO_LIVE = "/raftkvpb.Peer/LeaseTimeToLive"
 
-SLICE_KEYS = 500
+EXPIRY_BATCH_KEYS = 500
 """Number of keys and leases that one entry may expire on a member without writes: a few milliseconds to apply."""
-MAX_SLICE_KEYS = 10_000
+MAX_EXPIRY_BATCH_KEYS = 10_000
 """The same while clients write. Each put or grant since the previous entry adds two, so that leases expire faster than
 clients create them."""
-SLICE_PAUSE_SECONDS = 0.005
+BATCH_PAUSE_SECONDS = 0.005
 LEASES_TAKEN_UP = 500
 """Number of leases that a new leader schedules at a time, also a few milliseconds."""
 RENEWALS_PER_BATCH = 1000
@@ -116,7 +116,7 @@ class LeaseManager:
 
     def _take_up(self) -> None:
         if self._lessor.start_timers(LEASES_TAKEN_UP):
-            self._loop.call_later(SLICE_PAUSE_SECONDS, self._take_up)
+            self._loop.call_later(BATCH_PAUSE_SECONDS, self._take_up)
 
     def tick(self) -> None:
         """Expire leases that are due, and checkpoint those not renewed for a while."""
@@ -142,7 +142,7 @@ class LeaseManager:
             if lease_id and not self._store.exists(lease_id):
                 return lease_id
 
-    def soonest_first(self) -> Steps[Ranking[tuple[float, int]]]:
+    def soonest_first(self) -> Task[Ranking[tuple[float, int]]]:
         """Sort all leases, as `Lessor.soonest_first` does."""
         return self._lessor.soonest_first(self._store.leases)
 
@@ -308,14 +308,14 @@ class LeaseManager:
         created = self._created()
         while self._is_primary() and self._lessor.has_due():
             before, created = created, self._created()
-            size = min(SLICE_KEYS + 2 * (created - before), MAX_SLICE_KEYS)
+            size = min(EXPIRY_BATCH_KEYS + 2 * (created - before), MAX_EXPIRY_BATCH_KEYS)
             lease_ids = self._lessor.take_expired(size, looks=size)
             if lease_ids and not await self._expire(lease_ids):
                 return
             marks = self._lessor.take_checkpoints(size, looks=size)
             if marks and not await self._checkpoint(marks):
                 return
-            await asyncio.sleep(SLICE_PAUSE_SECONDS)
+            await asyncio.sleep(BATCH_PAUSE_SECONDS)
 
     def _created(self) -> int:
         """Return the number of puts and grants that were applied here."""
@@ -362,12 +362,12 @@ class LeaseManager:
         return self._propose("lease_checkpoints", message.SerializeToString())
 
 
-def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> Steps[bytes]:
+def _with_keys(response: rpc_pb2.LeaseTimeToLiveResponse, store: LeaseStore) -> Task[bytes]:
     """Encode a response with the keys of its lease, in key order. The first step copies them."""
     if not store.exists(response.ID):
         return rpc_pb2.LeaseTimeToLiveResponse(ID=response.ID, TTL=-1).SerializeToString()
-    pieces = [response.SerializeToString()]
-    for some, cost in in_order(list(store.keys_of(response.ID)), SLICE_ITEMS):
-        pieces.append(b"".join([bytes_field(_TIME_TO_LIVE_KEYS, key) for key in some]))
+    chunks = [response.SerializeToString()]
+    for some, cost in in_order(list(store.keys_of(response.ID)), BATCH_ITEMS):
+        chunks.append(b"".join([bytes_field(_TIME_TO_LIVE_KEYS, key) for key in some]))
         yield cost + len(some)
-    return b"".join(pieces)
+    return b"".join(chunks)

@@ -63,7 +63,7 @@ class MemberChanges:
         conf_changes: ConfChanges,
         *,
         linearizable: Linearizable,
-        hand_over: Callable[[], Awaitable[None]],
+        transfer_leadership: Callable[[], Awaitable[None]],
         wake: Callable[[], None],
         call_peer: CallPeer,
         is_connected: Callable[[NodeId], bool],
@@ -74,14 +74,14 @@ class MemberChanges:
         strict: bool,
         max_learners: int,
     ) -> None:
-        """`membership` is only read. `hand_over` transfers leadership, and `wake` schedules the Ready loop.
+        """`membership` is only read. `transfer_leadership` transfers leadership, and `wake` schedules the Ready loop.
         `is_damaged` returns whether this member's store is, and `scan` is `Scanner.scan_now`. With `strict`, changes
         that could cost the quorum are refused."""
         self._node = node
         self._membership = membership
         self._conf_changes = conf_changes
         self._linearizable = linearizable
-        self._hand_over = hand_over
+        self._transfer_leadership = transfer_leadership
         self._wake = wake
         self._call_peer = call_peer
         self._is_connected = is_connected
@@ -168,7 +168,7 @@ class MemberChanges:
             async with self._lock:
                 change = await self._decided(wanted)
                 if self._cuts_off(wanted):
-                    await self._hand_over()
+                    await self._transfer_leadership()
                     change = await self._decided(wanted)
                     if wanted.HasField("remove"):
                         # The transfer failed, so the caller tries again. If this member committed its own removal and

@@ -20,7 +20,7 @@ class Proposer(Protocol):
     """`Consensus.propose`."""
 
     def __call__(self, operation: str, request: bytes, caller: Caller | None = None) -> asyncio.Future[list[bytes]]:
-        """Replicate an operation. The future returns the pieces of its response once it is applied here."""
+        """Replicate an operation. The future returns the chunks of its response once it is applied here."""
 
 
 class RaftView(Protocol):

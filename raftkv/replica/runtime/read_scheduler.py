@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from raftkv.protocol.status import StatusError
 from raftkv.replica.runtime.protocols import RunJob
-from raftkv.store.cooperative import LARGE, Job, Steps
+from raftkv.store.cooperative import LARGE, Job, Task
 from raftkv.store.mvcc import StoreReplacedError
 
 T = TypeVar("T")
@@ -35,12 +35,12 @@ def _at_once(job: Job, then: Callable[[], None]) -> None:
 
 
 class _Read:
-    __slots__ = ("begin", "future", "steps")
+    __slots__ = ("begin", "future", "task")
 
-    def __init__(self, begin: Callable[[], Steps[Any]], future: "asyncio.Future[Any]") -> None:
+    def __init__(self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]") -> None:
         self.begin = begin
         self.future = future
-        self.steps = begin()
+        self.task = begin()
 
 
 class ReadScheduler:
@@ -70,7 +70,7 @@ class ReadScheduler:
         self._waiting: deque[_Read] = deque()
         self._scheduled = False
 
-    def run(self, begin: Callable[[], Steps[T]], *, after: "asyncio.Future[None] | None" = None) -> "asyncio.Future[T]":
+    def run(self, begin: Callable[[], Task[T]], *, after: "asyncio.Future[None] | None" = None) -> "asyncio.Future[T]":
         """Run the steps that `begin` returns, as soon as `after` is done. Return a future for their result or error.
 
         The future of a small read is usually done already. Cancelling it ends the read. `begin` is called again if a
@@ -86,7 +86,7 @@ class ReadScheduler:
         return future
 
     def _start_after(
-        self, begin: Callable[[], Steps[Any]], future: "asyncio.Future[Any]", after: "asyncio.Future[None]"
+        self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]", after: "asyncio.Future[None]"
     ) -> None:
         error = after.exception()
         if future.done():
@@ -96,7 +96,7 @@ class ReadScheduler:
         else:
             future.set_exception(error)
 
-    def start(self, begin: Callable[[], Steps[Any]], future: "asyncio.Future[Any]") -> None:
+    def start(self, begin: Callable[[], Task[Any]], future: "asyncio.Future[Any]") -> None:
         """Like `run`, for an existing future. The first step always runs now, so it should be a cheap one."""
         self._left_for_new = self._advance(_Read(begin, future), self._left_for_new)
         self._schedule()
@@ -109,7 +109,7 @@ class ReadScheduler:
     def fail_all(self, error: Callable[[], Exception]) -> None:
         """End every unfinished read when the member stops."""
         for read in (*self._running, *self._waiting, *self._reading, *self._queued):
-            read.steps.close()
+            read.task.close()
             if not read.future.done():
                 read.future.set_exception(error())
         self._running.clear()
@@ -130,7 +130,7 @@ class ReadScheduler:
         while self._running and left > 0:
             read = self._running.popleft()
             if read.future.done():
-                read.steps.close()
+                read.task.close()
                 self._ended(read)
             else:
                 left = self._advance(read, left)
@@ -141,7 +141,7 @@ class ReadScheduler:
         """Run at least one step, and more until the budget is spent. Return what is left of it."""
         try:
             while True:
-                cost = next(read.steps)
+                cost = next(read.task)
                 if not isinstance(cost, int):
                     self._submit(read, cost)
                     return left
@@ -158,7 +158,7 @@ class ReadScheduler:
         except StopIteration as end:
             read.future.set_result(end.value)
         except StoreReplacedError:
-            read.steps = read.begin()
+            read.task = read.begin()
             self._running.append(read)
             return left
         except Exception as error:

@@ -36,7 +36,7 @@ class SlowRequestLog:
         """Record how long the last write of the log took."""
         self._last_fsync_seconds = seconds
 
-    def applied(self, framed: bytes, *, added: float, handed_over: float, started: float) -> None:
+    def applied(self, framed: bytes, *, added: float, submitted: float, started: float) -> None:
         """Check a batch that has just been applied, by its oldest proposal (a `raftkvpb.Batch` of one)."""
         now = self.clock()
         if now - added <= self.threshold_seconds:
@@ -46,8 +46,8 @@ class SlowRequestLog:
             "a request took too long",
             now - added,
             {
-                "queue": _ms(handed_over - added),
-                "commit": _ms(started - handed_over),
+                "queue": _ms(submitted - added),
+                "commit": _ms(started - submitted),
                 "apply": _ms(now - started),
                 "last-fsync": _ms(self._last_fsync_seconds),
                 **describe(log_pb2.Batch.FromString(framed).proposals[0]),
@@ -60,10 +60,10 @@ class SlowRequestLog:
         if took > self.threshold_seconds:
             self._log("linearizable reads waited too long", took, {"reads": reads})
 
-    def ranged(self, request: rpc_pb2.RangeRequest, took: float, pieces: Iterable[bytes]) -> None:
+    def ranged(self, request: rpc_pb2.RangeRequest, took: float, chunks: Iterable[bytes]) -> None:
         """Check the time it took to read a range (seconds)."""
         if took > self.threshold_seconds:
-            size = len(pieces) if isinstance(pieces, ChunkedMessage) else sum(map(len, pieces))
+            size = len(chunks) if isinstance(chunks, ChunkedMessage) else sum(map(len, chunks))
             self._log("a range took too long", took, {"key": _key(request.key), "bytes": size})
 
     def _log(self, text: str, took: float, fields: Fields) -> None:

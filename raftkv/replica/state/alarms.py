@@ -15,7 +15,7 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.enum_names import enum_name
 from raftkv.replica.runtime.protocols import Proposer
 from raftkv.store.auth import MEMBER
-from raftkv.store.cooperative import Steps, finish
+from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import META, Tables
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.validate import has_put
@@ -163,9 +163,9 @@ class Alarms:
             Corrupt: the CORRUPT alarm is active, and the operation is a write.
         """
         if self._on:
-            finish(self.check_in_steps(name, proposal))
+            finish(self.check_task(name, proposal))
 
-    def check_in_steps(self, name: str, proposal: log_pb2.Proposal) -> Steps[None]:
+    def check_task(self, name: str, proposal: log_pb2.Proposal) -> Task[None]:
         """Like `check`, for a transaction that may be large."""
         kinds = {alarm for alarm, _ in self._on}
         if CORRUPT in kinds and name in _WRITES:

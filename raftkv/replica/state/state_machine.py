@@ -27,7 +27,7 @@ from raftkv.store.auth import AuthStore
 from raftkv.store.auth.authorizer import Authorizer
 from raftkv.store.auth.passwords import decode_hash
 from raftkv.store.auth.tokens import SimpleTokens
-from raftkv.store.cooperative import OPERATION_COST, Steps
+from raftkv.store.cooperative import OPERATION_COST, Task
 from raftkv.store.engine import META, Backend, Flush, StoreDamaged, Tables
 from raftkv.store.lease.store import LeaseObserver, LeaseStore
 from raftkv.store.mvcc import Body, Store
@@ -134,7 +134,7 @@ class ReplicatedState:
         self._listeners: list[Callable[[EntryChanges], None]] = []
         self._check_listeners: list[Callable[[], None]] = []
         self._load()
-        self._writes: dict[str, Callable[[Any], Steps[Any]]] = {
+        self._writes: dict[str, Callable[[Any], Task[Any]]] = {
             "put": store.write_put,
             "delete_range": store.write_delete_range,
             "txn": store.write_txn,
@@ -222,7 +222,7 @@ class ReplicatedState:
         self._after_entry = [then for then in self._after_entry if then not in self._check_listeners]
         self._end_entry()
 
-    def apply(self, entry: Entry) -> Steps[None]:
+    def apply(self, entry: Entry) -> Task[None]:
         """Apply the next committed entry. After any error, the member must stop.
 
         Raises:
@@ -254,7 +254,7 @@ class ReplicatedState:
         while self._after_entry:
             self._after_entry.pop(0)()
 
-    def _apply_batch(self, proposals: Sequence[Proposal], term: int) -> Steps[None]:
+    def _apply_batch(self, proposals: Sequence[Proposal], term: int) -> Task[None]:
         store, results = self.store, self._results
         cost = 0
         for proposal in proposals:
@@ -267,7 +267,7 @@ class ReplicatedState:
                 if self.auth.enabled:
                     yield from self.authorizer.check_proposal(name, proposal.message)
                 if name == "txn" and simple is None:
-                    yield from self.alarms.check_in_steps(name, proposal.message)
+                    yield from self.alarms.check_task(name, proposal.message)
                 else:
                     self.alarms.check(name, proposal.message)
                 if simple is not None:
@@ -317,7 +317,7 @@ class ReplicatedState:
         self._results.lease_granted(lease.ttl)
         return _GRANT_ID + varint(lease.id) + _GRANT_TTL + varint(lease.ttl)
 
-    def _expire_leases(self, request: log_pb2.LeaseExpiry) -> Steps[None]:
+    def _expire_leases(self, request: log_pb2.LeaseExpiry) -> Task[None]:
         if self._is_current(request.term):
             yield from self.leases.expire(request.ids, request.grants)
 

@@ -120,8 +120,8 @@ def _status_code(error: BaseException, context: Context) -> Code:
 
 def response_fields(path: str, response: Response) -> Fields:
     """Return the revision of a response; also `succeeded` of a transaction, and the ID of a granted lease."""
-    pieces = (response,) if isinstance(response, bytes) else islice(response, 2)
-    head = b"".join(piece[:_MAX_HEADER_BYTES] for piece in pieces)
+    chunks = (response,) if isinstance(response, bytes) else islice(response, 2)
+    head = b"".join(chunk[:_MAX_HEADER_BYTES] for chunk in chunks)
     if head[:1] != RESPONSE_HEADER:
         return {}
     end = 2 + head[1]

@@ -13,7 +13,7 @@ from raftkv.protocol.wire import bytes_field, field_tag, int_field
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.access import authenticate, caller, check_user
 from raftkv.server.api.messages import decode
-from raftkv.store.cooperative import OPERATION_COST, Steps, slices
+from raftkv.store.cooperative import OPERATION_COST, Task, batches
 from raftkv.store.lease import MAX_TTL_SECONDS
 from raftkv.store.mvcc import validate
 from raftkv.transport.grpc import Context, Incoming
@@ -110,10 +110,10 @@ class LeaseService:
             await self._replica.scheduler.run(partial(self._check_keys, context, keys))
         return [self._replica.status.header(), body]
 
-    def _check_keys(self, context: Context, keys: Sequence[bytes]) -> Steps[None]:
+    def _check_keys(self, context: Context, keys: Sequence[bytes]) -> Task[None]:
         self._auth.check_user(caller(context))
         yield OPERATION_COST
-        for some in slices(keys):
+        for some in batches(keys):
             self._replica.state.authorizer.check_keys_read(caller(context), some)
             yield 2 * len(some)
 
@@ -126,15 +126,15 @@ class LeaseService:
             await check_user(self._replica, caller(context))
         return await self._replica.scheduler.run(partial(self._list_leases, context))
 
-    def _list_leases(self, context: Context) -> Steps[list[bytes]]:
+    def _list_leases(self, context: Context) -> Task[list[bytes]]:
         yield OPERATION_COST
         if self._auth.enabled:
             for lease in list(self._replica.state.leases.leases.values()):
                 yield from self._check_keys(context, list(lease.keys or ()))
-        pieces = [self._replica.status.header()]
+        chunks = [self._replica.status.header()]
         ranking = yield from self._leases.soonest_first()
         while some := ranking.take():
             statuses = [bytes_field(_LEASES_LEASES, int_field(_STATUS_ID, lease_id)) for _, lease_id in some]
-            pieces.append(b"".join(statuses))
+            chunks.append(b"".join(statuses))
             yield 2 * len(some)
-        return pieces
+        return chunks

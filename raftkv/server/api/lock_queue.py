@@ -29,7 +29,7 @@ from raftkv.server.api import access
 from raftkv.server.api.lease import LeaseService
 from raftkv.server.api.messages import RequestLimits, decode
 from raftkv.store.auth import MEMBER
-from raftkv.store.cooperative import Steps
+from raftkv.store.cooperative import Task
 from raftkv.store.mvcc import Store, validate
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval
@@ -128,15 +128,15 @@ class QueuePlace:
         future = asyncio.ensure_future(entering)
         try:
             with without_codes():
-                pieces = await asyncio.shield(future)
+                chunks = await asyncio.shield(future)
         except asyncio.CancelledError:
             # The key may still be created, although nobody is waiting for it any more.
             future.add_done_callback(self._leave_late)
             raise
-        return self._entered(pieces)
+        return self._entered(chunks)
 
-    def _entered(self, pieces: list[bytes]) -> rpc_pb2.TxnResponse:
-        response = rpc_pb2.TxnResponse.FromString(b"".join(pieces))
+    def _entered(self, chunks: list[bytes]) -> rpc_pb2.TxnResponse:
+        response = rpc_pb2.TxnResponse.FromString(b"".join(chunks))
         self.created = response.succeeded
         self.revision = self.create_revision = response.header.revision
         if not self.created:
@@ -235,8 +235,8 @@ async def run_txn(replica: ReplicaApi, request: rpc_pb2.TxnRequest, context: Con
     """Propose a transaction for the caller."""
     with without_codes():
         await replica.quota.admit(validate.put_cost(request))
-        pieces = await access.propose_as_caller(replica, "txn", request.SerializeToString(), context)
-    return rpc_pb2.TxnResponse.FromString(b"".join(pieces))
+        chunks = await access.propose_as_caller(replica, "txn", request.SerializeToString(), context)
+    return rpc_pb2.TxnResponse.FromString(b"".join(chunks))
 
 
 def read_key(replica: ReplicaApi, key: bytes) -> kv_pb2.KeyValue | None:
@@ -264,7 +264,7 @@ async def _first_key(
     return await replica.scheduler.run(partial(_read_first, replica.state.store, request))
 
 
-def _read_first(store: Store, request: rpc_pb2.RangeRequest) -> Steps[tuple[kv_pb2.KeyValue | None, int]]:
+def _read_first(store: Store, request: rpc_pb2.RangeRequest) -> Task[tuple[kv_pb2.KeyValue | None, int]]:
     revision, response = store.revision, ChunkedMessage()
     yield from store.read_range(request, response)
     kvs = rpc_pb2.RangeResponse.FromString(b"".join(response)).kvs

@@ -13,7 +13,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.api import ReplicaApi
 from raftkv.server.api.messages import decode, encode
-from raftkv.store.engine.segment_file import in_pieces
+from raftkv.store.engine.segment_file import in_chunks
 from raftkv.transport.grpc import Context
 
 logger = logging.getLogger(__name__)
@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 _VERSION = re.compile(r"[0-9]+\.[0-9]+(\.[0-9]+(-[0-9A-Za-z.-]*)?(\+[0-9A-Za-z.-]*)?)?")
 """The versions that etcd accepts: semantic versions, or only major and minor."""
 READ_BYTES = 4 << 20
-"""Size of the pieces of a backup that a thread encodes. Each takes two event loop iterations,
+"""Size of the chunks of a backup that a thread encodes. Each takes two event loop iterations,
 which are long on a busy member."""
 BLOB_BYTES = 32 << 10
 """Size of the data in one SnapshotResponse."""
@@ -125,18 +125,18 @@ class MaintenanceService:
         header = b"" if await self._catch_up() else replica.status.header()
         view = await maintenance.settled_view()
         left, pages = await maintenance.in_thread(partial(etcd_database, view))
-        pieces = in_pieces(pages, READ_BYTES)
+        chunks = in_chunks(pages, READ_BYTES)
         digest = hashlib.sha256()
 
         def read() -> bytes:
-            data = next(pieces, b"")
+            data = next(chunks, b"")
             digest.update(data)
             return data
 
         following = maintenance.in_thread(read)
         try:
             while data := await following:
-                # The disk works while this piece is sent.
+                # The disk works while this chunk is sent.
                 following = maintenance.in_thread(read)
                 for start in range(0, len(data), BLOB_BYTES):
                     blob = data[start : start + BLOB_BYTES]

@@ -19,7 +19,7 @@ from raftkv.server.config import Config, StartError
 from raftkv.server.config.settings import DEFAULT_PEER_URLS, DEFAULT_TOKEN
 from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.identity import DataLost, Identity
-from raftkv.store.cooperative import SLICE_ITEMS
+from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import RefusedLog, Wal, WalContents, WalError
@@ -97,7 +97,7 @@ def _refusal(error: RefusedLog) -> StartError:
     return DataLost(error.problem, str(error)) if error.problem else StartError(str(error))
 
 
-def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, slice_keys: int = SLICE_ITEMS) -> Store:
+def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, batch_keys: int = BATCH_ITEMS) -> Store:
     """Open the store without changing it. `contents` are those of the log; None if there is none yet. Blocks.
 
     Raises:
@@ -117,7 +117,7 @@ def open_store(disk: Disk, data_dir: DataDir, contents: WalContents | None, *, s
         if error.errno == errno.EIO and contents is not None:
             raise DamagedStore(StoreDamaged(error.filename or data_dir.store, "cannot be read")) from error
         raise disk_error(error, data_dir.store) from error
-    return Store(backend, slice_keys=slice_keys)
+    return Store(backend, batch_keys=batch_keys)
 
 
 def etcd_import_command(config: Config) -> str:

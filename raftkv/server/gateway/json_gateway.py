@@ -13,7 +13,7 @@ from urllib.parse import unquote
 from google.protobuf.message import Message
 
 from raftkv.pb import rpc_pb2
-from raftkv.protocol.chunked import PIECE_BYTES
+from raftkv.protocol.chunked import CHUNK_BYTES
 from raftkv.protocol.status import Code, StatusError
 from raftkv.server.gateway import websocket
 from raftkv.server.gateway.json_events import encode_watch_response
@@ -206,14 +206,14 @@ class _Responses:
         self._budget = budget
         self._send = send
         self._frames = Deframer(b"", _MAX_FRAME_BYTES)
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
         """The only response with its prefix, unless responses are streamed."""
         self._started = False
 
     async def handle(self, event: Any) -> None:
         """Handle an event sent by the gRPC application."""
         if event["type"] == "http.response.body" and not self._route.response_streams:
-            self._pieces.append(event["body"])
+            self._chunks.append(event["body"])
         elif event["type"] == "http.response.body":
             for message in self._frames.feed(event["body"]):
                 await self._send_line(200, b'{"result":' + await self._encode(message) + b"}\n", more=True)
@@ -227,7 +227,7 @@ class _Responses:
             line = b"" if code is Code.OK else dumps({"error": {"code": int(code), "message": text}}) + b"\n"
             await self._send_line(_STATUS.get(code, 500), line, more=False)
         elif code is Code.OK:
-            await self._respond(await _convert(sum(map(len, self._pieces)), self._to_json))
+            await self._respond(await _convert(sum(map(len, self._chunks)), self._to_json))
         else:
             await _send_error(self._send, code, text)
 
@@ -248,19 +248,19 @@ class _Responses:
 
     def _to_json(self) -> bytes:
         # Unlike most copies, a large join releases the interpreter lock.
-        framed, self._pieces = b"".join(self._pieces), []
+        framed, self._chunks = b"".join(self._chunks), []
         return transcode(self._route.response, memoryview(framed)[PREFIX_BYTES:])
 
     async def _respond(self, body: bytes) -> None:
-        """Send the only response, a large one in pieces."""
+        """Send the only response, a large one in chunks."""
         headers = [_JSON, _GRPC_RESPONSE, (b"content-length", b"%d" % len(body))]
         with suppress(OSError):
             await self._send({"type": "http.response.start", "status": 200, "headers": headers})
-            for start in range(0, len(body), PIECE_BYTES):
+            for start in range(0, len(body), CHUNK_BYTES):
                 if start:
                     # Sending to a fast client does not suspend this task.
                     await asyncio.sleep(0)
-                end = start + PIECE_BYTES
+                end = start + CHUNK_BYTES
                 await self._send({"type": "http.response.body", "body": body[start:end], "more_body": end < len(body)})
 
     async def _send_line(self, status: int, line: bytes, *, more: bool) -> None:

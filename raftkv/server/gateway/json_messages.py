@@ -31,7 +31,7 @@ M = TypeVar("M", bound=Message)
 
 MAX_DEPTH = 100
 """Maximum depth of nested messages, the same as protobuf's."""
-PIECE_BYTES = 32 << 10
+CHUNK_BYTES = 32 << 10
 """Size of the encoded fields that are converted to JSON at once."""
 
 _INTEGERS = {
@@ -54,15 +54,15 @@ def encode(message: Message) -> bytes:
 def transcode(kind: type[Message], encoded: bytes | memoryview) -> bytes:
     """Convert an encoded response to a JSON object.
 
-    A large one is converted in pieces, because the JSON encoder does not release the interpreter lock. Even in a
+    A large one is converted in chunks, because the JSON encoder does not release the interpreter lock. Even in a
     thread, it would stop the event loop for seconds.
     """
-    return b"".join(_pieces(kind, memoryview(encoded)))
+    return b"".join(_chunks(kind, memoryview(encoded)))
 
 
-def _pieces(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
+def _chunks(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
     """Yield the JSON object of a message in which the elements of each field are adjacent, as in all responses."""
-    if len(encoded) <= PIECE_BYTES:
+    if len(encoded) <= CHUNK_BYTES:
         yield encode(kind.FromString(bytes(encoded)))
         return
     yield b"{"
@@ -71,8 +71,8 @@ def _pieces(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
         field = kind.DESCRIPTOR.fields_by_number[number]
         name = b'"%b":%b' % (field.name.encode(), b"[" if is_repeated(field) else b"")
         for index, (_, run) in enumerate(runs):
-            if len(run) > PIECE_BYTES and field.message_type is not None:
-                value = _pieces(GetMessageClass(cast(Descriptor, field.message_type)), run[_field(run, 0)[1] :])
+            if len(run) > CHUNK_BYTES and field.message_type is not None:
+                value = _chunks(GetMessageClass(cast(Descriptor, field.message_type)), run[_field(run, 0)[1] :])
             elif (whole := encode(kind.FromString(bytes(run)))) != b"{}":
                 value = iter([whole[1 + len(name) : -2 if is_repeated(field) else -1]])
             else:
@@ -87,12 +87,12 @@ def _pieces(kind: type[Message], encoded: memoryview) -> Iterator[bytes]:
 
 
 def _runs(encoded: memoryview) -> Iterator[tuple[int, memoryview]]:
-    """Split a message into runs of one field, of up to `PIECE_BYTES` or one larger element. Yield them with the number
+    """Split a message into runs of one field, of up to `CHUNK_BYTES` or one larger element. Yield them with the number
     of the field."""
     current = start = offset = 0
     while offset < len(encoded):
         number, _, end = _field(encoded, offset)
-        if offset > start and (number != current or end - start > PIECE_BYTES):
+        if offset > start and (number != current or end - start > CHUNK_BYTES):
             yield current, encoded[start:offset]
             start = offset
         current, offset = number, end

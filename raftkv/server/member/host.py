@@ -75,7 +75,7 @@ class Host(Protocol):
     """The free space of that device; None: it is not watched."""
     segment_bytes: int
     """Size of a segment of the log."""
-    slice_keys: int
+    batch_keys: int
     """Number of keys that the store handles in one step."""
     version: str
     """The version of raftkv that the member publishes."""

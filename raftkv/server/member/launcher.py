@@ -150,7 +150,7 @@ class Launcher:
 
     def _open_store(self, contents: WalContents | None) -> Store:
         failpoint("store-open")
-        store = open_store(self._host.store_disk, self._data_dir, contents, slice_keys=self._host.slice_keys)
+        store = open_store(self._host.store_disk, self._data_dir, contents, batch_keys=self._host.batch_keys)
         # An installed snapshot replaces the backend.
         self._run.closing.callback(lambda: store.backend.close())
         return store

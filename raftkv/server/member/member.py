@@ -153,7 +153,7 @@ class Member:
         lifecycle.prepare_to_stop()
         replica = lifecycle.replica
         if replica is not None and lifecycle.started.is_set() and not replica.fail_stop.stopped:
-            await replica.api.leadership.hand_over()
+            await replica.api.leadership.transfer_leadership()
             if not replica.fail_stop.stopped:
                 # The lifecycle keeps running, because the disk may fail during the last flush.
                 await self._exit.aclose()

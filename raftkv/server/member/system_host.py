@@ -29,7 +29,7 @@ from raftkv.server.member.peer_network import PeerNetwork
 from raftkv.server.member.resource_scope import Run, completed
 from raftkv.server.recovery.contacts import CallUrl
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
-from raftkv.store.cooperative import SLICE_ITEMS
+from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents
 from raftkv.store.wal.log import SEGMENT_BYTES
@@ -85,7 +85,7 @@ class SystemHost:
         self.store_disk: Disk = OsDisk("store")
         self.volume: Volume | None = DataVolume(self.disk, member_directory(os.path.abspath(config.data_dir)))
         self.segment_bytes = SEGMENT_BYTES
-        self.slice_keys = SLICE_ITEMS
+        self.batch_keys = BATCH_ITEMS
         self.version = __version__
         self.peer_port = peer_port
 

@@ -159,7 +159,7 @@ class Rejoiner:
         """
         logger.warning("%s; this member will rejoin its cluster with a new ID", lost.problem)
         failpoint("rejoin-asking")
-        clock, patience = asyncio.get_running_loop().time, self._options.request_seconds
+        clock, request_timeout = asyncio.get_running_loop().time, self._options.request_seconds
         election = self._options.election_seconds
         began = silent_at = clock()
         while True:
@@ -177,11 +177,11 @@ class Rejoiner:
             # A member that has just died also counts as alive, but not for long.
             if response.outcome != RejoinResponse.ALIVE:
                 silent_at = clock()
-            elif clock() - silent_at > patience:
+            elif clock() - silent_at > request_timeout:
                 raise self._stays_out(
                     lost, response.reason, "another process has its --name and URLs; stop one of them"
                 )
-            if not self._peers() and clock() - began > patience:
+            if not self._peers() and clock() - began > request_timeout:
                 raise self._stays_out(
                     lost,
                     "no other member is known",

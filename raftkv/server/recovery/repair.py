@@ -54,7 +54,7 @@ from raftkv.transport.peer.snapshot import SILENCE_SECONDS, receive_snapshot
 
 logger = logging.getLogger(__name__)
 
-PATIENCE_SECONDS = 15.0
+REPAIR_TIMEOUT_SECONDS = 15.0
 """Time after which no further member is asked. The caller may then serve the undamaged part of the old store."""
 PAUSE_SECONDS = (0.1, 2.0)
 """Shortest and longest pause after all members have been asked."""
@@ -139,7 +139,7 @@ class StoreRepair:
         }
 
     async def run(self) -> bool:
-        """Replace the store. Return False if no member has provided one for `PATIENCE_SECONDS`.
+        """Replace the store. Return False if no member has provided one for `REPAIR_TIMEOUT_SECONDS`.
 
         Raises:
             DataLost: this member was removed from its cluster.
@@ -162,7 +162,7 @@ class StoreRepair:
 
     async def _ask_all(self) -> bool:
         clock = asyncio.get_running_loop().time
-        deadline, (pause, longest) = clock() + PATIENCE_SECONDS, PAUSE_SECONDS
+        deadline, (pause, longest) = clock() + REPAIR_TIMEOUT_SECONDS, PAUSE_SECONDS
         problem = "no other member responds"
         while clock() < deadline:
             sources = [(url, member.ID) for url, member in await self._contacts.find()]

@@ -12,7 +12,7 @@ from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.store.auth.permissions import Caller, Permissions
 from raftkv.store.auth.store import AuthStore
-from raftkv.store.cooperative import OPERATION_COST, SLICE_ITEMS, Steps, finish
+from raftkv.store.cooperative import BATCH_ITEMS, OPERATION_COST, Task, finish
 from raftkv.store.mvcc.interval import Interval, interval
 
 LeaseKeys = Callable[[int], Iterable[bytes]]
@@ -40,7 +40,7 @@ class Authorizer:
         self._lease_keys = lease_keys
         self._lease_span = lease_span
 
-    def check_proposal(self, name: str, proposal: log_pb2.Proposal) -> Steps[None]:
+    def check_proposal(self, name: str, proposal: log_pb2.Proposal) -> Task[None]:
         """Check an operation that is about to be applied. No lease may change between the steps."""
         if proposal.caller.member or name in _INTERNAL:
             return
@@ -67,7 +67,7 @@ class Authorizer:
     def check_range(self, caller: Caller, request: rpc_pb2.RangeRequest) -> None:
         self._auth.check_read(caller, interval(request.key, request.range_end))
 
-    def check_txn(self, caller: Caller, request: rpc_pb2.TxnRequest) -> Steps[None]:
+    def check_txn(self, caller: Caller, request: rpc_pb2.TxnRequest) -> Task[None]:
         """Check a transaction against the permissions that the caller has now."""
         return self._txn(self._auth.permissions(caller), request, set())
 
@@ -80,7 +80,7 @@ class Authorizer:
         for key in keys:
             _read(permissions, key)
 
-    def _txn(self, permissions: Permissions, request: rpc_pb2.TxnRequest, leases: set[int]) -> Steps[None]:
+    def _txn(self, permissions: Permissions, request: rpc_pb2.TxnRequest, leases: set[int]) -> Task[None]:
         """`leases` are those that have been checked."""
         for compare in request.compare:
             _read(permissions, compare.key, compare.range_end)
@@ -104,11 +104,11 @@ class Authorizer:
                     raise errors.PermissionDenied
                 yield OPERATION_COST
 
-    def _lease(self, permissions: Permissions, lease_id: int) -> Steps[None]:
+    def _lease(self, permissions: Permissions, lease_id: int) -> Task[None]:
         """Check the keys of a lease: one by one, unless a single permitted range contains them all."""
         if not permissions.may_write(self._lease_span(lease_id)):
             keys = iter(self._lease_keys(lease_id))
-            while some := list(islice(keys, _KEYS_PER_UNIT * SLICE_ITEMS)):
+            while some := list(islice(keys, _KEYS_PER_UNIT * BATCH_ITEMS)):
                 _write_all(permissions, some)
                 yield len(some) // _KEYS_PER_UNIT
 

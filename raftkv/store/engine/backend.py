@@ -22,7 +22,7 @@ from raftkv.store.engine.segment import Segment
 from raftkv.store.engine.segment_file import (
     Source,
     entry_of,
-    in_pieces,
+    in_chunks,
     load_segment,
     read_index,
     read_values,
@@ -83,8 +83,8 @@ class Scan:
         self.end: int = segment.number[-1] + 1
         """Number after that of the last record."""
 
-    def pieces(self) -> Iterator[int]:
-        """Read the index and the live values, and yield the size of each piece (bytes). Blocks: use it in a thread.
+    def chunks(self) -> Iterator[int]:
+        """Read the index and the live values, and yield the size of each chunk (bytes). Blocks: use it in a thread.
 
         Raises:
             StoreDamaged: something cannot be read, or fails its checksum.
@@ -93,7 +93,7 @@ class Scan:
         file = self.segment.file
         assert file is not None
         yield len(read_index(file))
-        yield from map(len, in_pieces(read_values(self.segment, rows_of(self._alive))))
+        yield from map(len, in_chunks(read_values(self.segment, rows_of(self._alive))))
         self._disk.open(file.path, writable=False).close()
 
 

@@ -12,14 +12,14 @@ from typing import Final
 
 from google_crc32c import value as crc32c
 
-from raftkv.store.cooperative import BYTES_PER_UNIT, SLICE_ITEMS, Steps
+from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, Task
 from raftkv.store.engine.files import StoreDamaged
 from raftkv.store.engine.segment import RECORD_BYTES, Segment
 
 SEGMENT_RECORDS = 1 << 15
 SEGMENT_BYTES = 32 << 20
 """Limits of a new segment. Normally a flush ends it earlier."""
-SLICE_BYTES: Final = 1 << 20
+BATCH_BYTES: Final = 1 << 20
 """Size of values after which a step of reading ends."""
 READ_COST: Final = 4
 """Cost of reading a small value from the kernel's cache."""
@@ -127,8 +127,8 @@ class History:
 
     # Reading values
 
-    def read_some(self, numbers: Sequence[int], start: int = 0) -> Steps[list[bytes]]:
-        """Return the values of one slice of records, from `numbers[start]` on. None of them may be a deletion.
+    def read_some(self, numbers: Sequence[int], start: int = 0) -> Task[list[bytes]]:
+        """Return the values of one batch of records, from `numbers[start]` on. None of them may be a deletion.
 
         Values that are not cached are read by one job.
 
@@ -138,7 +138,7 @@ class History:
         values: list[bytes] = []
         cold: ColdRead | None = None
         size = 0
-        for number in numbers[start : start + SLICE_ITEMS]:
+        for number in numbers[start : start + BATCH_ITEMS]:
             segment, row = self.find(number)
             # A miss takes much longer than a hit, and others are likely to follow.
             value = segment.cached(row) if cold is None else None
@@ -148,7 +148,7 @@ class History:
                 cold.wanted.append((len(values), segment, row))
             values.append(value or b"")
             size += segment.size[row]
-            if size >= SLICE_BYTES:
+            if size >= BATCH_BYTES:
                 break
         if cold is not None:
             yield cold

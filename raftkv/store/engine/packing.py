@@ -21,7 +21,7 @@ from raftkv.store.engine.backend import Backend
 from raftkv.store.engine.files import MANIFEST, RECEIVED, Files, StoreDamaged, generations
 from raftkv.store.engine.manifest import decode_manifest, encode_manifest, tables_of
 from raftkv.store.engine.segment import Segment, inverted, unpack_flags
-from raftkv.store.engine.segment_file import encode_index, in_pieces, read_index, read_values, rows_of
+from raftkv.store.engine.segment_file import encode_index, in_chunks, read_index, read_values, rows_of
 from raftkv.store.engine.view import Tables
 from raftkv.system.disk import Disk, File
 
@@ -49,7 +49,7 @@ class Packer:
         self._data, segments = backend.durable
         files = [segment.file for segment in segments if segment.file is not None]
         self.size_bytes = _LENGTH.size + len(self._data) + sum(one.values_bytes + one.index_bytes for one in files)
-        self._pieces = _pieces(self._data, segments)
+        self._chunks = _chunks(self._data, segments)
         self._rest = memoryview(b"")
         self.missing: DamagedValue | None = None
         """The value at which `read` has stopped, until `supply` replaces it."""
@@ -67,13 +67,13 @@ class Packer:
         parts: list[memoryview] = []
         while length and self.missing is None:
             if not self._rest:
-                piece = next(self._pieces, b"")
-                if isinstance(piece, DamagedValue):
-                    self.missing, self._rest = piece, memoryview(b"".join(parts))
+                chunk = next(self._chunks, b"")
+                if isinstance(chunk, DamagedValue):
+                    self.missing, self._rest = chunk, memoryview(b"".join(parts))
                     break
-                if not piece:
+                if not chunk:
                     break
-                self._rest = memoryview(piece)
+                self._rest = memoryview(chunk)
             parts.append(self._rest[:length])
             self._rest = self._rest[length:]
             length -= len(parts[-1])
@@ -88,10 +88,10 @@ class Packer:
 
     def close(self) -> None:
         """Release the files."""
-        self._pieces, self.missing = iter(()), None
+        self._chunks, self.missing = iter(()), None
 
 
-def _pieces(data: bytes, segments: Sequence[Segment]) -> Iterator[bytes | DamagedValue]:
+def _chunks(data: bytes, segments: Sequence[Segment]) -> Iterator[bytes | DamagedValue]:
     yield _LENGTH.pack(len(data)) + data
     for segment, entry in zip(segments, decode_manifest(MANIFEST, data).segments, strict=True):
         alive = inverted(unpack_flags(entry.dead, len(segment.keys)))
@@ -101,7 +101,7 @@ def _pieces(data: bytes, segments: Sequence[Segment]) -> Iterator[bytes | Damage
             if kind is DamagedValue:
                 yield from run
             else:
-                yield from in_pieces(cast("Iterator[bytes]", run))
+                yield from in_chunks(cast("Iterator[bytes]", run))
         yield _index(segment)
 
 

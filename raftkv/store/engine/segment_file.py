@@ -18,7 +18,7 @@ from raftkv.pb import storage_pb2
 from raftkv.store.engine.files import Files, SegmentFile
 from raftkv.store.engine.segment import COLUMNS, Segment, narrowest, unpack_flags
 
-PIECE_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 """Size of reads and writes. Each one lets the event loop take the interpreter for a whole switch interval."""
 
 Source = tuple[Segment, bytes]
@@ -47,9 +47,9 @@ def write_segment(files: Files, serial: int, sources: Sequence[Source]) -> Segme
     try:
         file = files.create_segment(serial, written.offset[-1] + len(index))
         offset = 0
-        for piece in in_pieces(chain(values, [index])):
-            file.file.write(offset, piece)
-            offset += len(piece)
+        for chunk in in_chunks(chain(values, [index])):
+            file.file.write(offset, chunk)
+            offset += len(chunk)
         file.file.sync()
     except Exception:
         files.remove(files.segment_path(serial))
@@ -130,23 +130,23 @@ def read_values(segment: Segment, rows: Iterable[int]) -> Iterator[bytes]:
         yield from map(segment.values.__getitem__, rows)
         return
     offsets, verified = segment.offset, segment.verified
-    piece, piece_start, piece_end = b"", 0, 0
+    chunk, chunk_start, chunk_end = b"", 0, 0
     for row in rows:
         start, end = offsets[row], offsets[row + 1]
         if start == end:
             yield b""
             continue
-        if end > piece_end:
-            piece_start, piece_end = start, max(end, min(start + PIECE_BYTES, file.values_bytes))
+        if end > chunk_end:
+            chunk_start, chunk_end = start, max(end, min(start + CHUNK_BYTES, file.values_bytes))
             try:
-                piece = file.file.read(start, piece_end - start)
+                chunk = file.file.read(start, chunk_end - start)
             except OSError:
-                piece = b""
-        if end - piece_start > len(piece):
+                chunk = b""
+        if end - chunk_start > len(chunk):
             # The unreadable part may hold only dead values. Otherwise this finds out which key is affected.
             yield segment.read(row)
         else:
-            yield verified(row, piece[start - piece_start : end - piece_start])
+            yield verified(row, chunk[start - chunk_start : end - chunk_start])
 
 
 def rows_of(flags: bytes) -> Iterator[int]:
@@ -154,14 +154,14 @@ def rows_of(flags: bytes) -> Iterator[int]:
     return compress(range(len(flags)), flags)
 
 
-def in_pieces(values: Iterable[bytes], piece_bytes: int | None = None) -> Iterator[bytes]:
-    """Join values into pieces of about `piece_bytes`, by default `PIECE_BYTES`."""
-    piece_bytes = piece_bytes or PIECE_BYTES
+def in_chunks(values: Iterable[bytes], chunk_bytes: int | None = None) -> Iterator[bytes]:
+    """Join values into chunks of about `chunk_bytes`, by default `CHUNK_BYTES`."""
+    chunk_bytes = chunk_bytes or CHUNK_BYTES
     parts, size = [], 0
     for value in values:
         parts.append(value)
         size += len(value)
-        if size >= piece_bytes:
+        if size >= chunk_bytes:
             yield b"".join(parts)
             parts, size = [], 0
     if size:

@@ -16,14 +16,14 @@ resets it before it is confirmed.
 Both heaps are lazy: a renewal does not change them, and an entry that is due too early is put back. Each call handles
 a limited number of entries, because a hundred thousand renewed leases may become due together. Entries of revoked
 leases stay until they are due, or until they outnumber the others. A new primary starts the timers of its leases in
-slices, or when a lease is used; its time counts from then.
+batches, or when a lease is used; its time counts from then.
 """
 
 import heapq
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from raftkv.store.cooperative import SORT_COST, Ranking, Steps, slices
+from raftkv.store.cooperative import SORT_COST, Ranking, Task, batches
 from raftkv.store.lease.store import Lease
 
 LONGEST_CHECKPOINT_SECONDS = 60.0
@@ -165,14 +165,14 @@ class Lessor:
         self._start_timer(lease)
         return max(0.0, self._expiry[lease.id] - self._now())
 
-    def soonest_first(self, lease_ids: Iterable[int]) -> Steps[Ranking[tuple[float, int]]]:
+    def soonest_first(self, lease_ids: Iterable[int]) -> Task[Ranking[tuple[float, int]]]:
         """Sort the leases that `lease_ids` holds at the first step by expiry, or by id if this member is not primary.
 
         Return their expiry and id.
         """
         ranking = Ranking[tuple[float, int]]()
         ids, expiry = list(lease_ids), self._expiry.copy()
-        for some in slices(ids):
+        for some in batches(ids):
             ranking.add([(expiry.get(lease_id, math.inf), lease_id) for lease_id in some])
             yield SORT_COST * len(some)
         return ranking

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
-from raftkv.store.cooperative import OPERATION_COST, Steps
+from raftkv.store.cooperative import OPERATION_COST, Task
 from raftkv.store.engine import LEASES, META, Backend, Tables
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.attachments import AttachedKeys
@@ -170,7 +170,7 @@ class LeaseStore:
             self._observer.granted(lease)
         return lease
 
-    def revoke(self, lease_id: int) -> Steps[None]:
+    def revoke(self, lease_id: int) -> Task[None]:
         """Remove a lease and delete its keys, in key order and at one revision. Both become visible in the last step.
 
         Raises:
@@ -188,7 +188,7 @@ class LeaseStore:
         if self._observer is not None:
             self._observer.revoked(lease_id)
 
-    def expire(self, lease_ids: Iterable[int], grants: int) -> Steps[None]:
+    def expire(self, lease_ids: Iterable[int], grants: int) -> Task[None]:
         """Revoke those of the leases that still exist, each at its own revision.
 
         `grants` is the number of grants when the leader decided this. A lease that was granted later, with a reused ID,

@@ -10,7 +10,7 @@ A request can hold a hundred thousand writes. Each of n writes is handled O(log 
 from sortedcontainers import SortedList
 
 from raftkv import errors
-from raftkv.store.cooperative import OPERATION_COST, Steps
+from raftkv.store.cooperative import OPERATION_COST, Task
 
 
 class Writes:
@@ -48,7 +48,7 @@ class Writes:
             self.put_cost += max(then.put_cost, otherwise.put_cost)
 
 
-def check_duplicates(branch: Writes) -> Steps[None]:
+def check_duplicates(branch: Writes) -> Task[None]:
     """Check a branch of a transaction for conflicting writes.
 
     Raises:
@@ -68,7 +68,7 @@ class _Written:
         self._deletes: tuple[SortedList[bytes], SortedList[bytes]] | None = None
         """The first keys and the ends of the deletions. A key is deleted if more of them begin than end up to it."""
 
-    def check(self, branch: Writes) -> Steps[None]:
+    def check(self, branch: Writes) -> Task[None]:
         """Check the writes of a branch, and add them."""
         for first, end in branch.deletes:
             self._count_delete(first, end, 1)
@@ -88,7 +88,7 @@ class _Written:
             puts[key] = 1
             yield OPERATION_COST
 
-    def _count(self, branch: Writes, change: int) -> Steps[None]:
+    def _count(self, branch: Writes, change: int) -> Task[None]:
         """Add (1) or remove (-1) the writes of a branch that has been checked."""
         for first, end in branch.deletes:
             self._count_delete(first, end, change)

@@ -5,7 +5,7 @@ from typing import Final
 
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.wire import field_tag, varint
-from raftkv.store.cooperative import SLICE_ITEMS, Steps
+from raftkv.store.cooperative import BATCH_ITEMS, Task
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.keyspace import Keyspace
 from raftkv.store.mvcc.view import ReadView
@@ -38,8 +38,8 @@ class Events:
         self._view.close()
 
     def keys(self, first: int, end: int) -> list[bytes]:
-        """Return the keys of one slice of the changes from `first` to `end`: at least one."""
-        segment, low, high = self._view.history.run(first, min(end, first + 4 * SLICE_ITEMS))
+        """Return the keys of one batch of the changes from `first` to `end`: at least one."""
+        segment, low, high = self._view.history.run(first, min(end, first + 4 * BATCH_ITEMS))
         return segment.keys[low:high]
 
     def describe(self, number: int, with_previous: bool) -> tuple[int, bool, int]:
@@ -54,8 +54,8 @@ class Events:
             size += segment.size[row]
         return revision, not value_bytes, size
 
-    def encode(self, numbers: Sequence[int], with_previous: bool) -> Steps[list[bytes]]:
-        """Return a slice of changes as elements of `WatchResponse.events`.
+    def encode(self, numbers: Sequence[int], with_previous: bool) -> Task[list[bytes]]:
+        """Return a batch of changes as elements of `WatchResponse.events`.
 
         Raises:
             StoreDamaged: a version cannot be read, or fails its checksum.

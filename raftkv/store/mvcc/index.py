@@ -118,7 +118,7 @@ class KeyIndex:
         last = len(self._pages) - 1 if end is None else bisect_left(self._bounds, end) - 1
         return bisect_right(self._bounds, first) - 1, last
 
-    def slice(
+    def batch(
         self, span: Interval, max_keys: int, *, since: int, reverse: bool = False
     ) -> tuple[list[bytes], list[int], Interval | None]:
         """Return up to `max_keys` keys from the start of an interval, or from its end, with their signed numbers, and
@@ -160,7 +160,7 @@ class KeyIndex:
 
         Return the keys, their previous numbers, and the rest of the interval.
         """
-        candidates, _, rest = self.slice(span, max_keys, since=first_number)
+        candidates, _, rest = self.batch(span, max_keys, since=first_number)
         keys: list[bytes] = []
         previous: list[int] = []
         if candidates:

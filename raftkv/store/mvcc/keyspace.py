@@ -14,7 +14,7 @@ from typing import Final
 
 from raftkv import errors
 from raftkv.pb import rpc_pb2
-from raftkv.store.cooperative import OPERATION_COST, SLICE_ITEMS
+from raftkv.store.cooperative import BATCH_ITEMS, OPERATION_COST
 from raftkv.store.engine import META, Backend, Flush, Tables, View
 from raftkv.store.mvcc.attachments import LeaseAttachments
 from raftkv.store.mvcc.interval import Interval
@@ -29,7 +29,7 @@ KEPT_PREVIOUS_BYTES = 256 << 10
 KEPT_PREVIOUS_CHANGES: Final = 2048
 """Limits of a revision with several changes whose previous values survive a compaction at it (docs/decisions/0013)."""
 
-Slice = tuple[list[int], Interval | None, int]
+VersionBatch = tuple[list[int], Interval | None, int]
 """Numbers of records, the rest of their interval (None if nothing is left), and the cost of finding them."""
 
 
@@ -70,15 +70,15 @@ class Keyspace:
     4. Physical compaction removes nothing that a read in progress may need.
     """
 
-    def __init__(self, backend: Backend, *, slice_keys: int = SLICE_ITEMS) -> None:
+    def __init__(self, backend: Backend, *, batch_keys: int = BATCH_ITEMS) -> None:
         """Build the index from the backend."""
         self.backend = backend
         self.history = backend.history
         self.index = load_index(self.history)
         self.counts = StoreCounters()
         self.leases = LeaseAttachments()
-        self.slice_keys = slice_keys
-        """Maximum number of keys per slice."""
+        self.batch_keys = batch_keys
+        """Maximum number of keys per batch."""
         self.generation = 0
         """Number of times that another store has replaced this one."""
         self.revision = stored_revision(backend)
@@ -216,16 +216,16 @@ class Keyspace:
             cost += HOP_COST
         return max(head, 0), cost
 
-    def slice_at(self, span: Interval, position: int, max_keys: int, reverse: bool) -> Slice:
+    def batch_at(self, span: Interval, position: int, max_keys: int, reverse: bool) -> VersionBatch:
         """Return up to `max_keys` versions from the start of an interval, or from its end, before a position.
 
-        The work is bounded, so the slice may have fewer versions, or none, although more follow.
+        The work is bounded, so the batch may have fewer versions, or none, although more follow.
         """
-        keys, heads, rest = self.index.slice(span, self.slice_keys, since=position, reverse=reverse)
+        keys, heads, rest = self.index.batch(span, self.batch_keys, since=position, reverse=reverse)
         numbers: list[int] = []
         cost = OPERATION_COST
         for at, head in enumerate(heads):
-            if len(numbers) == max_keys or cost > 4 * SLICE_ITEMS:
+            if len(numbers) == max_keys or cost > 4 * BATCH_ITEMS:
                 return numbers, (span[0], keys[at - 1]) if reverse else (keys[at], span[1]), cost
             number, hops = self._follow(head, position)
             cost += hops
@@ -234,9 +234,9 @@ class Keyspace:
         return numbers, rest, cost
 
     def growth(self, span: Interval, first: int, end: int) -> tuple[int, int, int]:
-        """Return by how many keys an interval grew through one slice of the records from `first` to `end`, the
-        position after that slice, and its cost."""
-        segment, low, high = self.history.run(first, min(end, first + 8 * SLICE_ITEMS))
+        """Return by how many keys an interval grew through one batch of the records from `first` to `end`, the
+        position after that batch, and its cost."""
+        segment, low, high = self.history.run(first, min(end, first + 8 * BATCH_ITEMS))
         changes = segment.growth[low:high]
         lowest, limit = span
         growth = counted = 0
@@ -314,7 +314,7 @@ class Keyspace:
         swept = self.history.swept
         return bool(self._readers) and min(self._readers) <= (swept if swept < self._floor else self._trimmed)
 
-    def compaction_step(self, max_records: int = SLICE_ITEMS) -> bool:
+    def compaction_step(self, max_records: int = BATCH_ITEMS) -> bool:
         """Visit up to `max_records` changes below the compacted revision. Return whether any are left.
 
         Each removes the version that it replaced, and a deletion also removes itself. All changes at or above the

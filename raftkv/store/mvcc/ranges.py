@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.wire import field_tag, int_field, true_field
-from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Steps
+from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Task
 from raftkv.store.engine import History
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval
@@ -39,7 +39,7 @@ _KEY_ONLY_BYTES: Final = 56
 """Maximum size of an encoded version without a value, besides its key."""
 
 
-def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, response: ChunkedMessage) -> Steps[None]:
+def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, response: ChunkedMessage) -> Task[None]:
     """Append the body of the RangeResponse to `response`.
 
     A request without a revision sees the keyspace before `position`.
@@ -68,7 +68,7 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
     while unread and not (field is None and 0 < limit < found):
         if rest is None:
             raise RuntimeError(f"{unread} of {count} keys are missing before position {position}")
-        numbers, rest, cost = view.keyspace.slice_at(rest, position, unread, descending and field is None)
+        numbers, rest, cost = view.keyspace.batch_at(rest, position, unread, descending and field is None)
         unread -= len(numbers)
         if filtered:
             cost += len(numbers)
@@ -87,7 +87,7 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
             selected.extend(numbers)
         yield cost
         yield from collect(view, kept)
-    while ranking is not None and (items := ranking.take(view.keyspace.slice_keys)):
+    while ranking is not None and (items := ranking.take(view.keyspace.batch_keys)):
         selected.extend([item[2] for item in items])
         yield len(items)
     if limit > 0:
@@ -97,8 +97,8 @@ def read_range(view: ReadView, request: rpc_pb2.RangeRequest, position: int, res
     response.add([tail], len(tail))
 
 
-def read_field(view: ReadView, numbers: list[int], field: str) -> Steps[list[Any]]:
-    """Return a field of `mvccpb.KeyValue` for a slice of versions. Only `value` is read from the disk.
+def read_field(view: ReadView, numbers: list[int], field: str) -> Task[list[Any]]:
+    """Return a field of `mvccpb.KeyValue` for a batch of versions. Only `value` is read from the disk.
 
     Raises:
         StoreDamaged: a value cannot be read, or fails its checksum.
@@ -145,7 +145,7 @@ class RangeStream:
         self._sent = 0
         self._part_keys = FIRST_PART_KEYS
 
-    def next_part(self) -> Steps[RangePart]:
+    def next_part(self) -> Task[RangePart]:
         """Return the next part. Steps that do not reach their end leave the stream where it was.
 
         Raises:
@@ -159,7 +159,7 @@ class RangeStream:
         finally:
             view.close()
 
-    def _read(self, view: ReadView) -> Steps[RangePart]:
+    def _read(self, view: ReadView) -> Task[RangePart]:
         request, rest, count = self._request, self._rest, self._count
         position = view.history.first_at(self._revision + 1)
         if count is None:
@@ -173,7 +173,7 @@ class RangeStream:
             if rest is None:
                 raise RuntimeError(f"some of {count} keys are missing at revision {self._revision}")
             end = rest[1]
-            numbers, rest, cost = view.keyspace.slice_at(rest, position, wanted - len(selected), False)
+            numbers, rest, cost = view.keyspace.batch_at(rest, position, wanted - len(selected), False)
             for number in numbers:
                 segment, row = view.history.find(number)
                 size += len(segment.keys[row]) + _KEY_ONLY_BYTES if request.keys_only else segment.size[row]

@@ -7,7 +7,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import field_tag, int_field
-from raftkv.store.cooperative import BYTES_PER_UNIT, LARGE, SLICE_ITEMS, Steps
+from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, LARGE, Task
 from raftkv.store.engine import History
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.view import ReadView
@@ -21,7 +21,7 @@ MAX_RESPONSE_BYTES = (1 << 31) - 1
 """Size of the largest message that gRPC and protobuf allow."""
 
 
-def collect(view: ReadView, cost: int) -> Steps[None]:
+def collect(view: ReadView, cost: int) -> Task[None]:
     """Count what a request keeps for its response, and wait if that makes it large."""
     if view.collected <= LARGE_KEYS:
         view.collected += cost
@@ -31,7 +31,7 @@ def collect(view: ReadView, cost: int) -> Steps[None]:
 
 def append_versions(
     view: ReadView, numbers: Sequence[int], response: ChunkedMessage, *, keys_only: bool = False, tag: bytes = enc.KV
-) -> Steps[None]:
+) -> Task[None]:
     """Append the versions with these numbers, as the field with this tag.
 
     Raises:
@@ -39,14 +39,14 @@ def append_versions(
         StoreDamaged: a version cannot be read, or fails its checksum.
     """
     if keys_only:
-        for start in range(0, len(numbers), SLICE_ITEMS):
-            keys = [without_value(view.history, number) for number in numbers[start : start + SLICE_ITEMS]]
+        for start in range(0, len(numbers), BATCH_ITEMS):
+            keys = [without_value(view.history, number) for number in numbers[start : start + BATCH_ITEMS]]
             response.add(keys)
             yield 2 * len(keys)
         return
     size = 0
-    for start in range(0, len(numbers), SLICE_ITEMS):
-        sizes = view.history.column("size", numbers[start : start + SLICE_ITEMS])
+    for start in range(0, len(numbers), BATCH_ITEMS):
+        sizes = view.history.column("size", numbers[start : start + BATCH_ITEMS])
         size += sum(sizes)
         yield len(sizes)
     view.response_bytes += size
@@ -71,7 +71,7 @@ def without_value(history: History, number: int) -> bytes:
     return enc.encode_kv(segment.keys[row], create, mod, version, b"", segment.lease[row])
 
 
-def append_put(view: ReadView, request: rpc_pb2.PutRequest, number: int, response: ChunkedMessage) -> Steps[None]:
+def append_put(view: ReadView, request: rpc_pb2.PutRequest, number: int, response: ChunkedMessage) -> Task[None]:
     """Append the body of the PutResponse for the record with this number. Errors are those of `append_versions`."""
     if request.prev_kv and (previous := view.history.column("previous", [number])[0]) > 0:
         yield from append_versions(view, [previous], response)
@@ -84,7 +84,7 @@ def deleted_field(count: int) -> bytes:
 
 def append_deletion(
     view: ReadView, request: rpc_pb2.DeleteRangeRequest, first: int, end: int, response: ChunkedMessage
-) -> Steps[None]:
+) -> Task[None]:
     """Append the body of the DeleteRangeResponse for the records from `first` to `end`.
 
     Errors are those of `append_versions`.
@@ -94,7 +94,7 @@ def append_deletion(
         yield from collect(view, end - first)
         previous: list[int] = []
         while first < end:
-            segment, low, high = view.history.run(first, min(end, first + 8 * SLICE_ITEMS))
+            segment, low, high = view.history.run(first, min(end, first + 8 * BATCH_ITEMS))
             previous += segment.previous[low:high]
             first += high - low
             yield 1 + (high - low) // 8

@@ -12,7 +12,7 @@ from functools import partial
 
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
-from raftkv.store.cooperative import Steps, finish, in_order
+from raftkv.store.cooperative import Task, finish, in_order
 from raftkv.store.mvcc import responses
 from raftkv.store.mvcc.keyspace import Keyspace
 from raftkv.store.mvcc.ranges import COUNT_OF_ONE, read_range
@@ -21,7 +21,7 @@ from raftkv.store.mvcc.validate import CompareAndPut, as_compare_and_put, is_pla
 from raftkv.store.mvcc.view import ReadView
 from raftkv.store.mvcc.writer import DELETE_COST, Writer
 
-Body = bytes | Callable[[ChunkedMessage], Steps[None]]
+Body = bytes | Callable[[ChunkedMessage], Task[None]]
 """The body of the response to a write, or a function that reads and appends it.
 
 Its first step must run before anything else happens to the store. Later writes need not wait for the others, and
@@ -34,7 +34,7 @@ class Store(Keyspace):
 
     # Reads
 
-    def read_range(self, request: rpc_pb2.RangeRequest, response: ChunkedMessage) -> Steps[None]:
+    def read_range(self, request: rpc_pb2.RangeRequest, response: ChunkedMessage) -> Task[None]:
         """Append the body of the RangeResponse to `response`.
 
         Raises:
@@ -63,7 +63,7 @@ class Store(Keyspace):
 
     # Writes
 
-    def write_put(self, request: rpc_pb2.PutRequest) -> Steps[Body]:
+    def write_put(self, request: rpc_pb2.PutRequest) -> Task[Body]:
         """Put one key.
 
         Raises:
@@ -77,14 +77,14 @@ class Store(Keyspace):
         writer.commit()
         return partial(self._put_response, request, number) if request.prev_kv else b""
 
-    def _put_response(self, request: rpc_pb2.PutRequest, number: int, response: ChunkedMessage) -> Steps[None]:
+    def _put_response(self, request: rpc_pb2.PutRequest, number: int, response: ChunkedMessage) -> Task[None]:
         view = ReadView(self)
         try:
             yield from responses.append_put(view, request, number, response)
         finally:
             view.close()
 
-    def write_delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> Steps[Body]:
+    def write_delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> Task[Body]:
         """Delete an interval."""
         writer, first = Writer(self), self.position
         yield from writer.delete_range(request)
@@ -95,17 +95,17 @@ class Store(Keyspace):
 
     def _deletion_response(
         self, request: rpc_pb2.DeleteRangeRequest, first: int, response: ChunkedMessage
-    ) -> Steps[None]:
+    ) -> Task[None]:
         view = ReadView(self)
         try:
             yield from responses.append_deletion(view, request, first, view.now, response)
         finally:
             view.close()
 
-    def delete_attached(self, keys: Collection[bytes]) -> Steps[None]:
+    def delete_attached(self, keys: Collection[bytes]) -> Task[None]:
         """Delete the keys of a lease that ends, in key order and at one revision. The last step commits it."""
         writer = Writer(self)
-        for some, cost in in_order(keys, self.slice_keys):
+        for some, cost in in_order(keys, self.batch_keys):
             if some:
                 writer.delete_attached(some)
             yield cost + 2 * DELETE_COST * len(some)
@@ -138,14 +138,14 @@ class Store(Keyspace):
         failure = request.failure
         if len(failure) != 1 or not (get := failure[0].request_range).key or not is_plain_get(get):
             return None
-        pieces = self.cached_get(get.key)
-        if pieces is None:
+        chunks = self.cached_get(get.key)
+        if chunks is None:
             return None
         self.counts.ranges += 1
-        body = b"".join(pieces)
+        body = b"".join(chunks)
         return op_head(RANGE, self.revision, len(body)) + body
 
-    def write_txn(self, request: rpc_pb2.TxnRequest) -> Steps[Body]:
+    def write_txn(self, request: rpc_pb2.TxnRequest) -> Task[Body]:
         """Run a transaction.
 
         Raises:
@@ -158,7 +158,7 @@ class Store(Keyspace):
     # The same operations at once, for programs without an event loop. They block, and return the body of the response.
 
     def range(self, request: rpc_pb2.RangeRequest) -> list[bytes]:
-        """Like `read_range`. The body is in pieces."""
+        """Like `read_range`. The body is in chunks."""
         response = ChunkedMessage()
         finish(self.read_range(request, response))
         return list(response)
@@ -178,7 +178,7 @@ class Store(Keyspace):
         return _complete(self.write_txn(request)) if body is None else body
 
 
-def _complete(write: Steps[Body]) -> bytes:
+def _complete(write: Task[Body]) -> bytes:
     body = finish(write)
     if isinstance(body, bytes):
         return body

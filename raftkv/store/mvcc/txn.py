@@ -16,7 +16,7 @@ from typing import Any, Final
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.wire import field_tag, int_field, true_field, varint
-from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, SLICE_ITEMS, Steps
+from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, OPERATION_COST, Task
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.keyspace import Keyspace
@@ -71,8 +71,8 @@ class Txn:
         """Number of writes that are in the response."""
 
     def read(
-        self, request: rpc_pb2.TxnRequest, response: ChunkedMessage, checks: Steps[None] | None = None
-    ) -> Steps[None]:
+        self, request: rpc_pb2.TxnRequest, response: ChunkedMessage, checks: Task[None] | None = None
+    ) -> Task[None]:
         """Run a read-only transaction at the revision of its first step. Append the body of the TxnResponse.
 
         `checks` run first. Writes during them are not seen, because they may follow the revocation of a permission.
@@ -91,7 +91,7 @@ class Txn:
         finally:
             view.close()
 
-    def write(self, request: rpc_pb2.TxnRequest) -> Steps[None]:
+    def write(self, request: rpc_pb2.TxnRequest) -> Task[None]:
         """Evaluate the compares, check the operations and apply the writes. Nothing else may write meanwhile.
 
         Raises:
@@ -117,7 +117,7 @@ class Txn:
             self._positions.append(keyspace.history.end)
         writer.commit()
 
-    def respond(self, response: ChunkedMessage) -> Steps[None]:
+    def respond(self, response: ChunkedMessage) -> Task[None]:
         """Append the body of the TxnResponse. The first step must directly follow the last one of `write`."""
         view = ReadView(self._keyspace)
         try:
@@ -125,7 +125,7 @@ class Txn:
         finally:
             view.close()
 
-    def _decide(self, view: ReadView, request: rpc_pb2.TxnRequest) -> Steps[Branch]:
+    def _decide(self, view: ReadView, request: rpc_pb2.TxnRequest) -> Task[Branch]:
         keyspace = self._keyspace
         succeeded = True
         for compare in request.compare:
@@ -163,7 +163,7 @@ class Txn:
             yield OPERATION_COST
         return succeeded, operations
 
-    def _respond(self, view: ReadView, branch: Branch, response: ChunkedMessage) -> Steps[None]:
+    def _respond(self, view: ReadView, branch: Branch, response: ChunkedMessage) -> Task[None]:
         succeeded, operations = branch
         if succeeded:
             response.add([SUCCEEDED])
@@ -193,12 +193,12 @@ class Txn:
             yield OPERATION_COST + len(body.parts)
 
 
-def _holds_for_all(view: ReadView, compare: rpc_pb2.Compare) -> Steps[bool]:
+def _holds_for_all(view: ReadView, compare: rpc_pb2.Compare) -> Task[bool]:
     yield OPERATION_COST
     rest: Interval | None = interval(compare.key, compare.range_end)
     empty = True
     while rest is not None:
-        numbers, rest, cost = view.keyspace.slice_at(rest, view.now, SLICE_ITEMS, False)
+        numbers, rest, cost = view.keyspace.batch_at(rest, view.now, BATCH_ITEMS, False)
         yield cost + len(numbers)
         if numbers:
             empty = False
@@ -208,8 +208,8 @@ def _holds_for_all(view: ReadView, compare: rpc_pb2.Compare) -> Steps[bool]:
     return not empty or (yield from _all_satisfy(view, [], compare))
 
 
-def _all_satisfy(view: ReadView, numbers: list[int], compare: rpc_pb2.Compare) -> Steps[bool]:
-    """Return whether a slice of versions satisfies a compare; for an empty one, whether a missing key does."""
+def _all_satisfy(view: ReadView, numbers: list[int], compare: rpc_pb2.Compare) -> Task[bool]:
+    """Return whether a batch of versions satisfies a compare; for an empty one, whether a missing key does."""
     field, holds = _FIELDS.get(compare.target), _RESULTS.get(compare.result)
     if not numbers and field == "value":
         return False

@@ -6,7 +6,7 @@ from typing import Final
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
-from raftkv.store.cooperative import OPERATION_COST, Steps, finish
+from raftkv.store.cooperative import OPERATION_COST, Task, finish
 from raftkv.store.mvcc.duplicates import Writes, check_duplicates
 
 _SORT_ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
@@ -103,7 +103,7 @@ class TxnSummary:
         """Whether all operations are serializable ranges."""
 
 
-def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[TxnSummary]:
+def check_txn(request: rpc_pb2.TxnRequest, max_ops: int) -> Task[TxnSummary]:
     """Check a transaction.
 
     As in etcd, a transaction uses as many of `max_ops` as its longest list (compares, success or failure) has elements.
@@ -130,7 +130,7 @@ def put_cost(request: rpc_pb2.TxnRequest) -> int:
     return finish(check_txn(request, sys.maxsize)).put_cost
 
 
-def has_put(request: rpc_pb2.TxnRequest) -> Steps[bool]:
+def has_put(request: rpc_pb2.TxnRequest) -> Task[bool]:
     """Return whether any branch of a transaction contains a put."""
     for branch in (request.success, request.failure):
         for op in branch:
@@ -184,7 +184,7 @@ def as_compare_and_put(request: rpc_pb2.TxnRequest) -> CompareAndPut | None:
     return CompareAndPut(request, key, compare.mod_revision, put)
 
 
-def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int, summary: TxnSummary) -> Steps[tuple[Writes, Writes]]:
+def _check_operations(request: rpc_pb2.TxnRequest, max_ops: int, summary: TxnSummary) -> Task[tuple[Writes, Writes]]:
     """Check each compare and operation by itself, and return the writes of both branches."""
     compares, success, failure = request.compare, request.success, request.failure
     left = max_ops - max(len(compares), len(success), len(failure))

@@ -7,7 +7,7 @@ remove what was readable when it was opened.
 from collections.abc import Sequence
 
 from raftkv import errors
-from raftkv.store.cooperative import OPERATION_COST, Steps
+from raftkv.store.cooperative import OPERATION_COST, Task
 from raftkv.store.engine import History
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.keyspace import Keyspace
@@ -69,7 +69,7 @@ class ReadView:
         if 0 < revision < self._compacted:
             raise errors.Compacted
 
-    def count(self, span: Interval, position: int) -> Steps[int]:
+    def count(self, span: Interval, position: int) -> Task[int]:
         """Return the number of keys in an interval before a position: the current number minus its growth since."""
         yield OPERATION_COST
         if span[1] == span[0] + b"\0":
@@ -81,7 +81,7 @@ class ReadView:
             yield cost
         return count
 
-    def read(self, numbers: Sequence[int]) -> Steps[list[bytes]]:
+    def read(self, numbers: Sequence[int]) -> Task[list[bytes]]:
         """Return the encoded versions with these numbers.
 
         Raises:

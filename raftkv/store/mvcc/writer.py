@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftkv.pb import rpc_pb2
-from raftkv.store.cooperative import OPERATION_COST, Steps
+from raftkv.store.cooperative import OPERATION_COST, Task
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.keyspace import Keyspace
@@ -22,7 +22,7 @@ class Writer:
         self._keyspace = keyspace
         self._counted = keyspace.counts.operations
 
-    def value_for(self, request: rpc_pb2.PutRequest) -> Steps[bytes]:
+    def value_for(self, request: rpc_pb2.PutRequest) -> Task[bytes]:
         """Return the value that a put stores: its own, or with `ignore_value` the current one.
 
         Raises:
@@ -67,23 +67,23 @@ class Writer:
         keyspace.counts.puts += 1
         keyspace.counts.put_bytes += len(key) + len(value)
 
-    def delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> Steps[None]:
+    def delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> Task[None]:
         """Delete an interval."""
         keyspace = self._keyspace
         keyspace.counts.delete_ranges += 1
         keyspace.counts.ranges += request.prev_kv
         rest: Interval | None = interval(request.key, request.range_end)
         while rest is not None:
-            keys, previous, rest = keyspace.index.delete_some(rest, keyspace.slice_keys, keyspace.history.end)
+            keys, previous, rest = keyspace.index.delete_some(rest, keyspace.batch_keys, keyspace.history.end)
             if keys:
                 if keyspace.leases:
                     for key, lease in zip(keys, keyspace.history.column("lease", previous), strict=True):
                         keyspace.leases.detach(lease, key)
                 self._append_deletions(keys, previous)
-            yield OPERATION_COST + DELETE_COST * (len(keys) if rest is None else keyspace.slice_keys)
+            yield OPERATION_COST + DELETE_COST * (len(keys) if rest is None else keyspace.batch_keys)
 
     def delete_attached(self, keys: Sequence[bytes]) -> None:
-        """Delete a slice of the keys of a lease that ends. They stay attached to it."""
+        """Delete a batch of the keys of a lease that ends. They stay attached to it."""
         index, first = self._keyspace.index, self._keyspace.history.end
         self._keyspace.counts.delete_ranges += len(keys)
         self._append_deletions(list(keys), [index.set(key, -number)[1] for number, key in enumerate(keys, first)])

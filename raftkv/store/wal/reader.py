@@ -1,4 +1,4 @@
-"""Reads a segment piece by piece, so that it is never in memory as a whole."""
+"""Reads a segment chunk by chunk, so that it is never in memory as a whole."""
 
 from raftkv.system.disk import File
 
@@ -31,7 +31,7 @@ class Reader:
         end, last = start, b""
         # Forwards, because the system reads ahead only in that direction.
         for offset in range(start, self.size, WINDOW_BYTES):
-            piece = self._file.read(offset, WINDOW_BYTES)
-            if not _ZEROS.startswith(piece):
-                end, last = offset, piece
+            chunk = self._file.read(offset, WINDOW_BYTES)
+            if not _ZEROS.startswith(chunk):
+                end, last = offset, chunk
         return end + len(last.rstrip(b"\0"))

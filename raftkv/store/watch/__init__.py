@@ -4,7 +4,7 @@ The package does not depend on an event loop or on gRPC. The replica passes comm
 sync watchers with history; `api` sends the queued responses.
 """
 
-from raftkv.store.watch.hub import Hub, WatchStream, watched_interval
+from raftkv.store.watch.hub import WatchHub, WatchStream, watched_interval
 from raftkv.store.watch.queue import SEND_BYTES
 
-__all__ = ["SEND_BYTES", "Hub", "WatchStream", "watched_interval"]
+__all__ = ["SEND_BYTES", "WatchHub", "WatchStream", "watched_interval"]

@@ -10,7 +10,7 @@ from typing import Final
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import bytes_field, field_tag, int_field, true_field
-from raftkv.store.cooperative import BYTES_PER_UNIT, SLICE_ITEMS, Steps
+from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, Task
 from raftkv.store.mvcc import Events, responses
 
 PREV_KV: Final = 1
@@ -40,7 +40,7 @@ _PREFIX = struct.Struct(">BI")
 class EventBatch:
     """The events of one response: whole revisions from `first` to `last`, shared by all watchers that receive them."""
 
-    __slots__ = ("_heads", "count", "first", "header", "last", "pieces", "size", "used")
+    __slots__ = ("_heads", "chunks", "count", "first", "header", "last", "size", "used")
 
     def __init__(self) -> None:
         self.first = self.last = 0
@@ -48,8 +48,8 @@ class EventBatch:
         """Number of events. It is 0 if the options have filtered out all changes."""
         self.used = 0
         """Index of the first change that is left for the next response."""
-        self.pieces: list[bytes] = []
-        """The events, joined into pieces that each fit into a fragment, or are a single larger event."""
+        self.chunks: list[bytes] = []
+        """The events, joined into chunks that each fit into a fragment, or are a single larger event."""
         self.size = 0
         self.header = b""
         """Encoded response header."""
@@ -64,16 +64,16 @@ class EventBatch:
             head = self._heads[watch_id] = _PREFIX.pack(0, len(fields) + self.size) + fields
         return head
 
-    def fragment_head(self, watch_id: int, piece: int) -> bytes:
-        """Return the head of a response with only one of the pieces."""
-        more = _FRAGMENT if piece < len(self.pieces) - 1 else b""
+    def fragment_head(self, watch_id: int, chunk: int) -> bytes:
+        """Return the head of a response with only one of the chunks."""
+        more = _FRAGMENT if chunk < len(self.chunks) - 1 else b""
         fields = self.header + int_field(_WATCH_ID, watch_id) + more
-        return _PREFIX.pack(0, len(fields) + len(self.pieces[piece])) + fields
+        return _PREFIX.pack(0, len(fields) + len(self.chunks[chunk])) + fields
 
 
 def next_batch(
     events: Events, changes: Sequence[int], start: int, options: int, fragment_bytes: int
-) -> Steps[EventBatch]:
+) -> Task[EventBatch]:
     """Return the next response, without its header, for a watcher that continues at `changes[start]`.
 
     `changes` are the numbers of the changes to its keys, in order.
@@ -83,23 +83,23 @@ def next_batch(
         StoreDamaged: a version cannot be read, or fails its checksum.
     """
     batch, with_previous = EventBatch(), bool(options & PREV_KV)
-    slices: list[list[int]] = [[]]
-    at, size, sliced = start, 0, 0
+    groups: list[list[int]] = [[]]
+    at, size, grouped = start, 0, 0
     while at < len(changes):
         revision, deleted, event_bytes = events.describe(changes[at], with_previous)
         if not options & (NO_DELETE if deleted else NO_PUT):
             if revision != batch.last and size >= MERGE_BYTES:
                 break
-            if len(slices[-1]) == SLICE_ITEMS or size - sliced >= ENCODE_BYTES:
-                slices.append([])
-                sliced = size
-            slices[-1].append(changes[at])
+            if len(groups[-1]) == BATCH_ITEMS or size - grouped >= ENCODE_BYTES:
+                groups.append([])
+                grouped = size
+            groups[-1].append(changes[at])
             batch.first, batch.last = batch.first or revision, revision
             batch.count += 1
             size += event_bytes + _EVENT_BYTES
         at += 1
-        if not (at - start) % SLICE_ITEMS:
-            yield SLICE_ITEMS
+        if not (at - start) % BATCH_ITEMS:
+            yield BATCH_ITEMS
     batch.used = at
     if size + MAX_HEAD_BYTES > responses.MAX_RESPONSE_BYTES:
         raise StatusError(
@@ -107,21 +107,21 @@ def next_batch(
             f"raftkv: the events of revision {batch.last} have about {size} bytes, more than a gRPC message can hold: "
             "read the keys again, and watch from there",
         )
-    piece: list[bytes] = []
+    chunk: list[bytes] = []
     size = 0
-    for numbers in slices:
+    for numbers in groups:
         encoded = yield from events.encode(numbers, with_previous)
         before = batch.size
         for event in encoded:
-            if piece and size + len(event) + MAX_HEAD_BYTES > fragment_bytes:
-                batch.pieces.append(b"".join(piece))
-                piece, size = [], 0
-            piece.append(event)
+            if chunk and size + len(event) + MAX_HEAD_BYTES > fragment_bytes:
+                batch.chunks.append(b"".join(chunk))
+                chunk, size = [], 0
+            chunk.append(event)
             size += len(event)
             batch.size += len(event)
         yield 1 + 2 * len(encoded) + (batch.size - before) // BYTES_PER_UNIT
     # `join` does not copy a single event.
-    batch.pieces.append(b"".join(piece))
+    batch.chunks.append(b"".join(chunk))
     return batch
 
 

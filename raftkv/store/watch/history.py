@@ -1,23 +1,23 @@
-"""Slices of history, for watchers that have not caught up with the store."""
+"""Batches of history, for watchers that have not caught up with the store."""
 
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable
 
-from raftkv.store.cooperative import SLICE_ITEMS, SORT_COST, Steps
+from raftkv.store.cooperative import BATCH_ITEMS, SORT_COST, Task
 from raftkv.store.mvcc import Events, Store
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.watch.event import EventBatch, next_batch
 
-SLICE_BYTES = 32 << 10
-SLICE_REVISIONS = 1000
-"""Limits of one slice on a member without writes. Reading and sending it takes a few milliseconds."""
-SLICE_SECONDS = 0.1
-"""Time after which a slice ends early. The cost of a previous value varies a hundredfold, so sizes cannot bound it."""
+BATCH_BYTES = 32 << 10
+BATCH_REVISIONS = 1000
+"""Limits of one batch on a member without writes. Reading and sending it takes a few milliseconds."""
+BATCH_SECONDS = 0.1
+"""Time after which a batch ends early. The cost of a previous value varies a hundredfold, so sizes cannot bound it."""
 EVENT_BYTES = 2 << 10
 """Fixed cost of an event. Work is measured in bytes: those of keys and values, plus this for each event."""
 SHARE_FACTOR = 3
-"""Work that a slice may do for each unit of work in puts. It also covers the deletion that may follow each put."""
+"""Work that a batch may do for each unit of work in puts. It also covers the deletion that may follow each put."""
 SAVED_BYTES = 2 << 20
 """Share above which no more is saved up while all unsynced watchers wait for their clients."""
 
@@ -25,7 +25,7 @@ SAVED_BYTES = 2 << 20
 class CatchUpShare:
     """The work that catching up has earned. It grows with the writes, so that history is read faster than it grows.
 
-    Deletions earn nothing: one request may delete a million keys, and the next slice must not be as large.
+    Deletions earn nothing: one request may delete a million keys, and the next batch must not be as large.
     """
 
     def __init__(self, store: Store) -> None:
@@ -50,7 +50,7 @@ def _written(store: Store) -> int:
     return store.counts.puts * EVENT_BYTES + store.counts.put_bytes
 
 
-class HistorySlice:
+class HistoryBatch:
     """All changes of the revisions from `first` to `last`. It must be loaded, and closed."""
 
     def __init__(
@@ -62,7 +62,7 @@ class HistorySlice:
         self._header = header
         self._fragment_bytes = fragment_bytes
         self._clock = clock
-        self._deadline = clock() + SLICE_SECONDS
+        self._deadline = clock() + BATCH_SECONDS
         self._start = min(store.history.first_at(first), store.position)
         self._events = Events(store, self._start)
         self._runs: list[tuple[list[bytes], array[int]]] = []
@@ -74,20 +74,20 @@ class HistorySlice:
         """Let compaction continue."""
         self._events.close()
 
-    def load(self, share: int) -> Steps[None]:
+    def load(self, share: int) -> Task[None]:
         """Take whole revisions until a limit is reached and the work of `share` (bytes) is done. No value is read."""
         events = self._events
         end, size, last = self._start, 0, 0
         while end < events.end:
             revision, _, event_bytes = events.describe(end, False)
             if last and revision != last:
-                full = size >= SLICE_BYTES or revision - self.first >= SLICE_REVISIONS
+                full = size >= BATCH_BYTES or revision - self.first >= BATCH_REVISIONS
                 if full and size + (end - self._start) * EVENT_BYTES >= share:
                     self.last = last
                     break
             end, size, last = end + 1, size + event_bytes, revision
-            if not end % SLICE_ITEMS:
-                yield SLICE_ITEMS
+            if not end % BATCH_ITEMS:
+                yield BATCH_ITEMS
         first = self._start
         while first < end:
             keys = events.keys(first, end)
@@ -97,11 +97,11 @@ class HistorySlice:
             yield SORT_COST * len(keys) // 4
 
     def overdue(self) -> bool:
-        """Return whether the slice has used up its time."""
+        """Return whether the batch has used up its time."""
         return self._clock() > self._deadline
 
-    def batch(self, span: Interval, options: int, min_revision: int) -> Steps[tuple[EventBatch, bool]]:
-        """Return the next response for a watcher, and whether more may follow in this slice. Watchers that want the
+    def batch(self, span: Interval, options: int, min_revision: int) -> Task[tuple[EventBatch, bool]]:
+        """Return the next response for a watcher, and whether more may follow in this batch. Watchers that want the
         same share the result. Errors are those of `next_batch`.
 
         Responses are encoded on demand, because a slow client takes only the first ones.
@@ -120,7 +120,7 @@ class HistorySlice:
             self._batches[wanted] = batch
         return batch, batch.used < len(changes)
 
-    def _select(self, span: Interval) -> Steps[list[int]]:
+    def _select(self, span: Interval) -> Task[list[int]]:
         """Return the changes of an interval, in order of revision, without examining all others."""
         first, end = span
         changes: list[int] = []

@@ -1,21 +1,21 @@
 """The hub sends each committed change once to every watcher that wants it.
 
 As in etcd, a watcher is *synced* or *unsynced*. Synced watchers are in the index and receive each change when it is
-applied. A watcher that starts in the past, or whose stream has a full queue, is unsynced: it receives slices of history
-until it has caught up with the store. Watchers change between the two states only between two changes of the store, so
-no event is lost or repeated.
+applied. A watcher that starts in the past, or whose stream has a full queue, is unsynced: it receives batches of
+history until it has caught up with the store. Watchers change between the two states only between two changes of the
+store, so no event is lost or repeated.
 
 `notify` and `sync` take steps (`raftkv.store.cooperative`), because a revision may be large and values may be on a cold
 disk. While `notify` is in progress, the store gets no new revision, and `sync` takes no step. Between two steps of
 `sync`, the store may change and `notify` may run. Clients come and go between any two steps.
 
-Unsynced watchers share slices. Streams are served in rotation: a slice starts where the first unsynced watcher of the
+Unsynced watchers share batches. Streams are served in rotation: a batch starts where the first unsynced watcher of the
 next stream continues, and also serves all others that continue within it. A watcher that is far behind therefore does
 not delay one that has nearly caught up.
 
-While writes continue, rotation among many positions would let all of them fall behind. Two slices are then sent, whose
+While writes continue, rotation among many positions would let all of them fall behind. Two batches are then sent, whose
 size grows with the writes. One starts at the watcher that is closest to the store's revision, which soon becomes
-synced. If its client is too slow to accept the slice, or it needs only a part, the next closest one gets a slice too.
+synced. If its client is too slow to accept the batch, or it needs only a part, the next closest one gets a batch too.
 The other starts at the farthest watcher, and takes the others along as it reaches their positions.
 """
 
@@ -28,18 +28,18 @@ from typing import NamedTuple
 from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import GO_NAMES, Code, StatusError
-from raftkv.store.cooperative import OPERATION_COST, Steps
+from raftkv.store.cooperative import OPERATION_COST, Task
 from raftkv.store.mvcc import Events, Store
 from raftkv.store.mvcc.interval import EVERYTHING, Interval, interval
 from raftkv.store.watch import event as wire
 from raftkv.store.watch.event import NO_DELETE, NO_PUT, PREV_KV, EventBatch, next_batch
-from raftkv.store.watch.history import SLICE_SECONDS, CatchUpShare, HistorySlice
+from raftkv.store.watch.history import BATCH_SECONDS, CatchUpShare, HistoryBatch
 from raftkv.store.watch.index import WatcherGroup, WatcherIndex
 from raftkv.store.watch.queue import ResponseQueue, WatchMemory
 
-SLICE_WATCHERS = 500
-"""Maximum number of watchers per slice of history."""
-CLOSEST_SLICES = 8
+BATCH_WATCHERS = 500
+"""Maximum number of watchers per batch of history."""
+CLOSEST_BATCHES = 8
 """Maximum number of watchers that are offered the share of the closest one in one event loop iteration."""
 FAN_OUT = 5000
 """Maximum number of watchers notified while changes are applied. All others become unsynced."""
@@ -111,7 +111,7 @@ class WatchStream:
     __slots__ = ("_hub", "_ids", "_send_now", "events_sent", "queue", "unsynced", "watchers")
 
     def __init__(
-        self, hub: "Hub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
+        self, hub: "WatchHub", on_ready: Callable[[], None], send_now: Callable[[], None] | None, deep: bool
     ) -> None:
         self._hub = hub
         self._ids = count()
@@ -199,13 +199,13 @@ class WatchStream:
         """Queue events for a watcher. The queue must not be full."""
         watcher.quiet = False
         self.events_sent += batch.count
-        if watcher.fragment and len(batch.pieces) > 1:
-            for number, piece in enumerate(batch.pieces):
-                self.queue.add(piece, batch.fragment_head(watcher.id, number))
+        if watcher.fragment and len(batch.chunks) > 1:
+            for number, chunk in enumerate(batch.chunks):
+                self.queue.add(chunk, batch.fragment_head(watcher.id, number))
         else:
-            self.queue.add(batch.pieces[0], batch.head(watcher.id))
-            for piece in batch.pieces[1:]:
-                self.queue.extend(piece)
+            self.queue.add(batch.chunks[0], batch.head(watcher.id))
+            for chunk in batch.chunks[1:]:
+                self.queue.extend(chunk)
         if self._send_now is not None and not self.queue.has_room:
             self._send_now()
 
@@ -228,7 +228,7 @@ class WatchCounters(NamedTuple):
     events: int
 
 
-class Hub:
+class WatchHub:
     """All watchers of one member.
 
     Invariants:
@@ -252,7 +252,7 @@ class Hub:
         """`header` encodes the response header of a revision. `on_unsynced` is called when `sync` has work.
 
         `rng` balances the index; clients must not know its seed. `max_bytes` limits the memory of all watchers, and
-        separately that of all queues. `clock` returns seconds, and limits the duration of a slice.
+        separately that of all queues. `clock` returns seconds, and limits the duration of a batch.
         """
         self._store = store
         self._header = header
@@ -351,9 +351,9 @@ class Hub:
 
     # Synced watchers
 
-    def notify(self, *, overloaded: bool = False) -> Steps[None]:
+    def notify(self, *, overloaded: bool = False) -> Task[None]:
         """Send all revisions since the last call to the synced watchers. The first step must precede any compaction
-        step. The slices of unsynced watchers grow with the writes, unless the member is `overloaded`."""
+        step. The batches of unsynced watchers grow with the writes, unless the member is `overloaded`."""
         store = self._store
         if self._index and self._position < store.position:
             events = Events(store, self._position)
@@ -367,7 +367,7 @@ class Hub:
         while self._postponed:
             self._postponed.popitem()[0].periodic_progress()
 
-    def _notify(self, events: Events) -> Steps[None]:
+    def _notify(self, events: Events) -> Task[None]:
         by_group: defaultdict[WatcherGroup[Watcher], list[int]] = defaultdict(list)
         number = self._position
         while number < events.end:
@@ -471,48 +471,48 @@ class Hub:
         """Whether `sync` has work."""
         return bool(self._resumable)
 
-    def sync(self) -> Steps[None]:
+    def sync(self) -> Task[None]:
         """Send one round of history to unsynced watchers. On a warm disk, this takes a few milliseconds."""
         leader = next(iter(self._resumable), None)
         if leader is None:
             return
         share = self._share.take()
         if not share:
-            yield from self._send_slice(next(iter(leader.unsynced)), 0)
+            yield from self._send_batch(next(iter(leader.unsynced)), 0)
         else:
             served = yield from self._serve_closest(share)
             farthest = min(self._waiting(), key=_position, default=None)
             if farthest is not None and farthest not in served:
-                yield from self._send_slice(farthest, share)
+                yield from self._send_batch(farthest, share)
         if leader in self._resumable:
-            # The next slice starts with another stream.
+            # The next batch starts with another stream.
             del self._resumable[leader]
             self._resumable[leader] = None
         self._answer_all_progress()
 
-    def _serve_closest(self, share: int) -> Steps[set[Watcher]]:
-        """Send slices to the watchers closest to the store's revision until one has used the share. Return them."""
+    def _serve_closest(self, share: int) -> Task[set[Watcher]]:
+        """Send batches to the watchers closest to the store's revision until one has used the share. Return them."""
         served: set[Watcher] = set()
-        deadline = self._clock() + SLICE_SECONDS / 4
-        for _ in range(CLOSEST_SLICES):
+        deadline = self._clock() + BATCH_SECONDS / 4
+        for _ in range(CLOSEST_BATCHES):
             closest = max(filterfalse(served.__contains__, self._waiting()), key=_position, default=None)
             if closest is None:
                 break
-            some = yield from self._send_slice(closest, share)
+            some = yield from self._send_batch(closest, share)
             served.update(some)
             stream = closest.stream
             if (closest in stream.unsynced and stream.queue.has_room) or self._clock() > deadline:
                 break
         return served
 
-    def _send_slice(self, first: Watcher, share: int) -> Steps[list[Watcher]]:
-        """Send the slice at which a watcher continues to all watchers that continue within it, as long as its time
+    def _send_batch(self, first: Watcher, share: int) -> Task[list[Watcher]]:
+        """Send the batch at which a watcher continues to all watchers that continue within it, as long as its time
         lasts. Return these watchers."""
         served: list[Watcher] = []
         if first.next_revision < self._store.compacted_revision:
             self._cancel_compacted(first.stream)
         else:
-            history = HistorySlice(self._store, first.next_revision, self._header, self.fragment_bytes, self._clock)
+            history = HistoryBatch(self._store, first.next_revision, self._header, self.fragment_bytes, self._clock)
             try:
                 yield from history.load(share)
                 for watcher in self._watchers_within(history, first):
@@ -533,11 +533,11 @@ class Hub:
 
     def _waiting(self) -> Iterator[Watcher]:
         """Iterate over the first unsynced watchers whose queues have room."""
-        return islice(chain.from_iterable(stream.unsynced for stream in self._resumable), 8 * SLICE_WATCHERS)
+        return islice(chain.from_iterable(stream.unsynced for stream in self._resumable), 8 * BATCH_WATCHERS)
 
-    def _watchers_within(self, history: HistorySlice, first: Watcher) -> list[Watcher]:
-        """Return the watcher that the slice was read for, and others that continue within it or need no history."""
-        # The store may have been compacted while the slice was loaded.
+    def _watchers_within(self, history: HistoryBatch, first: Watcher) -> list[Watcher]:
+        """Return the watcher that the batch was read for, and others that continue within it or need no history."""
+        # The store may have been compacted while the batch was loaded.
         lowest = max(history.first, self._store.compacted_revision)
         others = [
             watcher
@@ -545,12 +545,12 @@ class Hub:
             if watcher is not first
             and (lowest <= watcher.next_revision <= history.last or watcher.next_revision > self.revision)
         ]
-        return [first, *others[: SLICE_WATCHERS - 1]]
+        return [first, *others[: BATCH_WATCHERS - 1]]
 
-    def _send_history(self, watcher: Watcher, history: HistorySlice) -> Steps[None]:
+    def _send_history(self, watcher: Watcher, history: HistoryBatch) -> Task[None]:
         stream = watcher.stream
         if watcher in stream.unsynced:
-            # The next slice of this stream starts with another watcher.
+            # The next batch of this stream starts with another watcher.
             del stream.unsynced[watcher]
             stream.unsynced[watcher] = None
         while watcher in stream.unsynced and not stream.queue.full:
@@ -564,14 +564,14 @@ class Hub:
             if batch.count:
                 stream.send(watcher, batch)
             if not more:
-                self._slice_done(watcher, history)
+                self._batch_done(watcher, history)
                 return
             watcher.next_revision = batch.last + 1
             if history.overdue():
                 return
             yield OPERATION_COST
 
-    def _slice_done(self, watcher: Watcher, history: HistorySlice) -> None:
+    def _batch_done(self, watcher: Watcher, history: HistoryBatch) -> None:
         if history.last < self.revision:
             watcher.next_revision = max(watcher.next_revision, history.last + 1)
         else:

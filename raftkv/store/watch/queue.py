@@ -146,10 +146,10 @@ class ResponseQueue:
         size = 0
         while size < max_bytes and buffers:
             buffer = buffers[0]
-            piece = buffer[self._offset : self._offset + max_bytes]
-            taken.append(piece)
-            size += len(piece)
-            self._offset += len(piece)
+            chunk = buffer[self._offset : self._offset + max_bytes]
+            taken.append(chunk)
+            size += len(chunk)
+            self._offset += len(chunk)
             if self._offset < len(buffer):
                 break
             buffers.popleft()

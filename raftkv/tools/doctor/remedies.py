@@ -91,7 +91,7 @@ class Remedy(Enum):
     )
 
     # Speed
-    HAND_OVER = "Move the leadership to another member first."
+    TRANSFER_LEADERSHIP = "Move the leadership to another member first."
     FASTER_DISK = (
         "Give it an SSD of its own, where a sync takes less than 10 ms. On its machine, iostat shows the load."
     )

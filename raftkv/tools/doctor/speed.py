@@ -53,7 +53,7 @@ def _slow_now(seen: Observation) -> str:
     return _slow_syncs(seen.increase(f"{SYNCS}_count"), fast, seen.increase(f"{SYNCS}_sum"))
 
 
-def _hand_over(facts: Facts, one: MemberFacts) -> list[str]:
+def _transfer_commands(facts: Facts, one: MemberFacts) -> list[str]:
     """Return the command that moves the leadership away from a member, if it leads and another one is better."""
     others = [other for other in facts.members if other is not one and other.seen.serves and not _slow_now(other.seen)]
     if one is not facts.leader or not others:
@@ -65,9 +65,9 @@ def disks(facts: Facts) -> Iterator[Finding]:
     """Report disks that are stalled or slow."""
     for one in facts.members:
         name, seen, total = one.name, one.seen, one.seen.after.total
-        hand_over = _hand_over(facts, one)
-        advice = advise(*([Remedy.HAND_OVER] if hand_over else []), Remedy.FASTER_DISK)
-        commands = [*hand_over, "iostat -x 1"]
+        transfer = _transfer_commands(facts, one)
+        advice = advise(*([Remedy.TRANSFER_LEADERSHIP] if transfer else []), Remedy.FASTER_DISK)
+        commands = [*transfer, "iostat -x 1"]
         if seen.stalled:
             evidence = ["A write to its disk has taken longer than an election timeout.", *seen.sends_away]
             yield Finding(

@@ -9,7 +9,7 @@ import random
 from raftkv.pb import rpc_pb2
 from raftkv.raft import InstallSnapshot, Message
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.stalls import PATIENCE_SECONDS, PUT, StallTrial
+from raftkv.tools.simulation.stalls import PUT, TRIAL_TIMEOUT_SECONDS, StallTrial
 
 RANGE = "/etcdserverpb.KV/Range"
 REQUESTS = {
@@ -106,7 +106,7 @@ class FailoverTrial(StallTrial):
         """
 
         def wait() -> None:
-            self._cluster.run_until(lambda: all(call.done() for call in calls.values()), PATIENCE_SECONDS)
+            self._cluster.run_until(lambda: all(call.done() for call in calls.values()), TRIAL_TIMEOUT_SECONDS)
 
         wait()
         for number in sorted(behind):
@@ -116,6 +116,6 @@ class FailoverTrial(StallTrial):
 
     def _send(self, number: int, path: str) -> "asyncio.Task[bytes | None]":
         loop, calls = self._cluster.client_loop, []
-        call = self._cluster.caller(-1).try_call(number, path, REQUESTS[path], PATIENCE_SECONDS)
+        call = self._cluster.caller(-1).try_call(number, path, REQUESTS[path], TRIAL_TIMEOUT_SECONDS)
         loop.run_in(lambda: calls.append(loop.create_task(call)))
         return calls[0]

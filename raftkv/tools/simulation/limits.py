@@ -13,7 +13,7 @@ LIMITS: dict[str, tuple[ModuleType, tuple[float, ...]]] = {
     "PAGE_KEYS": (index, (2, 5)),
     "SEGMENT_RECORDS": (history, (2, 7)),
     "SMALL_BYTES": (reclaim, (0, 2000)),
-    "PIECE_BYTES": (segment_file, (300,)),
+    "CHUNK_BYTES": (segment_file, (300,)),
     "FLUSH_SECONDS": (flush, (0.5,)),
     "FLUSH_BYTES": (flush, (300,)),
     "MAX_PENDING_BYTES": (flush, (1000,)),

@@ -52,7 +52,7 @@ from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import JoinRefused
 from raftkv.server.recovery.rejoin import Rejoiner, StaysOut
 from raftkv.server.recovery.repair_status import RepairStatus
-from raftkv.store.cooperative import SLICE_ITEMS
+from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal, WalContents, WalError
@@ -456,7 +456,7 @@ class Process:
         self.store_disk: Disk = machine.disk
         self.volume: Volume | None = machine.volume()
         self.segment_bytes = options.segment_bytes
-        self.slice_keys = min(SLICE_ITEMS, options.large_keys)
+        self.batch_keys = min(BATCH_ITEMS, options.large_keys)
         # With a version, every release would change the sizes of entries, and so the runs of all seeds.
         self.version = ""
         self.peer_port: Listening = Port(self.server, "peer")

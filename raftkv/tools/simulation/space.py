@@ -17,7 +17,7 @@ from raftkv.store.engine.files import generations
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.machine import Machine
-from raftkv.tools.simulation.stalls import PATIENCE_SECONDS, PUT, QUIET_SECONDS, Probe, StallTrial
+from raftkv.tools.simulation.stalls import PUT, QUIET_SECONDS, TRIAL_TIMEOUT_SECONDS, Probe, StallTrial
 
 STORE_RESERVES = 8
 """Size of the values that the trial adds to the store, in reserves."""
@@ -143,12 +143,12 @@ class SpaceTrial(StallTrial):
     def _put(self, request: rpc_pb2.PutRequest) -> None:
         loop, calls = self._cluster.client_loop, []
         call = self._cluster.caller(-1).try_call(
-            self.leader().number, PUT, request.SerializeToString(), PATIENCE_SECONDS
+            self.leader().number, PUT, request.SerializeToString(), TRIAL_TIMEOUT_SECONDS
         )
         loop.run_in(lambda: calls.append(loop.create_task(call)))
-        if not self._cluster.run_until(calls[0].done, PATIENCE_SECONDS, step=0.01) or calls[0].result() is None:
+        if not self._cluster.run_until(calls[0].done, TRIAL_TIMEOUT_SECONDS, step=0.01) or calls[0].result() is None:
             raise Violation("I43 small disks: a put fails although a majority has room")
 
     def _expect(self, done: Callable[[], bool], problem: str) -> None:
-        if not self._cluster.run_until(done, PATIENCE_SECONDS):
+        if not self._cluster.run_until(done, TRIAL_TIMEOUT_SECONDS):
             raise Violation(f"I43 small disks: {problem}")

@@ -24,7 +24,7 @@ LEASE_ID = 1
 LEASE_SECONDS = 3600
 QUIET_SECONDS = 5.0
 """Time for messages that earlier faults have delayed."""
-PATIENCE_SECONDS = 60.0
+TRIAL_TIMEOUT_SECONDS = 60.0
 OUTAGE_ELECTIONS, OUTAGE_TICKS = 4, 20
 """Longest time without a response, as a sum. After earlier faults, a leader waits for three election timeouts. With
 very short timeouts, it needs more ticks than that to compare the disks."""
@@ -50,7 +50,7 @@ class Probe:
     async def _repeat(self, request: bytes, pause_seconds: float) -> None:
         caller = self._cluster.caller(-1)
         while not self._stopped:
-            response = await caller.try_call(self.number, self.path, request, PATIENCE_SECONDS)
+            response = await caller.try_call(self.number, self.path, request, TRIAL_TIMEOUT_SECONDS)
             if response is not None and (
                 self.path != KEEP_ALIVE or rpc_pb2.LeaseKeepAliveResponse.FromString(response).TTL
             ):
@@ -108,7 +108,7 @@ class StallTrial:
         cluster.run_for(FLUSH_SECONDS / min(cluster.options.rates) + 2 * self._tick)
 
     def _await(self, done: Callable[[], bool], what: str) -> None:
-        if not self._cluster.run_until(done, PATIENCE_SECONDS):
+        if not self._cluster.run_until(done, TRIAL_TIMEOUT_SECONDS):
             raise Violation(f"I23 liveness: a healthy cluster does not {what}")
 
     def leader(self) -> Process:

@@ -260,7 +260,7 @@ class App:
         return StatusError(Code.UNIMPLEMENTED, text)
 
     async def _read_request(self, receive: Receive, direct: Stream | None, encoding: bytes) -> bytes:
-        """Read the request of a unary call, which may be compressed and arrive in several pieces."""
+        """Read the request of a unary call, which may be compressed and arrive in several chunks."""
         if direct is not None and not direct.request_ended:
             receive = with_body_deadline(receive)
         deframer = Deframer(encoding, self._max_receive_bytes)

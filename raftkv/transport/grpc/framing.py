@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from raftkv.protocol.chunked import PIECE_BYTES as PIECE_BYTES
+from raftkv.protocol.chunked import CHUNK_BYTES as CHUNK_BYTES
 from raftkv.protocol.chunked import ChunkedMessage as ChunkedMessage
 from raftkv.protocol.status import Code, StatusError
 
@@ -21,15 +21,15 @@ _UNITS = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 
 @dataclass(slots=True)
 class FramedMessages:
-    """Messages that already have their prefixes, sent as one piece."""
+    """Messages that already have their prefixes, sent as one chunk."""
 
     data: bytes
     count: int = 1
-    """Number of messages for metrics. A message that spans several pieces counts in one of them."""
+    """Number of messages for metrics. A message that spans several chunks counts in one of them."""
 
 
 Response = bytes | list[bytes] | ChunkedMessage
-"""A response message as handlers return it: whole or in pieces."""
+"""A response message as handlers return it: whole or in chunks."""
 
 
 def frame(message: bytes, max_bytes: int) -> bytes:
@@ -44,19 +44,19 @@ def frame(message: bytes, max_bytes: int) -> bytes:
 
 
 def frame_response(message: Response, max_bytes: int) -> bytes | ChunkedMessage:
-    """Add the prefix to a response. One that is larger than `PIECE_BYTES` is not joined yet."""
-    if isinstance(message, bytes) and len(message) <= PIECE_BYTES - PREFIX_BYTES:
+    """Add the prefix to a response. One that is larger than `CHUNK_BYTES` is not joined yet."""
+    if isinstance(message, bytes) and len(message) <= CHUNK_BYTES - PREFIX_BYTES:
         return frame(message, max_bytes)
     size = sum(map(len, message)) if isinstance(message, list) else len(message)
     if size > max_bytes:
         raise _too_large("trying to send message larger", size, max_bytes)
     prefix = _PREFIX.pack(0, size)
-    if PREFIX_BYTES + size <= PIECE_BYTES:
+    if PREFIX_BYTES + size <= CHUNK_BYTES:
         return b"".join((prefix, *message))
     if not isinstance(message, ChunkedMessage):
-        pieces = [message] if isinstance(message, bytes) else message
+        chunks = [message] if isinstance(message, bytes) else message
         message = ChunkedMessage()
-        message.add(pieces)
+        message.add(chunks)
     message.parts.appendleft(([prefix], PREFIX_BYTES))
     message.bytes += PREFIX_BYTES
     return message
@@ -71,7 +71,7 @@ def single_message(body: bytes, max_bytes: int) -> bytes | None:
 
 
 class Deframer:
-    """Splits a body, which arrives in pieces of any size, into messages.
+    """Splits a body, which arrives in chunks of any size, into messages.
 
     `feed` and `finish` raise RESOURCE_EXHAUSTED for a message that is too large, before it is buffered, and INTERNAL
     for a malformed or incomplete one.

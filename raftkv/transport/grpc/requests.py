@@ -107,7 +107,7 @@ class Requests:
         return in_time(self._message_deadline, self._receive())
 
     def _take_all(self, data: bytes, last: bool) -> None:
-        """Process a piece of the body. Errors are raised when the handler asks for the next message."""
+        """Process a chunk of the body. Errors are raised when the handler asks for the next message."""
         if self._error is not None:
             return
         try:

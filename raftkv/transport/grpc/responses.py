@@ -44,7 +44,7 @@ async def send_response(send: Send, response: bytes | ChunkedMessage, load: Serv
         await send(START)
         if isinstance(response, ChunkedMessage):
             response = await send_all_but_last(send, response, load)
-        # The last piece may also have to wait, because earlier ones may fill the server's buffer.
+        # The last chunk may also have to wait, because earlier ones may fill the server's buffer.
         async with asyncio.timeout(READ_SECONDS):
             await send({"type": "http.response.body", "body": response, "more_body": False})
         await send(_TRAILERS_OK)
@@ -54,7 +54,7 @@ async def send_response(send: Send, response: bytes | ChunkedMessage, load: Serv
 
 
 async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) -> bytes:
-    """Send a large body in pieces, as fast as the client reads. Return the last piece, which is not sent.
+    """Send a large body in chunks, as fast as the client reads. Return the last chunk, which is not sent.
 
     The body counts as in flight until then.
 
@@ -64,15 +64,15 @@ async def send_all_but_last(send: Send, body: ChunkedMessage, load: ServerLoad) 
     size = len(body)
     load.bytes += size
     try:
-        pieces = body.pieces()
-        piece = next(pieces)
-        for following in pieces:
+        chunks = body.chunks()
+        chunk = next(chunks)
+        for following in chunks:
             async with asyncio.timeout(READ_SECONDS):
-                await send({"type": "http.response.body", "body": piece, "more_body": True})
-            piece = following
+                await send({"type": "http.response.body", "body": chunk, "more_body": True})
+            chunk = following
     finally:
         load.bytes -= size
-    return piece
+    return chunk
 
 
 async def forward(

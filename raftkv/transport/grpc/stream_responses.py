@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from raftkv.transport.grpc.cancellation import Disconnected
 from raftkv.transport.grpc.counters import MethodCounters
 from raftkv.transport.grpc.framing import (
-    PIECE_BYTES,
+    CHUNK_BYTES,
     PREFIX_BYTES,
     ChunkedMessage,
     FramedMessages,
@@ -50,7 +50,7 @@ class StreamResponses:
         body: bytes | ChunkedMessage
         if isinstance(message, FramedMessages):
             body, count = message.data, message.count
-            if len(body) > PIECE_BYTES:
+            if len(body) > CHUNK_BYTES:
                 body = ChunkedMessage(body)
         else:
             body, count = frame_response(message, self._max_bytes), 1

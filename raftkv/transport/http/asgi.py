@@ -10,7 +10,7 @@ ASGIApp = Callable[[Scope, Receive, Send], Coroutine[Any, Any, None]]
 
 Headers = tuple[tuple[bytes, bytes], ...]
 BodyCallback = Callable[[bytes, bool], None]
-"""Called with a piece of a request's body and whether it is the last one. Must not raise."""
+"""Called with a chunk of a request's body and whether it is the last one. Must not raise."""
 
 DIRECT = "raftkv.direct"
 """Key in a scope's extensions: the `raftkv.transport.http.stream.Stream` of the request, if raftkv's HTTP/2 server

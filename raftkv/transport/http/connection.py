@@ -22,7 +22,7 @@ from raftkv.transport.http.drain import (
 )
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
-from raftkv.transport.http.limits import SLICE_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
+from raftkv.transport.http.limits import BATCH_WORK, LingeringClose, PingLimiter, ServerLoad, peer_closed
 from raftkv.transport.http.requests import SMALL_HEADER_BYTES, HeaderReader, address_of, connection_scope
 from raftkv.transport.http.stream import Stream, StreamOwner
 
@@ -181,7 +181,7 @@ class Connection(StreamOwner):
             self._update_deferred()
         return used
 
-    def _process_slice(self) -> int:
+    def _process_batch(self) -> int:
         """Process more received data when the scheduler allows it. Return the work units used."""
         if self.closed:
             return 0
@@ -192,13 +192,13 @@ class Connection(StreamOwner):
             self._cancel_all()
             self._transport.close()
             return 0
-        return self._process(SLICE_WORK)
+        return self._process(BATCH_WORK)
 
     def _update_deferred(self) -> None:
         """Leave the rest to the scheduler if the budget is used up, and do not read until it is processed."""
         deferred = self._budget <= 0 and not self.closed
         if deferred:
-            self.load.scheduler.schedule(self._process_slice)
+            self.load.scheduler.schedule(self._process_batch)
         if deferred != self._deferred:
             self._deferred = deferred
             self._update_reading()

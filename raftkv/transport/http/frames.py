@@ -84,10 +84,10 @@ def header_frames(block: bytes, stream: int, flags: int) -> bytes:
     """Encode a HEADERS frame, followed by CONTINUATION frames if the block is too large for one."""
     if len(block) <= FRAME_BYTES:
         return FRAME_HEADER.pack(0, len(block), HEADERS, flags | END_HEADERS, stream) + block
-    pieces = [block[start : start + FRAME_BYTES] for start in range(0, len(block), FRAME_BYTES)]
-    frames = [frame(HEADERS, flags, stream, pieces[0])]
-    frames += [frame(CONTINUATION, 0, stream, piece) for piece in pieces[1:-1]]
-    frames.append(frame(CONTINUATION, END_HEADERS, stream, pieces[-1]))
+    chunks = [block[start : start + FRAME_BYTES] for start in range(0, len(block), FRAME_BYTES)]
+    frames = [frame(HEADERS, flags, stream, chunks[0])]
+    frames += [frame(CONTINUATION, 0, stream, chunk) for chunk in chunks[1:-1]]
+    frames.append(frame(CONTINUATION, END_HEADERS, stream, chunks[-1]))
     return b"".join(frames)
 
 

@@ -142,15 +142,15 @@ def _string(block: bytes, at: int) -> tuple[bytes, int]:
 
 
 def _decode_huffman(data: bytes) -> bytes:
-    pieces = []
+    chunks = []
     state, complete = _NO_BITS, True
     for byte in data:
         step = _STEPS.get(state << 8 | byte)
-        state, complete, piece = _step(state, byte) if step is None else step
-        pieces.append(piece)
+        state, complete, chunk = _step(state, byte) if step is None else step
+        chunks.append(chunk)
     if not complete:
         raise _invalid("a string ends within a symbol")
-    return b"".join(pieces)
+    return b"".join(chunks)
 
 
 _STEPS: dict[int, tuple[int, bool, bytes]] = {}

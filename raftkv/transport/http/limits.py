@@ -12,8 +12,8 @@ RESERVED_FILES = 128
 STORE_FILES = 2048
 """Open files reserved for the log, the store and connections between members: a quarter of the limit, within these
 bounds. A large store has several hundred files."""
-SLICE_WORK = 32
-"""Work units of one slice, as `Connection` counts them; about a millisecond."""
+BATCH_WORK = 32
+"""Work units of one batch, as `Connection` counts them; about a millisecond."""
 SEND_WORK = 16
 """Work units of requests for which large responses may send one more portion in an event-loop iteration."""
 MAX_SEND_CREDIT = 8 * SEND_WORK
@@ -33,14 +33,14 @@ _OUTPUT_SECONDS = 10.0
 
 @dataclass(slots=True)
 class FairScheduler:
-    """Resumes deferred connections in turn. Together they share one slice of work in every second iteration.
+    """Resumes deferred connections in turn. Together they share one batch of work in every second iteration.
 
-    If each of them had a slice in every iteration, the delay for all other connections would grow with the number of
-    floods. While other connections are busy, the slice is as large as the work that they did.
+    If each of them had a batch in every iteration, the delay for all other connections would grow with the number of
+    floods. While other connections are busy, the batch is as large as the work that they did.
     """
 
     new_work: int = 0
-    """Work done since the last slice for connections that were not deferred."""
+    """Work done since the last batch for connections that were not deferred."""
     _send_credit: int = 0
     _deferred: deque[Callable[[], int]] = field(default_factory=deque)
     _scheduled: bool = False
@@ -61,7 +61,7 @@ class FairScheduler:
         return True
 
     def schedule(self, process: Callable[[], int]) -> None:
-        """Call `process` once, in a later iteration. It does up to `SLICE_WORK` and returns how much it did."""
+        """Call `process` once, in a later iteration. It does up to `BATCH_WORK` and returns how much it did."""
         self._deferred.append(process)
         if not self._scheduled:
             self._scheduled = True
@@ -69,10 +69,10 @@ class FairScheduler:
 
     def _skip_iteration(self) -> None:
         loop = asyncio.get_running_loop()
-        loop.call_soon(loop.call_soon, self._run_slice)
+        loop.call_soon(loop.call_soon, self._run_batch)
 
-    def _run_slice(self) -> None:
-        left, self.new_work = max(self.new_work, SLICE_WORK), 0
+    def _run_batch(self) -> None:
+        left, self.new_work = max(self.new_work, BATCH_WORK), 0
         try:
             while self._deferred and left > 0:
                 left -= self._deferred.popleft()()

@@ -104,7 +104,7 @@ class Stream(SendQueue):
             _wake(self._receive_waiter)
 
     def on_body(self, callback: BodyCallback) -> None:
-        """Call `callback` with each piece of the body in the event-loop iteration that receives it.
+        """Call `callback` with each chunk of the body in the event-loop iteration that receives it.
 
         Afterwards `receive` only waits for the client to disconnect.
         """
@@ -244,7 +244,7 @@ class Stream(SendQueue):
             await self._send_waiter
 
     def write(self, body: bytes) -> None:
-        """Send a piece of the body of a started response. What exceeds the window is queued."""
+        """Send a chunk of the body of a started response. What exceeds the window is queued."""
         if not self.closed:
             self._connection.send(self, body)
 

@@ -588,11 +588,13 @@ def test_a_fragmented_store_is_defragmented(kind: str, tmp_path: Path) -> None:
 # Speed
 
 
-def test_a_slow_disk_is_exchanged_after_its_member_has_handed_over(faulty: testing.Cluster) -> None:
+def test_a_slow_disk_is_exchanged_after_its_member_has_transferred_leadership(faulty: testing.Cluster) -> None:
     member = faulty.leader()
     with faulty.client(timeout=60) as client, writing(client):
         with faulty.slow_disk(member, 0.2):
-            found = advised(faulty.endpoints, "slow-disk", Remedy.HAND_OVER, Remedy.FASTER_DISK, flags=["--observe=2s"])
+            found = advised(
+                faulty.endpoints, "slow-disk", Remedy.TRANSFER_LEADERSHIP, Remedy.FASTER_DISK, flags=["--observe=2s"]
+            )
             follow(faulty, found)
             assert faulty.leader(other_than=member)
         wait_no_problem(faulty.endpoints)

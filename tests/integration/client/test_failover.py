@@ -129,7 +129,7 @@ def test_a_read_that_is_slow_everywhere_succeeds(connect: Connect, monkeypatch: 
         time.sleep(0.5)
         return empty(*request)
 
-    monkeypatch.setattr("raftkv.client._core.failover.MAX_PATIENCE_SECONDS", 0.1)
+    monkeypatch.setattr("raftkv.client._core.failover.MAX_ATTEMPT_TIMEOUT_SECONDS", 0.1)
     with faulty(silence) as one, faulty(slow) as two:
         assert connect([one.endpoint, two.endpoint]).get("k") is None
         assert len(two.requests) == 1

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client
-from tests.integration.client.programs import PATIENCE, eventually, forks, greenlets, run, started
+from tests.integration.client.programs import WAIT_SECONDS, eventually, forks, greenlets, run, started
 from tests.support.paths import ROOT
 from tests.support.processes import STABLE_LEADER, Process, cluster, free_ports
 from tests.support.servers import serve
@@ -48,7 +48,7 @@ def test_the_example_of_the_guide_runs(live: str, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("RAFTCTL_ENDPOINTS", live)
     code = example("Forks")
     with started("-c", code) as process:
-        assert process.communicate(timeout=PATIENCE)[0].splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
+        assert process.communicate(timeout=WAIT_SECONDS)[0].splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
 
 
 def test_inherited_handles_raise_in_the_child_and_go_on_in_the_parent(live: str, prefix: str, first: str) -> None:
@@ -113,7 +113,7 @@ def test_the_workers_of_gunicorn_use_a_preloaded_client(server: str, prefix: str
 
     def request() -> bool:
         try:
-            with urllib.request.urlopen(f"http://{address}", timeout=PATIENCE) as response:
+            with urllib.request.urlopen(f"http://{address}", timeout=WAIT_SECONDS) as response:
                 pid, lost = response.read().split()
         except urllib.error.HTTPError:
             raise
@@ -125,7 +125,7 @@ def test_the_workers_of_gunicorn_use_a_preloaded_client(server: str, prefix: str
 
     with started("-c", code, *options.split(), application, quiet=False) as master, Client(server) as client:
         eventually(request, lambda: workers)
-        assert client.count(prefix + "master/", timeout=PATIENCE) == 1
+        assert client.count(prefix + "master/", timeout=WAIT_SECONDS) == 1
         master.send_signal(signal.SIGTERM)
 
 

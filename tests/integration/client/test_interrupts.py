@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv.client import AsyncClient, Client, Closed, Lost, Put, rpcs
-from tests.integration.client.programs import PATIENCE, eventually, interrupts, lifetime, run
+from tests.integration.client.programs import WAIT_SECONDS, eventually, interrupts, lifetime, run
 from tests.support.servers import serve
 
 
@@ -43,11 +43,11 @@ def test_clients_that_are_not_closed_leave_no_threads_or_descriptors(live: str, 
 
 
 def test_a_process_with_open_clients_exits_silently(live: str, prefix: str) -> None:
-    run(lifetime.exits, live, prefix, seconds=PATIENCE)
+    run(lifetime.exits, live, prefix, seconds=WAIT_SECONDS)
 
 
 def test_an_async_client_refuses_a_second_event_loop(live: str) -> None:
-    client = AsyncClient(live, timeout=PATIENCE)
+    client = AsyncClient(live, timeout=WAIT_SECONDS)
     asyncio.run(client.get("k"))
     with pytest.raises(RuntimeError, match="create one for each loop"):
         asyncio.run(client.get("k"))
@@ -91,8 +91,8 @@ def test_closing_a_client_makes_all_waits_and_iterations_raise(
         finally:
             client.close()
         for future in waiting:
-            assert isinstance(future.exception(PATIENCE), Closed | Lost), future
-        assert [future.result(PATIENCE) for future in losses] == [True, True]
+            assert isinstance(future.exception(WAIT_SECONDS), Closed | Lost), future
+        assert [future.result(WAIT_SECONDS) for future in losses] == [True, True]
     for iteration in iterations:
         with pytest.raises(Closed):
             list(iteration)

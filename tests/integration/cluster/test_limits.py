@@ -245,8 +245,8 @@ def responses_to_pings(endpoint: str, count: int) -> bytes:
     found = b""
     with socket.create_connection((host, int(port)), timeout=60) as connection:
         connection.sendall(frames.PREFACE + frames.settings([]) + ping * count)
-        while found.count(answer) < count and (piece := connection.recv(1 << 16)):
-            found += piece
+        while found.count(answer) < count and (chunk := connection.recv(1 << 16)):
+            found += chunk
     return found
 
 
@@ -307,11 +307,11 @@ def unfinished(path: str, fields: dict[str, str], count: int = 1, body: bytes = 
     """Return the output of a new connection with requests whose bodies do not end."""
     fields = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "x"} | fields
     block = frames.header_block(tuple((name.encode(), value.encode()) for name, value in fields.items()))
-    pieces = [body[start : start + frames.FRAME_BYTES] for start in range(0, len(body), frames.FRAME_BYTES)]
+    chunks = [body[start : start + frames.FRAME_BYTES] for start in range(0, len(body), frames.FRAME_BYTES)]
     output = [HANDSHAKE]
     for stream in range(1, 2 * count, 2):
         output.append(frames.header_frames(block, stream, 0))
-        output += [frames.frame(frames.DATA, 0, stream, piece) for piece in pieces]
+        output += [frames.frame(frames.DATA, 0, stream, chunk) for chunk in chunks]
     return b"".join(output)
 
 

@@ -298,8 +298,8 @@ def post(secured: Secured, port: int, pair: Pair) -> bytes:
         head = b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % len(body)
         connection.sendall(head + body)
         answer = b""
-        while piece := connection.recv(4096):
-            answer += piece
+        while chunk := connection.recv(4096):
+            answer += chunk
         return answer
 
 

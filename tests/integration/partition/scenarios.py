@@ -15,7 +15,7 @@ from benchmarks.servers.syncs import syncs
 from raftkv.client import Alarm, Client, ClientError
 from raftkv.testing import CLIENTS, MemberProcess, until
 from raftkv.testing.cluster import ELECTION_MS
-from raftkv.testing.waiting import PATIENCE_SECONDS
+from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
 from raftkv.testing.workload.recorder import Recorder
 from tests.integration.partition.cluster import FaultyCluster, in_background
 from tests.integration.partition.disks import Ext4, Small
@@ -165,7 +165,7 @@ def messages_in_any_order(cluster: FaultyCluster, recorder: Recorder) -> None:
         )
 
     # An election has few messages, so on a busy machine it takes a while until each kind was duplicated.
-    until(were_duplicated, f"messages of all kinds have been duplicated: {DUPLICATED}", 4 * PATIENCE_SECONDS)
+    until(were_duplicated, f"messages of all kinds have been duplicated: {DUPLICATED}", 4 * WAIT_TIMEOUT_SECONDS)
     assert min(map(cluster.count, ("late", "lost"))) > WRITES, cluster.describe()
 
 

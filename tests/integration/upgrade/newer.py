@@ -15,7 +15,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorP
 import raftkv
 from raftkv.pb import descriptors, rpc_pb2
 from raftkv.store import cluster_version
-from raftkv.store.cooperative import Steps
+from raftkv.store.cooperative import Task
 
 KEY = "appended"
 VERSION = "99.0.0"
@@ -50,7 +50,7 @@ def main() -> int:
     plain_init, plain_put = ReplicatedState.__init__, KVService.put
 
     def init(self: ReplicatedState, *arguments: Any, **options: Any) -> None:
-        def append(request: rpc_pb2.PutRequest) -> Steps[Any]:
+        def append(request: rpc_pb2.PutRequest) -> Task[Any]:
             found = rpc_pb2.RangeResponse.FromString(b"".join(self.store.range(rpc_pb2.RangeRequest(key=request.key))))
             value = b"".join(kv.value for kv in found.kvs) + request.value
             return self.store.write_put(rpc_pb2.PutRequest(key=request.key, value=value))

@@ -89,7 +89,7 @@ def test_incorrect_events_are_rejected(events: list[tuple[int, int, int]], messa
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5, 6, 7, 8, 13, 1000])
-def test_marks_are_counted_across_pieces_of_any_size(size: int) -> None:
+def test_marks_are_counted_across_chunks_of_any_size(size: int) -> None:
     data = (MARK + b"...") * 5 + b"#even" + MARK * 3 + b"#"
     marks = Marks()
     assert sum(marks.count(data[begin : begin + size]) for begin in range(0, len(data), size)) == 8

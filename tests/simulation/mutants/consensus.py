@@ -13,7 +13,7 @@ from raftkv.raft.progress import Progress
 from raftkv.raft.read_only import Read, ReadRounds
 from raftkv.raft.succession import Succession
 from raftkv.replica.driver.reads import LinearizableReads
-from raftkv.replica.driver.stalled_leader import StallHandover
+from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.state.membership import Membership
 from raftkv.transport.peer.addresses import AddressBook
@@ -167,14 +167,14 @@ def succession_ignores_logs(original: Any) -> Any:
 # Stalled disks
 
 
-@replaces(StallHandover, "tick")
+@replaces(StalledLeaderPolicy, "tick")
 def stalled_leaders_keep_leading(original: Any) -> Any:
     """A leader whose disk is stalled keeps sending heartbeats, and confirms no renewal (etcd #13527)."""
     return lambda self, blocked_ticks: None
 
 
-@replaces(StallHandover, "tick")
-def hands_over_to_slow_disks(original: Any) -> Any:
+@replaces(StalledLeaderPolicy, "tick")
+def transfers_to_slow_disks(original: Any) -> Any:
     """A stalled leader transfers leadership without comparing the disks."""
 
     def tick(self: Any, blocked_ticks: int) -> None:
@@ -185,8 +185,8 @@ def hands_over_to_slow_disks(original: Any) -> Any:
     return tick
 
 
-@replaces(StallHandover, "tick")
-def hands_over_without_quorum(original: Any) -> Any:
+@replaces(StalledLeaderPolicy, "tick")
+def transfers_without_quorum(original: Any) -> Any:
     """A stalled leader transfers leadership although its successor needs its vote."""
 
     def tick(self: Any, blocked_ticks: int) -> None:

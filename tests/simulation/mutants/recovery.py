@@ -211,7 +211,7 @@ def hashes_compacted_history(original: Any) -> Any:
 @replaces(Scanner, "_read")
 def does_not_scan(original: Any) -> Any:
     """The background scan reads nothing."""
-    return lambda self, pieces, bytes_per_second: asyncio.sleep(0)
+    return lambda self, chunks, bytes_per_second: asyncio.sleep(0)
 
 
 @replaces(Kept, "keep")

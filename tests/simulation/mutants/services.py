@@ -7,26 +7,26 @@ from raftkv.replica.requests.leases import LeaseManager
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.server.api.lock_queue import QueuePlace
 from raftkv.store.lease import Lessor
-from raftkv.store.watch import Hub
-from raftkv.store.watch.history import HistorySlice
+from raftkv.store.watch import WatchHub
+from raftkv.store.watch.history import HistoryBatch
 from tests.simulation.mutants.registry import replaces
 
 # Watches
 
 
-@replaces(Hub, "is_synced")
+@replaces(WatchHub, "is_synced")
 def progress_overtakes_events(original: Any) -> Any:
     """Progress is sent while events are queued (etcd #15220)."""
     return lambda self, watcher: True
 
 
-@replaces(Hub, "join")
+@replaces(WatchHub, "join")
 def future_watches_start_early(original: Any) -> Any:
     """A watch that starts at a future revision receives earlier events (etcd #20221)."""
     return lambda self, watcher, start: original(self, watcher, start if start <= self.revision else 0)
 
 
-@replaces(Hub, "store_replaced")
+@replaces(WatchHub, "store_replaced")
 def watches_skip_snapshot(original: Any) -> Any:
     """Watchers do not receive the changes that a snapshot contains (etcd #15271)."""
 
@@ -36,7 +36,7 @@ def watches_skip_snapshot(original: Any) -> Any:
     return store_replaced
 
 
-@replaces(Hub, "_cancel_compacted")
+@replaces(WatchHub, "_cancel_compacted")
 def silent_gaps_after_compaction(original: Any) -> Any:
     """A slow watcher continues after the compacted revision instead of being cancelled (etcd #17529)."""
 
@@ -47,7 +47,7 @@ def silent_gaps_after_compaction(original: Any) -> Any:
     return cancel_compacted
 
 
-@replaces(HistorySlice, "__init__")
+@replaces(HistoryBatch, "__init__")
 def compaction_drops_deletions(original: Any) -> Any:
     """A deletion at the compacted revision is missing for watchers that start there (etcd #18089, #19179)."""
 

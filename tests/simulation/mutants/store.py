@@ -27,7 +27,7 @@ from tests.simulation.mutants.registry import replaces
 # Applying
 
 
-@replaces(Applier, "_run_steps")
+@replaces(Applier, "_run_tasks")
 def applied_index_ahead(original: Any) -> Any:
     """The stored applied index is one entry ahead of the stored data (etcd 3.5.0, #13766)."""
 
@@ -83,16 +83,16 @@ def unchecked_txn_ranges(original: Any) -> Any:
 
 
 @replaces(Store, "read_range")
-def inconsistent_range_slices(original: Any) -> Any:
-    """A range that is read in slices includes writes made after its first slice."""
+def inconsistent_range_batches(original: Any) -> Any:
+    """A range that is read in batches includes writes made after its first batch."""
 
     def newest(self: Any, span: Any, position: int, *arguments: Any) -> Any:
-        return Keyspace.slice_at(self, span, self.position, *arguments)
+        return Keyspace.batch_at(self, span, self.position, *arguments)
 
     def read_range(self: Any, request: Any, response: Any) -> Any:
         steps = original(self, request, response)
         while True:
-            with nullcontext() if request.revision else patch.object(Store, "slice_at", newest):
+            with nullcontext() if request.revision else patch.object(Store, "batch_at", newest):
                 step = next(steps, None)
             if step is None:
                 return

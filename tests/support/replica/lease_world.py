@@ -73,7 +73,7 @@ class World:
         if proposal is not None:
             operation = proposal.WhichOneof("operation")
             call = proposals.add(proposals.prepare(operation, getattr(proposal, operation).SerializeToString()))
-            proposals.hand_over(self.term, 1, batches.append)
+            proposals.submit_batch(self.term, 1, batches.append)
         self.log.append(Entry(self.term, len(self.log) + 1, EntryKind.NORMAL, batches[-1]))
         self.catch_up(self.leader)
         return cast(StatusError | None, call and call.exception())

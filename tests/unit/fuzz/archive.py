@@ -66,16 +66,16 @@ def example() -> tuple[str, bytes, str, bytes]:
     (timeline,) = Catalog({name: len(data) for name, data in PLAIN.items()}).timelines.values()
     copy = timeline.copies[0]
     (name,) = copy.names
-    (piece,) = OPENER.open(name, PLAIN[name])
+    (chunk,) = OPENER.open(name, PLAIN[name])
     merged = archive_pb2.ArchivedChanges()
     for changes in timeline.changes:
         for block in OPENER.open(changes.name, PLAIN[changes.name]):
             merged.MergeFromString(block)
     stretch = timeline.changes[-1]._replace(first=merged.entries[0].index)
-    return name, piece, stretch.name, merged.SerializeToString()
+    return name, chunk, stretch.name, merged.SerializeToString()
 
 
-COPY_NAME, PIECE, CHANGES_NAME, CHANGES = example()
+COPY_NAME, CHUNK, CHANGES_NAME, CHANGES = example()
 NAMES = f"{COPY_NAME}\n{CHANGES_NAME}".encode()
 NUMBERS = (0, 1, 2, 5, 12, -1, 1 << 31, (1 << 63) - 1, -1 << 63)
 
@@ -102,14 +102,14 @@ def altered(data: bytes) -> bytes:
 
 
 OBJECTS: tuple[Callable[[bytes], dict[str, bytes]], ...] = (
-    lambda data: {COPY_NAME: PIECE, CHANGES_NAME: data},
+    lambda data: {COPY_NAME: CHUNK, CHANGES_NAME: data},
     lambda data: {COPY_NAME: data, CHANGES_NAME: CHANGES},
-    lambda data: dict(zip(data.decode("latin-1").split("\n"), (PIECE, CHANGES, CHANGES, PIECE), strict=False)),
-    lambda data: {COPY_NAME: PIECE, CHANGES_NAME: altered(data)},
+    lambda data: dict(zip(data.decode("latin-1").split("\n"), (CHUNK, CHANGES, CHANGES, CHUNK), strict=False)),
+    lambda data: {COPY_NAME: CHUNK, CHANGES_NAME: altered(data)},
 )
 """Functions that return an archive's contents by name, given its changes, its full copy, its names or other fields."""
 MOMENTS = (archive.Target(), archive.Target(revision=5))
-SEEDS = (b"\0\0" + CHANGES, b"\0\1" + CHANGES, b"\1\0" + PIECE, b"\2\0" + NAMES)
+SEEDS = (b"\0\0" + CHANGES, b"\0\1" + CHANGES, b"\1\0" + CHUNK, b"\2\0" + NAMES)
 
 
 def contents(data: bytes) -> None:

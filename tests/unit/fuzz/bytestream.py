@@ -31,8 +31,8 @@ class Choices:
         at, self._at = self._at, len(self._data)
         return self._data[at:]
 
-    def pieces(self) -> Iterator[bytes]:
-        """Return the remaining bytes as a whole, or in pieces of one size."""
+    def chunks(self) -> Iterator[bytes]:
+        """Return the remaining bytes as a whole, or in chunks of one size."""
         size = self.choose((1 << 30, 1, 2, 5, 9, 64))
         rest = self.rest()
         return (rest[at : at + size] for at in range(0, len(rest), size))

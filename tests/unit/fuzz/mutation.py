@@ -4,7 +4,7 @@ import random
 from collections.abc import Callable, Sequence
 
 EDGES = (0, 1, 2, 0x7F, 0x80, 0xFF, 0x7FFF, 0xFFFF, 0x7FFFFFFF, 0xFFFFFFFF, 0x7FFFFFFFFFFFFFFF, 0xFFFFFFFFFFFFFFFF)
-PIECE_BYTES = 40
+CHUNK_BYTES = 40
 
 Change = Callable[[bytearray, int, random.Random, Sequence[bytes]], None]
 
@@ -19,7 +19,7 @@ def _set(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes]) ->
 
 
 def _cut(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes]) -> None:
-    del data[at : at + rng.randrange(1, PIECE_BYTES)]
+    del data[at : at + rng.randrange(1, CHUNK_BYTES)]
 
 
 def _truncate(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes]) -> None:
@@ -27,11 +27,11 @@ def _truncate(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes
 
 
 def _insert(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes]) -> None:
-    data[at:at] = rng.randbytes(rng.randrange(1, PIECE_BYTES))
+    data[at:at] = rng.randbytes(rng.randrange(1, CHUNK_BYTES))
 
 
 def _repeat(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes]) -> None:
-    data[at:at] = data[at : at + rng.randrange(1, PIECE_BYTES)] * rng.choice((1, 1, 1, 2, 30))
+    data[at:at] = data[at : at + rng.randrange(1, CHUNK_BYTES)] * rng.choice((1, 1, 1, 2, 30))
 
 
 def _number(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes]) -> None:
@@ -43,7 +43,7 @@ def _number(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes])
 def _splice(data: bytearray, at: int, rng: random.Random, pool: Sequence[bytes]) -> None:
     other = rng.choice(pool)
     start = rng.randrange(len(other) + 1)
-    data[at : at + rng.choice((0, 0, PIECE_BYTES))] = other[start : start + rng.choice((4, PIECE_BYTES, 400))]
+    data[at : at + rng.choice((0, 0, CHUNK_BYTES))] = other[start : start + rng.choice((4, CHUNK_BYTES, 400))]
 
 
 CHANGES: tuple[Change, ...] = (_flip, _flip, _set, _set, _cut, _truncate, _insert, _repeat, _number, _number, _splice)

@@ -68,7 +68,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
 
 def http2(data: bytes) -> None:
     """A connection responds or ends, without errors or leaked memory."""
-    run(converse(list(Choices(data).pieces())))
+    run(converse(list(Choices(data).chunks())))
 
 
 def conversations() -> tuple[bytes, ...]:
@@ -117,10 +117,10 @@ def http1(data: bytes) -> None:
         app = memory.App(choices.choose((mixed, accept)))
         transport = memory.Transport()
         transport.protocol = Http1(app, transport, lambda socket: None, lambda connection: None)
-        for piece in choices.pieces():
+        for chunk in choices.chunks():
             if transport.ended or transport.closing:
                 break
-            transport.protocol.data_received(piece)
+            transport.protocol.data_received(chunk)
             await memory.run_iterations(1)
         await memory.run_iterations(5)
         transport.abort()
@@ -170,9 +170,9 @@ CALLS = App(
 Serve = Callable[[dict[str, Any], Any, Any], Awaitable[None]]
 
 
-async def exchange(app: Serve, scope: dict[str, Any], pieces: list[bytes]) -> list[dict[str, Any]]:
-    """Return what an application sends to a client that sends these pieces, waits for the response, and disconnects."""
-    events = [{"type": "http.request", "body": piece, "more_body": True} for piece in pieces]
+async def exchange(app: Serve, scope: dict[str, Any], chunks: list[bytes]) -> list[dict[str, Any]]:
+    """Return what an application sends to a client that sends these chunks, waits for the response, and disconnects."""
+    events = [{"type": "http.request", "body": chunk, "more_body": True} for chunk in chunks]
     events.append({"type": "http.request", "body": b"", "more_body": False})
     coming, sent = iter(events), list[dict[str, Any]]()
 
@@ -210,7 +210,7 @@ def grpc(data: bytes) -> None:
         if flags & 2:
             headers.append((choices.choose((b"token", b"x-bin", b"authorization")), choices.text()))
         scope = {**request_scope(path), "headers": headers, "extensions": {"http.response.trailers": {}}}
-        sent = await exchange(CALLS, scope, list(choices.pieces()))
+        sent = await exchange(CALLS, scope, list(choices.chunks()))
         status = [value for event in sent for name, value in event.get("headers", ()) if name == b"grpc-status"]
         assert len(status) == 1
         assert Code(int(status[0])) not in (Code.UNKNOWN, Code.DATA_LOSS)
@@ -270,22 +270,22 @@ def gateway(data: bytes) -> None:
     async def scenario() -> None:
         choices = Choices(data)
         path = choices.choose(PATHS)
-        pieces = list(choices.pieces())
-        start, *bodies = await exchange(GATEWAY, request_scope(path), pieces)
+        chunks = list(choices.chunks())
+        start, *bodies = await exchange(GATEWAY, request_scope(path), chunks)
         body = b"".join(event.get("body", b"") for event in bodies)
         assert start["status"] in (200, 400, 408, 429, 500, 501)
         for line in body.splitlines():
             json.loads(line)
         if start["status"] == 200 and not ROUTES[path].request_streams:
-            message = decode(ROUTES[path].request, b"".join(pieces))
+            message = decode(ROUTES[path].request, b"".join(chunks))
             assert decode(ROUTES[path].request, encode(message)) == message
 
     run(scenario())
 
 
 def gateway_seeds() -> tuple[bytes, ...]:
-    def request(path: str, body: bytes, pieces: int = 0) -> bytes:
-        return bytes([PATHS.index(path), pieces]) + body
+    def request(path: str, body: bytes, chunks: int = 0) -> bytes:
+        return bytes([PATHS.index(path), chunks]) + body
 
     txn = (
         b'{"compare":[{"key":"eA==","target":"VERSION","result":"EQUAL","version":"1"}],'

@@ -74,7 +74,7 @@ def manifest(data: bytes) -> None:
 
 
 def packed(data: bytes) -> None:
-    """A stream in pieces of any size becomes a store, or is rejected with a documented error and leaves no files."""
+    """A stream in chunks of any size becomes a store, or is rejected with a documented error and leaves no files."""
     choices = Choices(data)
     corrected, step = bool(choices.byte() & 1), 1 + choices.byte()
     content = choices.rest()

@@ -325,7 +325,7 @@ def test_replication_continues_after_a_snapshot_is_acknowledged_but_not_reported
     assert [(m.prev_log_index, len(m.entries)) for m in sent] == [(2, 1)]
 
 
-def test_committed_entries_in_several_pages_are_each_handed_over_once() -> None:
+def test_committed_entries_in_several_pages_are_each_delivered_once() -> None:
     """raft 8ecce32: one page was taken for all committed entries."""
     node = RaftNode(
         Config(id=1, random=random.Random(1), max_apply_bytes=25),

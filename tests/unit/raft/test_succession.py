@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.raft import Message, RequestVote, Role
 from raftkv.raft.config import DiskStatus
-from raftkv.raft.succession import PATIENCE_TICKS
+from raftkv.raft.succession import PRE_VOTE_TIMEOUT_TICKS
 from tests.unit.raft.group import Group
 
 
@@ -91,7 +91,7 @@ def test_a_second_dead_member_delays_the_election_by_two_ticks() -> None:
     group = led_by_1(5)
     notice(group, 3, 4, 5)
     settle_without(group, 1, 2)
-    tick(group, (3, 4, 5), PATIENCE_TICKS, dead=(1, 2))
+    tick(group, (3, 4, 5), PRE_VOTE_TIMEOUT_TICKS, dead=(1, 2))
     assert group.leaders == {1: 1, 2: 3}
 
 

@@ -23,12 +23,12 @@ from raftkv.replica.driver.applier import OVERLOADED_SECONDS
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.leases import MAX_SLICE_KEYS
+from raftkv.replica.requests.leases import MAX_EXPIRY_BATCH_KEYS
 from raftkv.replica.runtime.read_scheduler import READ_BUDGET
 from raftkv.replica.state.membership import Membership
 from raftkv.server.api.watch import WatchService
 from raftkv.server.gateway import Gateway
-from raftkv.store.cooperative import Steps
+from raftkv.store.cooperative import Task
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.store.watch.queue import QUEUE_BYTES
@@ -359,7 +359,7 @@ def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
                 leases.grant(lease, 0)
                 before = counts.deletes
                 await member.iterate(lease=lease)
-                assert counts.deletes - before <= MAX_SLICE_KEYS
+                assert counts.deletes - before <= MAX_EXPIRY_BATCH_KEYS
                 assert len(leases) <= 50
 
     asyncio.run(scenario())
@@ -369,7 +369,7 @@ def test_leases_expire_as_fast_as_clients_attach_keys(tmp_path: Path) -> None:
 def test_the_share_of_a_long_read_grows_with_the_writes(puts: int, budgets: int, tmp_path: Path) -> None:
     steps = count()
 
-    def endless() -> Steps[None]:
+    def endless() -> Task[None]:
         for _ in steps:
             yield READ_BUDGET
 

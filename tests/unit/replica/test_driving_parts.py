@@ -34,7 +34,7 @@ from raftkv.replica.driver.installer import SnapshotInstaller
 from raftkv.replica.driver.log_retention import LogRetention
 from raftkv.replica.driver.log_writer import LogWriter
 from raftkv.replica.driver.ready_loop import ReadyLoop
-from raftkv.replica.driver.stalled_leader import StallHandover
+from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.driver.ticker import Ticker
 from raftkv.replica.driver.watches import Watches
 from raftkv.replica.persistence.flush import Flusher
@@ -52,7 +52,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, hash_history
 from raftkv.store.wal import Wal
-from raftkv.store.watch import Hub
+from raftkv.store.watch import WatchHub
 from raftkv.system.disk import OsDisk
 from tests.support.replica.alone import apply, in_virtual_time, new_state, settle
 from tests.support.replica.follower import HEARTBEAT, Follower
@@ -85,7 +85,7 @@ def new_applier(one: Follower, on_puts: Callable[[int], None] = lambda puts: Non
         thread=pytest.fail,
         fail_stop=one.fail_stop,
     )
-    hub = Hub(store, lambda revision: b"", rng=random.Random(1))
+    hub = WatchHub(store, lambda revision: b"", rng=random.Random(1))
     return Applier(
         one.node,
         one.state,
@@ -192,7 +192,7 @@ async def test_ticks_reach_the_components_and_end_late_proposals_until_they_are_
         one.node,
         one.disk,
         [component],
-        stall_handover=StallHandover(one.node),
+        stalled_leader=StalledLeaderPolicy(one.node),
         tick_seconds=2.0,
         rng=random.Random(1),
         proposals=one.proposals,

@@ -156,7 +156,7 @@ def counting_lines() -> Iterator[list[int]]:
 def run(directory: Path, seed: int, test: Callable[[World], Awaitable[None]], *, filled: bool = True) -> None:
     async def main() -> None:
         replica = await leading_replica(
-            directory, Store(Backend(), slice_keys=100), read_budget=100, apply_budget=25, watch_budget=100
+            directory, Store(Backend(), batch_keys=100), read_budget=100, apply_budget=25, watch_budget=100
         )
         world = World(replica, seed)
         if filled:
@@ -244,9 +244,9 @@ def test_validation_and_permissions_of_large_transactions(tmp_path: Path, seed: 
 
 @pytest.mark.parametrize("kind", ["delete_range", "txn", "lease_revoke"])
 def test_deleting_all_keys_beside_a_watcher(tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    # With these budgets, one full slice of events would exceed the limit.
+    # With these budgets, one full batch of events would exceed the limit.
     for module in ("engine.history", "mvcc.events", "watch.event"):
-        monkeypatch.setattr(f"raftkv.store.{module}.SLICE_ITEMS", 50)
+        monkeypatch.setattr(f"raftkv.store.{module}.BATCH_ITEMS", 50)
 
     async def test(world: World) -> None:
         hub = world.replica.api.hub

@@ -177,7 +177,7 @@ async def test_a_member_change_is_checked_and_returns_once_it_is_in_force() -> N
         membership,
         conf_changes,
         linearizable=pytest.fail,
-        hand_over=pytest.fail,
+        transfer_leadership=pytest.fail,
         wake=drive,
         call_peer=pytest.fail,
         is_connected=lambda peer: True,

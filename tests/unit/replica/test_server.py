@@ -24,7 +24,7 @@ from raftkv.raft import (
     Role,
 )
 from raftkv.replica.persistence.compaction import CompactionTask
-from raftkv.replica.requests.leases import SLICE_KEYS
+from raftkv.replica.requests.leases import EXPIRY_BATCH_KEYS
 from raftkv.replica.runtime.timings import Timings
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
@@ -245,7 +245,7 @@ ITERATION_KEYS = 1000
 
 
 def _leases_that_expire() -> list[Entry]:
-    """Return entries that grant leases with keys, and then expire them in slices as large as a leader makes them."""
+    """Return entries that grant leases with keys, and then expire them in batches as large as a leader makes them."""
     batches = []
     for lease in range(1, LEASES + 1):
         proposals = [log_pb2.Proposal(lease_grant=rpc_pb2.LeaseGrantRequest(ID=lease, TTL=60))]
@@ -253,7 +253,7 @@ def _leases_that_expire() -> list[Entry]:
             put = rpc_pb2.PutRequest(key=b"%d/%d" % (lease, number), lease=lease)
             proposals.append(log_pb2.Proposal(put=put))
         batches.append(proposals)
-    size = SLICE_KEYS // (KEYS + 1)
+    size = EXPIRY_BATCH_KEYS // (KEYS + 1)
     for first in range(1, LEASES + 1, size):
         ids = range(first, min(first + size, LEASES + 1))
         batches.append([log_pb2.Proposal(lease_expiry=log_pb2.LeaseExpiry(term=1, grants=LEASES, ids=ids))])

@@ -60,12 +60,12 @@ class _Copier(AsyncKeeper, Generic[V]):
 
     async def reach(self, revision: int, deadline: Deadline) -> bool:
         """Wait until the view has a revision that the cluster has reached. Return whether it has."""
-        patience, seen = Deadline(PROGRESS_SECONDS), self.view.revision
+        progress_due, seen = Deadline(PROGRESS_SECONDS), self.view.revision
         while self.view.revision < revision and deadline.remaining and not self.ended:
             if seen != self.view.revision:
-                patience, seen = Deadline(PROGRESS_SECONDS), self.view.revision
+                progress_due, seen = Deadline(PROGRESS_SECONDS), self.view.revision
             # etcd reports no progress while any watcher of the stream lags, and old versions are not trusted.
-            if not patience.remaining:
+            if not progress_due.remaining:
                 self._overdue = max(self._overdue, revision)
             elif (watch := self.follower.watch) is not None:
                 watch.request_progress()

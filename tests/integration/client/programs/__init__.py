@@ -14,12 +14,14 @@ from collections.abc import Callable, Iterator
 
 from tests.support.paths import PYTHONPATH
 
-PATIENCE = 60.0
+WAIT_SECONDS = 60.0
 """Seconds within which everything that must happen does."""
 
 
 @contextlib.contextmanager
-def started(*arguments: str, seconds: float = 5 * PATIENCE, quiet: bool = True) -> Iterator["subprocess.Popen[str]"]:
+def started(
+    *arguments: str, seconds: float = 5 * WAIT_SECONDS, quiet: bool = True
+) -> Iterator["subprocess.Popen[str]"]:
     """Run Python during the block. Check that it then exits with 0, and if `quiet`, without writing to stderr."""
     # Since Python 3.12, a fork warns if the process has threads. Those of the client are idle then.
     command = [sys.executable, "-X", "faulthandler", "-W", "ignore:This process:DeprecationWarning", *arguments]
@@ -60,7 +62,7 @@ def run(
 
 def eventually(condition: Callable[[], object], what: Callable[[], object]) -> None:
     """Wait for a condition. `what` describes the state if it does not come true."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + WAIT_SECONDS
     while not condition():
         assert time.monotonic() < deadline, what()
         time.sleep(0.02)

@@ -19,7 +19,7 @@ from raftkv.client import AsyncClient, Client, Closed, LeadershipLost, LeaseLost
 from raftkv.client._process import forks
 from raftkv.client._process.threads import are_greenlets
 from raftkv.pb import rpc_pb2
-from tests.integration.client.programs import PATIENCE, eventually, raises
+from tests.integration.client.programs import WAIT_SECONDS, eventually, raises
 
 REFUSED = 7
 """Exit status of a child whose client raised the documented error."""
@@ -29,7 +29,7 @@ TTL = 4
 
 def wait(pid: int) -> int:
     """Return the exit status of a child. One that hangs prints its stacks."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + WAIT_SECONDS
     while (ended := os.waitpid(pid, os.WNOHANG))[0] == 0:
         if time.monotonic() > deadline:
             os.kill(pid, signal.SIGABRT)
@@ -56,7 +56,7 @@ def use(client: Client, prefix: str) -> None:
     keys = client.namespace(f"{prefix}{os.getpid()}/")
     with keys.watch("k") as watch, keys.lease(60) as lease:
         revision = keys.put("k", "v", lease=lease)
-        assert watch.next(PATIENCE).revision == revision
+        assert watch.next(WAIT_SECONDS).revision == revision
 
 
 @contextlib.contextmanager
@@ -71,7 +71,7 @@ def repeating(*functions: Callable[[], object]) -> Iterator[None]:
         finally:
             # Under gevent, the thread also exists in the child.
             if os.getpid() != parent:
-                time.sleep(10 * PATIENCE)
+                time.sleep(10 * WAIT_SECONDS)
 
     threads = [threading.Thread(target=repeat, args=(function,), daemon=True) for function in functions]
     for thread in threads:
@@ -84,7 +84,7 @@ def repeating(*functions: Callable[[], object]) -> Iterator[None]:
 
 def handles(endpoint: str, prefix: str) -> None:
     """The child leaves all blocks and exits normally. That releases nothing."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     keys = client.namespace(prefix)
     lock, term = keys.lock("lock", ttl=60), keys.election("election", ttl=60).campaign("parent")
     child = -1
@@ -99,9 +99,9 @@ def handles(endpoint: str, prefix: str) -> None:
         keys.put("k", "before", lease=lease)
         if child := os.fork():
             assert wait(child) == 0
-            assert [watch.next(PATIENCE).value for _ in range(2)] == [b"before", b"child"]
+            assert [watch.next(WAIT_SECONDS).value for _ in range(2)] == [b"before", b"child"]
             keys.put("k", "after", lease=lease, fence=held)
-            assert watch.next(PATIENCE).value == b"after"
+            assert watch.next(WAIT_SECONDS).value == b"after"
             term.proclaim("still the parent")
             mirror.catch_up()
             assert mirror["k"] == b"after"
@@ -133,9 +133,9 @@ def handles(endpoint: str, prefix: str) -> None:
 
 def reading(endpoint: str, prefix: str) -> None:
     """Another thread waits for an event during the fork."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     watch, revisions = client.watch(prefix), []
-    reader = threading.Thread(target=lambda: revisions.append(watch.next(PATIENCE).revision), daemon=True)
+    reader = threading.Thread(target=lambda: revisions.append(watch.next(WAIT_SECONDS).revision), daemon=True)
     reader.start()
     eventually(lambda: watch._reader is reader, lambda: "the reader does not wait")
 
@@ -151,7 +151,7 @@ def reading(endpoint: str, prefix: str) -> None:
 
 def orphan(endpoint: str, prefix: str) -> None:
     """The lease of a parent that has given it up expires, although a child lives in its block."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     with client.lease(TTL) as lease:
         client.put(prefix, "", lease=lease)
         if child := os.fork():
@@ -175,11 +175,11 @@ def _count(key: str) -> int:
 
 def pool(endpoint: str, prefix: str) -> None:
     """Workers use an inherited client, also those that the pool's own thread forks later."""
-    _inherited.append(client := Client(endpoint, timeout=PATIENCE))
+    _inherited.append(client := Client(endpoint, timeout=WAIT_SECONDS))
     context = multiprocessing.get_context("fork")
     with client.watch(prefix) as watch, context.Pool(3, maxtasksperchild=1) as workers:
         assert sorted(workers.map(_count, [prefix] * 6, 1)) == [1, 2, 3, 4, 5, 6]
-        assert [watch.next(PATIENCE).value for _ in range(6)] == [b"1", b"2", b"3", b"4", b"5", b"6"]
+        assert [watch.next(WAIT_SECONDS).value for _ in range(6)] == [b"1", b"2", b"3", b"4", b"5", b"6"]
     lock = client.lock(prefix + "shared", ttl=60)
 
     def acquire() -> None:
@@ -196,7 +196,7 @@ def pool(endpoint: str, prefix: str) -> None:
 
 def busy(endpoint: str, prefix: str, count: int) -> None:
     """Fork while other threads write, read, watch and fork. Print the exit statuses of the children."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     written, statuses = [client.put(prefix, "")], Counter[int]()
 
     def fork() -> None:
@@ -212,7 +212,7 @@ def busy(endpoint: str, prefix: str, count: int) -> None:
         with repeating(write, lambda: client.get(prefix), lambda: use(client, prefix), *forking):
             while statuses.total() < count:
                 fork()
-        assert [watch.next(PATIENCE).revision for _ in written[1:]] == written[1:]
+        assert [watch.next(WAIT_SECONDS).revision for _ in written[1:]] == written[1:]
         lease.check()
     item = client.get(prefix)
     assert item is not None
@@ -224,7 +224,7 @@ def busy(endpoint: str, prefix: str, count: int) -> None:
 
 def storm(endpoint: str, prefix: str) -> None:
     """Fork without a pause for longer than a lease lasts."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     with client.lock(prefix, ttl=TTL):
         until = time.monotonic() + TTL + 1
         while time.monotonic() < until:
@@ -235,7 +235,7 @@ def storm(endpoint: str, prefix: str) -> None:
 
 def in_handler(endpoint: str, prefix: str, count: int) -> None:
     """Fork in a signal handler that interrupts writes. Print the exit statuses of the children."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     statuses, writes = Counter[int](), 0
 
     def fork(*_: object) -> None:
@@ -259,7 +259,7 @@ def in_handler(endpoint: str, prefix: str, count: int) -> None:
 
 def frozen(endpoint: str, prefix: str, member: int) -> None:
     """A read that waits for a member does not keep a child from working, but a write does. Both succeed."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     client.put(prefix, "")
 
     def resume_and_use() -> None:
@@ -294,7 +294,7 @@ def undisturbed(endpoint: str, prefix: str) -> None:
         with os.scandir("/proc/self/fd") as entries:
             return {target for entry in entries if (target := os.readlink(entry)).startswith("socket:")}
 
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     fork_without_waiting()
     client.put(prefix, "")
     before = sockets()
@@ -314,10 +314,10 @@ def undisturbed(endpoint: str, prefix: str) -> None:
 
 def foreign(endpoint: str, prefix: str, count: int) -> None:
     """Another library keeps grpcio running."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     with grpc.insecure_channel(endpoint) as channel, client.lease(60) as lease:
         for _ in range(count):
-            channel.unary_unary(rpcs.PROBE.path, None, None)(b"", timeout=PATIENCE)
+            channel.unary_unary(rpcs.PROBE.path, None, None)(b"", timeout=WAIT_SECONDS)
             client.put(prefix, "", lease=lease)
             assert in_child(lambda: use(client, prefix)) == 0
 
@@ -327,14 +327,14 @@ async def use_async(client: AsyncClient, prefix: str) -> None:
     keys = client.namespace(f"{prefix}{os.getpid()}/")
     async with keys.watch("k") as watch, keys.lease(60) as lease:
         revision = await keys.put("k", "v", lease=lease)
-        assert (await watch.next(PATIENCE)).revision == revision
+        assert (await watch.next(WAIT_SECONDS)).revision == revision
     with raises(Exception, "future revision"):
         await client.call(rpcs.RANGE, rpc_pb2.RangeRequest(key=b"k", revision=1 << 60))
 
 
 def asynchronous(endpoint: str, prefix: str) -> None:
     """An `AsyncClient` works in the child unless its own event loop forks while it has a stream or a call."""
-    unused, closed, idle, streaming = (AsyncClient(endpoint, timeout=PATIENCE) for _ in range(4))
+    unused, closed, idle, streaming = (AsyncClient(endpoint, timeout=WAIT_SECONDS) for _ in range(4))
 
     def child_uses(client: AsyncClient) -> int:
         return in_child(lambda: asyncio.run(use_async(client, prefix)))
@@ -352,10 +352,10 @@ def asynchronous(endpoint: str, prefix: str) -> None:
     async def fork_with_streams() -> None:
         async with streaming.watch(prefix) as watch, streaming.lease(60) as lease:
             assert child_uses(streaming) == child_uses(unused) == REFUSED
-            assert in_child(lambda: use(Client(endpoint, timeout=PATIENCE), prefix)) == 0
+            assert in_child(lambda: use(Client(endpoint, timeout=WAIT_SECONDS), prefix)) == 0
             # These children must not crash, although they do not use gRPC.
             for _ in range(8):
-                assert await streaming.put(prefix, "") == (await watch.next(PATIENCE)).revision
+                assert await streaming.put(prefix, "") == (await watch.next(WAIT_SECONDS)).revision
                 assert in_child(lambda: time.sleep(0.2)) == 0
             assert await asyncio.to_thread(child_uses, unused) == 0
 
@@ -367,7 +367,7 @@ def asynchronous(endpoint: str, prefix: str) -> None:
 
             assert in_child(inherited) == 0
             revision = await streaming.put(prefix, "", lease=lease)
-            assert (await watch.next(PATIENCE)).revision == revision
+            assert (await watch.next(WAIT_SECONDS)).revision == revision
 
     assert child_uses(unused) == 0
     asyncio.run(use_and_close())

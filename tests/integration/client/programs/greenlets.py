@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 
 from raftkv.client import Client, Unavailable
-from tests.integration.client.programs import PATIENCE, eventually, raises
+from tests.integration.client.programs import WAIT_SECONDS, eventually, raises
 from tests.integration.client.programs.forks import use
 
 MANY = 25
@@ -25,10 +25,10 @@ def _spawn(function: Callable[[], object]) -> list[threading.Thread]:
 
 def waiting_for_locks(endpoint: str, prefix: str) -> None:
     """Many greenlets wait for a lock, each with a client of its own, while another one works."""
-    client, entered = Client(endpoint, timeout=PATIENCE), []
+    client, entered = Client(endpoint, timeout=WAIT_SECONDS), []
 
     def wait() -> None:
-        with Client(endpoint, timeout=PATIENCE) as own, own.lock(prefix + "lock", ttl=60) as held:
+        with Client(endpoint, timeout=WAIT_SECONDS) as own, own.lock(prefix + "lock", ttl=60) as held:
             entered.append(held.token)
 
     with client.lock(prefix + "lock", ttl=60):
@@ -46,7 +46,7 @@ def waiting_for_locks(endpoint: str, prefix: str) -> None:
 
 def waiting_for_a_member(endpoint: str, prefix: str, frozen: str, member: int) -> None:
     """Many greenlets wait for a frozen member without a limit. Others keep their timeouts, and can be killed."""
-    client, stuck = Client(endpoint, timeout=PATIENCE), Client(frozen, timeout=10 * PATIENCE)
+    client, stuck = Client(endpoint, timeout=WAIT_SECONDS), Client(frozen, timeout=10 * WAIT_SECONDS)
     stuck.put(prefix, "")
     os.kill(member, signal.SIGSTOP)
     greenlets = _spawn(lambda: stuck.get(prefix))

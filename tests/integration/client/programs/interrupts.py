@@ -14,7 +14,7 @@ from types import FrameType
 from typing import Any
 
 from raftkv.client import AsyncClient, Client, Put, rpcs
-from tests.integration.client.programs import PATIENCE, eventually
+from tests.integration.client.programs import WAIT_SECONDS, eventually
 from tests.integration.client.programs.forks import in_child, use
 
 TTL = 2
@@ -23,19 +23,19 @@ TTL = 2
 def _works_in_another_thread(client: Client, prefix: str) -> None:
     thread = threading.Thread(target=use, args=(client, prefix), daemon=True)
     thread.start()
-    thread.join(PATIENCE)
+    thread.join(WAIT_SECONDS)
     assert not thread.is_alive()
 
 
 def in_watch(endpoint: str, prefix: str) -> None:
     """Interrupt the reader of a watch again and again. It still gets every event once."""
-    keys = Client(endpoint, timeout=PATIENCE).namespace(prefix)
+    keys = Client(endpoint, timeout=WAIT_SECONDS).namespace(prefix)
     names, watch = [str(number) for number in range(3000)], keys.watch(prefix="")
     for first in range(0, len(names), 100):
         keys.txn(then=[Put(name, "") for name in names[first : first + 100]])
     events: list[Any] = []
     signal.signal(signal.SIGALRM, signal.default_int_handler)
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + WAIT_SECONDS
     while len(events) < len(names) and time.monotonic() < deadline:
         with contextlib.suppress(KeyboardInterrupt):
             signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-4, 1e-3))
@@ -46,7 +46,7 @@ def in_watch(endpoint: str, prefix: str) -> None:
 
 def at_random(endpoint: str, prefix: str, count: int) -> None:
     """Interrupt each operation `count` times. Keep the exceptions, as a log or a notebook would."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     keys, numbers = client.namespace(prefix), itertools.count()
     kept: list[object] = []
     raised: list[BaseException] = []
@@ -112,7 +112,7 @@ def at_random(endpoint: str, prefix: str, count: int) -> None:
 
 def in_grpc(endpoint: str, prefix: str) -> None:
     """Interrupt a call wherever grpcio and the client enter or leave a function, one place at a time."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     client.get(prefix)
     kept = []
     for place in itertools.count():
@@ -135,7 +135,7 @@ def in_grpc(endpoint: str, prefix: str) -> None:
             sys.setprofile(None)
         thread = threading.Thread(target=client.get, args=(prefix,), daemon=True)
         thread.start()
-        thread.join(PATIENCE)
+        thread.join(WAIT_SECONDS)
         if thread.is_alive():
             sys.excepthook(TimeoutError, kept[-1], kept[-1].__traceback__)
             os._exit(1)
@@ -169,7 +169,7 @@ class _CancelledAt:
 
 def cancelled(endpoint: str, prefix: str) -> None:
     """Cancel each operation at every `await`."""
-    asyncio.run(_cancelled(AsyncClient(endpoint, timeout=PATIENCE), prefix))
+    asyncio.run(_cancelled(AsyncClient(endpoint, timeout=WAIT_SECONDS), prefix))
 
 
 async def _cancelled(client: AsyncClient, prefix: str) -> None:
@@ -199,7 +199,7 @@ async def _cancelled(client: AsyncClient, prefix: str) -> None:
     async def watch() -> None:
         async with keys.watch("watched") as changes:
             await keys.put("watched", "")
-            await changes.next(PATIENCE)
+            await changes.next(WAIT_SECONDS)
 
     async def attempt(operation: Callable[[], Coroutine[Any, Any, None]], nth: int, *, late: bool) -> bool:
         task = asyncio.ensure_future(_CancelledAt(operation(), nth, late=late))
@@ -216,6 +216,6 @@ async def _cancelled(client: AsyncClient, prefix: str) -> None:
                 if not await attempt(operation, nth, late=late):
                     break
             assert nth > 1
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(WAIT_SECONDS):
             while await keys.count("held/") or await keys.count("taken/") > 1:
                 await asyncio.sleep(0.1)

@@ -7,7 +7,7 @@ from typing import Any
 
 from raftkv import system
 from raftkv.client import AsyncClient, Client, rpcs
-from tests.integration.client.programs import PATIENCE, eventually
+from tests.integration.client.programs import WAIT_SECONDS, eventually
 
 CLIENTS = 50
 _for_ever: list[object] = []
@@ -19,13 +19,13 @@ def _resources() -> tuple[object, ...]:
 
 
 def _open(endpoint: str, prefix: str) -> list[Any]:
-    client = Client(endpoint, timeout=PATIENCE, follow_members=True)
+    client = Client(endpoint, timeout=WAIT_SECONDS, follow_members=True)
     lease, lock = client.lease(60).__enter__(), client.lock(f"{prefix}{id(client)}{os.urandom(8).hex()}").acquire()
     return [client, client.watch(prefix), lease, lock, client.mirror(prefix + "mirror/")]
 
 
 async def _open_async(endpoint: str, prefix: str) -> list[Any]:
-    client = AsyncClient(endpoint, timeout=PATIENCE, follow_members=True)
+    client = AsyncClient(endpoint, timeout=WAIT_SECONDS, follow_members=True)
     lease = await (await client.lease(60)).__aenter__()
     lock = await client.lock(f"{prefix}{os.urandom(8).hex()}").acquire()
     return [client, await client.watch(prefix), lease, lock, await client.mirror(prefix + "mirror/")]
@@ -46,7 +46,7 @@ def dropped_in_loop(endpoint: str, prefix: str) -> None:
         before = _resources()
         for _ in range(CLIENTS):
             await _open_async(endpoint, prefix)
-        deadline = asyncio.get_running_loop().time() + PATIENCE
+        deadline = asyncio.get_running_loop().time() + WAIT_SECONDS
         while _resources() != before or len(asyncio.all_tasks()) > 1:
             assert asyncio.get_running_loop().time() < deadline, (before, _resources(), asyncio.all_tasks())
             await asyncio.sleep(0.05)

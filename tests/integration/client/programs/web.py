@@ -4,13 +4,13 @@ import os
 from collections.abc import Callable, Iterable
 
 from raftkv.client import Client
-from tests.integration.client.programs import PATIENCE
+from tests.integration.client.programs import WAIT_SECONDS
 from tests.integration.client.programs.forks import use
 
 
 def create(endpoint: str, prefix: str) -> Callable[..., Iterable[bytes]]:
     """Return the application. The master holds a lock, which counts as lost in each worker."""
-    client = Client(endpoint, timeout=PATIENCE)
+    client = Client(endpoint, timeout=WAIT_SECONDS)
     held = client.lock(prefix + "master", ttl=60).acquire()
     use(client, prefix)
 

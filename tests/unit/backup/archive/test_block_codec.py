@@ -9,12 +9,12 @@ from pyrage import x25519
 
 from raftkv.backup.archive.block_codec import Opener, Sealer, check_blocks, read_identities
 from raftkv.backup.archive.errors import ArchiveError
-from tests.support.blocks import HEADER_BYTES, block, framed, pieces
+from tests.support.blocks import HEADER_BYTES, block, chunks, framed
 
 KEY, OTHER_KEY = x25519.Identity.generate(), x25519.Identity.generate()
 PRIVATE, PUBLIC = str(KEY), str(KEY.to_public())
 LARGE = random.Random(1).randbytes(5 << 19)
-"""Incompressible, so that it is encrypted in three pieces."""
+"""Incompressible, so that it is encrypted in three chunks."""
 
 
 @pytest.fixture(params=[[], [PUBLIC]], ids=["plain", "encrypted"])
@@ -71,8 +71,8 @@ def test_damage_from_before_the_crc_was_computed_is_noticed(sealer: Sealer) -> N
 
 
 @pytest.mark.parametrize("order", [(), (0, 1), (0, 2), (1, 0, 2), (0, 1, 1, 2)], ids=str)
-def test_dropped_repeated_and_swapped_pieces_are_noticed(order: tuple[int, ...]) -> None:
-    files = pieces(Sealer([PUBLIC]).seal(LARGE))
+def test_dropped_repeated_and_swapped_chunks_are_noticed(order: tuple[int, ...]) -> None:
+    files = chunks(Sealer([PUBLIC]).seal(LARGE))
     assert opened(framed(*files), PRIVATE) == [LARGE]
     with pytest.raises(ArchiveError, match=r"^object is damaged"):
         opened(framed(*(files[place] for place in order)), PRIVATE)

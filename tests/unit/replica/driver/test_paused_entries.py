@@ -15,7 +15,7 @@ from raftkv.raft import Entry, EntryKind
 from raftkv.replica.persistence import flush
 from raftkv.replica.state.changes import StateHash, hash_state
 from raftkv.replica.state.state_machine import applied_position
-from raftkv.store.cooperative import SLICE_ITEMS, finish
+from raftkv.store.cooperative import BATCH_ITEMS, finish
 from raftkv.store.engine import MANIFEST, Backend, StoreDamaged, read_tables
 from raftkv.store.mvcc import Store
 from raftkv.system.disk import OsDisk
@@ -23,7 +23,7 @@ from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import ALL, Follower, damage, follower, iterations, put, until
 from tests.support.replica.stores import NEW, all_keys, contents, generations, make_store
 
-KEYS = 4 * SLICE_ITEMS
+KEYS = 4 * BATCH_ITEMS
 LEASE = 7
 GRANT = log_pb2.Proposal(lease_grant=rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=60))
 DELETE = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l")
@@ -177,7 +177,7 @@ async def test_a_large_deletion_is_spread_over_iterations(tmp_path: Path, deleti
     async with follower(tmp_path, apply_budget=50) as member:
         await fill(member)
         member.commit([deletion])
-        assert await most_per_iteration(member, lambda: member.store.counts.deletes) == SLICE_ITEMS
+        assert await most_per_iteration(member, lambda: member.store.counts.deletes) == BATCH_ITEMS
 
 
 @pytest.mark.parametrize(("entries", "puts", "size", "most"), [(1, 500, 0, 50), (500, 1, 0, 50), (20, 1, 1 << 20, 2)])
@@ -203,7 +203,7 @@ async def test_the_keys_of_a_lease_are_authorized_over_several_iterations(
 ) -> None:
     """No single permission covers all keys, so each one is checked."""
     async with follower(tmp_path, apply_budget=10) as member:
-        await fill(member, 32 * SLICE_ITEMS)
+        await fill(member, 32 * BATCH_ITEMS)
         await member.apply(put(b"y" if forbidden else b"z", lease=LEASE))
         auth = member.state.auth
         for name in ("root", "ann"):
@@ -220,7 +220,7 @@ async def test_the_keys_of_a_lease_are_authorized_over_several_iterations(
             Entry(1, 3, EntryKind.NORMAL, log_pb2.Batch(proposals=[proposal]).SerializeToString())
         )
         if not forbidden:
-            assert [next(steps) for _ in range(4)] == [SLICE_ITEMS] * 4
+            assert [next(steps) for _ in range(4)] == [BATCH_ITEMS] * 4
             assert member.store.revision == 3
         finish(steps)
         assert member.store.revision == (3 if forbidden else 4)

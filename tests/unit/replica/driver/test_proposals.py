@@ -46,7 +46,7 @@ def test_only_the_same_entry_reuses_the_decoded_requests() -> None:
         own = proposals.prepare("put", put(b"own"))
         proposals.add(own)
         entries: list[bytes] = []
-        proposals.hand_over(3, 1 << 20, entries.append)
+        proposals.submit_batch(3, 1 << 20, entries.append)
         assert proposals.take_decoded(encode_proposal(own.id, "put", put(b"not"))) is None
         assert proposals.take_decoded(entries[0]) == [own]
 
@@ -58,15 +58,15 @@ def test_a_proposal_that_a_snapshot_may_contain_is_not_repeated() -> None:
 
     async def main() -> None:
         proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
-        handed_over = proposals.add(proposals.prepare("put", put(b"a")))
-        proposals.hand_over(3, 1 << 20, lambda _: None)
+        submitted = proposals.add(proposals.prepare("put", put(b"a")))
+        proposals.submit_batch(3, 1 << 20, lambda _: None)
         queued = proposals.add(proposals.prepare("put", put(b"b")))
         proposals.entries_skipped(errors.Timeout)
         proposals.term_applied(4)
         with pytest.raises(errors.Timeout):
-            await handed_over
+            await submitted
         entries: list[bytes] = []
-        proposals.hand_over(4, 1 << 20, entries.append)
+        proposals.submit_batch(4, 1 << 20, entries.append)
         batch = log_pb2.Batch.FromString(b"".join(entries))
         assert [proposal.put.key for proposal in batch.proposals] == [b"b"]
         assert not queued.done()
@@ -88,14 +88,14 @@ def test_cancelled_proposals_are_not_handed_to_a_leader() -> None:
     async def main() -> None:
         proposals = Proposals(asyncio.get_running_loop(), 1, Fixed(), timeout_seconds=5.0)  # type: ignore[arg-type]
         lost = proposals.add(proposals.prepare("put", put(b"lost")))
-        proposals.hand_over(3, 1 << 20, lambda _: None)
+        proposals.submit_batch(3, 1 << 20, lambda _: None)
         queued = [proposals.add(proposals.prepare("put", put(key))) for key in (b"a", b"b", b"c")]
         lost.cancel()
         queued[1].cancel()
         assert len(proposals) == 4, "the cancelled proposal that the leader has may still be applied"
         proposals.term_applied(4)
         entries: list[bytes] = []
-        proposals.hand_over(4, 1 << 20, entries.append)
+        proposals.submit_batch(4, 1 << 20, entries.append)
         batch = log_pb2.Batch.FromString(b"".join(entries))
         assert [proposal.put.key for proposal in batch.proposals] == [b"a", b"c"]
         assert len(proposals) == 2

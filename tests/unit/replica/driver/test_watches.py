@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.replica.driver.watches import PATIENCE_SECONDS
-from raftkv.store.cooperative import SLICE_ITEMS
+from raftkv.replica.driver.watches import PARK_AFTER_SECONDS
+from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.watch import WatchStream
 from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import ALL, Follower, follower, iterations, put, until
@@ -92,7 +92,7 @@ async def test_a_snapshot_ends_a_notification_that_waits_for_the_disk(tmp_path: 
 @pytest.mark.parametrize("leaves", [False, True])
 @in_virtual_time
 async def test_entries_do_not_wait_long_for_history_on_a_stalled_disk(tmp_path: Path, leaves: bool) -> None:
-    """The slice continues afterwards even without its watcher, because it holds back compaction."""
+    """The batch continues afterwards even without its watcher, because it holds back compaction."""
     async with follower(tmp_path) as member:
         await member.apply(put(b"k"), put(b"k"))
         await member.flush()
@@ -100,7 +100,7 @@ async def test_entries_do_not_wait_long_for_history_on_a_stalled_disk(tmp_path: 
         stream = watch(member, start_revision=1)
         await until(lambda: member.reads.waiting)
         member.commit([put(b"k"), log_pb2.Proposal(compaction=rpc_pb2.CompactionRequest(revision=4))])
-        await asyncio.sleep(2 * PATIENCE_SECONDS)
+        await asyncio.sleep(2 * PARK_AFTER_SECONDS)
         assert (member.caught_up, stream.events_sent, member.store.compacting) == (True, 0, True)
         if leaves:
             stream.close()
@@ -109,9 +109,9 @@ async def test_entries_do_not_wait_long_for_history_on_a_stalled_disk(tmp_path: 
         assert (stream.events_sent, member.store.compacting) == (0 if leaves else 3, False)
 
 
-async def put_large_revision(member: Follower, slices: int) -> int:
+async def put_large_revision(member: Follower, batches: int) -> int:
     """Put many keys at one revision, and return their number."""
-    ops = [rpc_pb2.RequestOp(request_put=put(b"%05d" % number).put) for number in range(slices * SLICE_ITEMS)]
+    ops = [rpc_pb2.RequestOp(request_put=put(b"%05d" % number).put) for number in range(batches * BATCH_ITEMS)]
     await member.apply(log_pb2.Proposal(txn=rpc_pb2.TxnRequest(success=ops)))
     return len(ops)
 
@@ -126,7 +126,7 @@ async def test_entries_do_not_wait_long_for_history_that_needs_many_short_reads(
         await until(lambda: member.reads.waiting)
         member.commit([put(b"k")])
         for _ in range(3):
-            await asyncio.sleep(PATIENCE_SECONDS / 2)
+            await asyncio.sleep(PARK_AFTER_SECONDS / 2)
             member.reads.resume()
             member.reads.held = True
             await until(lambda: member.reads.waiting)
@@ -137,7 +137,7 @@ async def test_entries_do_not_wait_long_for_history_that_needs_many_short_reads(
 
 
 @in_virtual_time
-async def test_an_overdue_slice_lets_entries_pass_and_serves_no_compacted_watcher(
+async def test_an_overdue_batch_lets_entries_pass_and_serves_no_compacted_watcher(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with follower(tmp_path, watch_budget=1) as member:
@@ -145,7 +145,7 @@ async def test_an_overdue_slice_lets_entries_pass_and_serves_no_compacted_watche
         early = watch(member, start_revision=2)
         await until(lambda: member.components.applier._watches.busy)
         loop = asyncio.get_running_loop()
-        later = loop.time() + PATIENCE_SECONDS
+        later = loop.time() + PARK_AFTER_SECONDS
         with monkeypatch.context() as patch:
             patch.setattr(loop, "time", lambda: later)
             await member.apply(put(b"k"), log_pb2.Proposal(compaction=rpc_pb2.CompactionRequest(revision=3)))

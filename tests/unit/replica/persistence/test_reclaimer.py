@@ -7,7 +7,7 @@ import pytest
 
 from raftkv import errors
 from raftkv.replica.persistence.quota import RESERVE_BYTES
-from raftkv.replica.persistence.reclaimer import CHECK_SECONDS, PATIENCE_SECONDS
+from raftkv.replica.persistence.reclaimer import CHECK_SECONDS, COMPACTION_WAIT_SECONDS
 from raftkv.store.engine import StoreDamaged
 from tests.support.replica.alone import in_virtual_time
 from tests.support.replica.controlled import Follower, damage, follower, iterations, put, until
@@ -74,7 +74,7 @@ async def test_a_full_disk_only_postpones_a_rewrite(tmp_path: Path) -> None:
         with pytest.raises(errors.NoSpace):
             await member.api.maintenance.defragment()
         member.disk.full = False
-        for seconds, left in ((1.0, 10), (PATIENCE_SECONDS, 3)):
+        for seconds, left in ((1.0, 10), (COMPACTION_WAIT_SECONDS, 3)):
             await tick(member, seconds)
             await member.flush()
             assert stored_values(member) == left

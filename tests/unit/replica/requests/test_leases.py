@@ -16,7 +16,7 @@ from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.driver.responder import Responder
 from raftkv.replica.environment import ReplicaOptions
-from raftkv.replica.requests.leases import PEER_RENEW, SLICE_KEYS, LeaseManager
+from raftkv.replica.requests.leases import EXPIRY_BATCH_KEYS, PEER_RENEW, LeaseManager
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
@@ -255,7 +255,7 @@ async def test_a_renewal_counts_from_its_real_time_within_a_long_iteration(group
 
 
 @scenario
-async def test_many_renewed_leases_are_checked_in_slices(group: Group) -> None:
+async def test_many_renewed_leases_are_checked_in_batches(group: Group) -> None:
     leader = group.members[1]
     for lease_id in range(1, 4 * LOOK_LEASES):
         await group.grant(lease_id, 20)
@@ -452,7 +452,7 @@ async def test_a_lease_whose_expiry_is_void_is_renewed_by_the_next_leader(group:
 
 
 @scenario
-async def test_many_leases_expire_in_slices_one_at_a_time(group: Group) -> None:
+async def test_many_leases_expire_in_batches_one_at_a_time(group: Group) -> None:
     for lease_id in range(1, 201):
         await group.grant(lease_id, 2)
         for number in range(10):
@@ -465,9 +465,9 @@ async def test_many_leases_expire_in_slices_one_at_a_time(group: Group) -> None:
     group.commits = True
     group.commit()
     await group.run(0.5)
-    slices = [log_pb2.Batch.FromString(entry.data).proposals[0].lease_expiry for entry in group.log[length:]]
-    assert sum(len(one.ids) for one in slices) == 200
-    assert max(len(one.ids) for one in slices) <= SLICE_KEYS // 11
+    batches = [log_pb2.Batch.FromString(entry.data).proposals[0].lease_expiry for entry in group.log[length:]]
+    assert sum(len(one.ids) for one in batches) == 200
+    assert max(len(one.ids) for one in batches) <= EXPIRY_BATCH_KEYS // 11
     for member in group.members.values():
         assert not member.state.leases
         assert member.store.count((b"", None)) == 1

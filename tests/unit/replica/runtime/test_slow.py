@@ -44,7 +44,7 @@ def test_the_oldest_request_of_a_slow_batch_is_logged_with_its_phases(caplog: py
             proposals.add(proposals.prepare("put", rpc_pb2.PutRequest(key=key, value=SECRET).SerializeToString()))
             clock.now += 0.01
         clock.now += 0.02
-        proposals.hand_over(1, 1 << 20, batches.append)
+        proposals.submit_batch(1, 1 << 20, batches.append)
         clock.now += 0.2
         started = clock.now
         slow.synced(0.15)
@@ -76,7 +76,7 @@ def test_fast_requests_are_not_logged(caplog: pytest.LogCaptureFixture) -> None:
     clock = Clock()
     slow = SlowRequestLog(clock.time, 0.1)
     framed = encode_proposal(1, "put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
-    slow.applied(framed, added=clock.now - 0.1, handed_over=clock.now, started=clock.now)
+    slow.applied(framed, added=clock.now - 0.1, submitted=clock.now, started=clock.now)
     slow.confirmed(1, clock.now - 0.1)
     slow.ranged(rpc_pb2.RangeRequest(key=b"k"), 0.1, [])
     assert not caplog.records

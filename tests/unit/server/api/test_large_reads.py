@@ -12,7 +12,7 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.read_scheduler import MAX_LARGE_READS, ReadScheduler
 from raftkv.server.api.kv import KVService
 from raftkv.server.api.messages import RequestLimits
-from raftkv.store.cooperative import LARGE, Steps
+from raftkv.store.cooperative import LARGE, Task
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
 from raftkv.transport.grpc import Context
@@ -27,7 +27,7 @@ CONTEXT = Context([], None, None)
 
 
 def filled(value: bytes = b"v") -> Store:
-    store = Store(Backend(), slice_keys=100)
+    store = Store(Backend(), batch_keys=100)
     for number in range(KEYS):
         store.put(pb.PutRequest(key=b"k%06d" % number, value=value))
     return store
@@ -169,7 +169,7 @@ def test_the_number_of_large_responses_in_progress_is_limited() -> None:
     """They do not count as in-flight bytes yet."""
     collecting = most = 0
 
-    def read() -> Steps[None]:
+    def read() -> Task[None]:
         nonlocal collecting, most
         yield LARGE
         collecting += 1

@@ -30,7 +30,7 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store
-from raftkv.store.watch import Hub, WatchStream
+from raftkv.store.watch import WatchHub, WatchStream
 from raftkv.transport.grpc import Context
 
 BOUND_SECONDS = 90.0
@@ -47,7 +47,7 @@ class Member:
         loop = asyncio.get_running_loop()
         self.proposals = p.Proposals(loop, 1, random.Random(1), timeout_seconds=7.0)
         self.store = Store(Backend())
-        self.hub = Hub(
+        self.hub = WatchHub(
             self.store,
             lambda revision: self.headers.encode(revision, 1),
             rng=random.Random(7),
@@ -76,7 +76,7 @@ class Member:
 
     def commit(self) -> None:
         batches: list[bytes] = []
-        self.proposals.hand_over(1, 1 << 20, batches.append)
+        self.proposals.submit_batch(1, 1 << 20, batches.append)
         finish(self.state.apply(Entry(1, self.state.index + 1, EntryKind.NORMAL, batches[0])))
         finish(self.hub.notify())
         self.proposed.clear()
@@ -302,7 +302,7 @@ async def run_iterations() -> None:
         await asyncio.sleep(0)
 
 
-@pytest.mark.plain_python("replaces Hub.open")
+@pytest.mark.plain_python("replaces WatchHub.open")
 @pytest.mark.parametrize("kind", ["lock", "campaign"])
 def test_waiting_for_a_lock_works_when_watches_have_reached_their_limit(kind: str) -> None:
     async def main() -> None:
@@ -334,7 +334,7 @@ def test_waiting_for_a_lock_works_when_watches_have_reached_their_limit(kind: st
     bounded(main())
 
 
-@pytest.mark.plain_python("replaces Hub.open")
+@pytest.mark.plain_python("replaces WatchHub.open")
 def test_observe_works_when_watches_have_reached_their_limit() -> None:
     async def main() -> None:
         member = Member(max_watch_bytes=1000)

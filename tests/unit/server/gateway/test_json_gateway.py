@@ -280,8 +280,8 @@ def test_large_messages_are_converted_in_a_thread(monkeypatch: pytest.MonkeyPatc
         threads.clear()
         exchange = ask("/v3/watch", None)
         # In several parts, none of which is large.
-        for piece in (b'{"create_request":{"x":[', *[b"[]," * 500] * 4, b"[]]}}"):
-            exchange.send(piece, more=True)
+        for chunk in (b'{"create_request":{"x":[', *[b"[]," * 500] * 4, b"[]]}}"):
+            exchange.send(chunk, more=True)
         await exchange.start()
         assert await exchange.line() == {"result": {"created": True}}
         assert threads == [True, False]

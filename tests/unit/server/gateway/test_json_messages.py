@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.server.gateway import json_messages
 from raftkv.server.gateway import json_text as text_module
-from raftkv.server.gateway.json_messages import PIECE_BYTES, decode, encode, transcode
+from raftkv.server.gateway.json_messages import CHUNK_BYTES, decode, encode, transcode
 from raftkv.server.gateway.json_paths import json_routes
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps
 
@@ -184,13 +184,13 @@ VALUES = st.recursive(TEXTS, lambda inner: st.lists(inner, max_size=2), max_leav
     st.integers(1, 9),
 )
 def test_a_body_is_split_the_same_however_its_bytes_arrive(
-    values: list[dict[str, object]], between: bytes, piece: int
+    values: list[dict[str, object]], between: bytes, chunk: int
 ) -> None:
     body = between.join(json.dumps(value).encode() for value in values)
     splitter = JsonSplitter(1 << 20)
-    pieces = [body[start : start + piece] for start in range(0, len(body), piece)] or [b""]
-    found = [value for data in pieces[:-1] for value in splitter.feed(data)]
-    found += splitter.feed(pieces[-1], last=True)
+    chunks = [body[start : start + chunk] for start in range(0, len(body), chunk)] or [b""]
+    found = [value for data in chunks[:-1] for value in splitter.feed(data)]
+    found += splitter.feed(chunks[-1], last=True)
     assert [json.loads(value) for value in found] == values
 
 
@@ -262,8 +262,8 @@ def test_large_incomplete_values_are_not_checked_repeatedly(monkeypatch: pytest.
     read: list[int] = []
     monkeypatch.setattr(text_module, "_may_become_valid", lambda text: read.append(len(text)) or True)
     splitter = JsonSplitter(1 << 20)
-    for piece in (b'{"a":"', *[bytes(500)] * 100):
-        assert not list(splitter.feed(piece))
+    for chunk in (b'{"a":"', *[bytes(500)] * 100):
+        assert not list(splitter.feed(chunk))
     assert max(read) < 5000
 
 
@@ -281,7 +281,7 @@ def _large_responses() -> list[Message]:
 
 
 @pytest.mark.parametrize("number", range(3), ids=["range", "txn", "lease"])
-def test_a_large_response_is_converted_in_pieces(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_response_is_converted_in_chunks(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The JSON encoder holds the interpreter lock, so each call stops the event loop."""
     response, sizes = _large_responses()[number], []
 
@@ -291,11 +291,11 @@ def test_a_large_response_is_converted_in_pieces(number: int, monkeypatch: pytes
 
     monkeypatch.setattr(json_messages, "encode", counting)
     assert transcode(type(response), response.SerializeToString()) == encode(response)
-    assert max(sizes) <= PIECE_BYTES
+    assert max(sizes) <= CHUNK_BYTES
 
 
-def test_a_value_larger_than_a_piece_is_converted() -> None:
-    kvs = [kv_pb2.KeyValue(key=b"k", value=bytes(size), lease=7) for size in (1, 3 * PIECE_BYTES, 1)]
+def test_a_value_larger_than_a_chunk_is_converted() -> None:
+    kvs = [kv_pb2.KeyValue(key=b"k", value=bytes(size), lease=7) for size in (1, 3 * CHUNK_BYTES, 1)]
     response = rpc_pb2.RangeResponse(kvs=kvs, count=3)
     more_is_false = b"\x18\x00"
     assert transcode(rpc_pb2.RangeResponse, response.SerializeToString() + more_is_false) == encode(response)

@@ -56,7 +56,7 @@ async def begin(wire: Wire, method: str, path: str) -> int:
 
 
 async def send_whole(wire: Wire, path: str, body: bytes) -> WireAnswer:
-    """Send a request in one piece."""
+    """Send a request in one chunk."""
     stream = wire.h2.get_next_available_stream_id()
     wire.answers[stream] = WireAnswer()
     headers = {":method": "POST", ":path": path, ":scheme": "http", ":authority": "x", "content-type": JSON}

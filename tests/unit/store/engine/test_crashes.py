@@ -23,7 +23,7 @@ SEEDS = range(6)
 @pytest.fixture(autouse=True)
 def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "SEGMENT_RECORDS", 3)
-    monkeypatch.setattr(segment_file, "PIECE_BYTES", 600)
+    monkeypatch.setattr(segment_file, "CHUNK_BYTES", 600)
 
 
 class Scenario:

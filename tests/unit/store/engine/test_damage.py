@@ -149,7 +149,7 @@ def test_a_scan_finds_a_bit_that_flips_after_the_start_in_the_same_bytes(origina
         while (scan := backend.begin_scan(first)) is not None:
             first = scan.end
             with suppress(StoreDamaged):
-                sum(scan.pieces())
+                sum(scan.chunks())
         return backend.damage is not None and backend.damage.path == path
 
     places = [(path, at) for path, image in original.images.items() if path != MANIFEST for at in range(len(image))]

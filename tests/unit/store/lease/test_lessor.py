@@ -4,7 +4,7 @@ import tracemalloc
 
 import pytest
 
-from raftkv.store.cooperative import Ranking, Steps, finish
+from raftkv.store.cooperative import Ranking, Task, finish
 from raftkv.store.lease import checkpoint_interval
 from raftkv.store.lease.lessor import LOOK_LEASES
 from tests.support.replica.lease_world import SLACK, World
@@ -60,7 +60,7 @@ def test_a_new_leader_extends_leases_by_the_election_timeout(world: World) -> No
     assert expired_at(world, 7, 12) >= started + 9 + SLACK
 
 
-def test_a_new_leader_starts_timers_in_slices_or_on_demand(world: World) -> None:
+def test_a_new_leader_starts_timers_in_batches_or_on_demand(world: World) -> None:
     for lease_id in range(1, 11):
         world.grant(lease_id, 9)
     world.elect(1, start_timers=False)
@@ -249,21 +249,21 @@ def test_a_pause_of_the_leader_does_not_count(world: World) -> None:
     assert not world.exists(7)
 
 
-def test_expiry_comes_in_slices_of_keys(world: World) -> None:
+def test_expiry_comes_in_batches_of_keys(world: World) -> None:
     for lease_id in range(1, 31):
         world.grant(lease_id, 2)
         for number in range(9):
             world.put(b"%d-%d" % (lease_id, number), lease_id)
     world.run(1.5)
     world.sleep(1.0)
-    slices = []
+    batches = []
     while ids := world.leader.lessor.take_expired(50):
-        slices.append(ids)
-    assert [len(ids) for ids in slices] == [5] * 6
-    assert sorted(lease_id for ids in slices for lease_id in ids) == list(range(1, 31))
+        batches.append(ids)
+    assert [len(ids) for ids in batches] == [5] * 6
+    assert sorted(lease_id for ids in batches for lease_id in ids) == list(range(1, 31))
 
 
-def test_a_lease_larger_than_a_slice_expires_alone(world: World) -> None:
+def test_a_lease_larger_than_a_batch_expires_alone(world: World) -> None:
     world.grant(1, 2)
     world.grant(2, 2)
     for number in range(60):
@@ -324,7 +324,7 @@ def test_the_remaining_time_is_never_negative(world: World) -> None:
         assert world.leader.lessor.remaining(lease) >= 0
 
 
-def listed(steps: Steps[Ranking[tuple[float, int]]]) -> list[int]:
+def listed(steps: Task[Ranking[tuple[float, int]]]) -> list[int]:
     return [lease_id for _, lease_id in finish(steps).take()]
 
 

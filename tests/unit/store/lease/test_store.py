@@ -68,7 +68,7 @@ def test_revoking_deletes_all_keys_at_one_revision() -> None:
 
 
 def test_a_lease_and_all_its_keys_remain_until_the_last_step_of_its_revocation() -> None:
-    store = Store(Backend(), slice_keys=2)
+    store = Store(Backend(), batch_keys=2)
     leases = LeaseStore(store)
     leases.grant(1, 5)
     for number in range(9):

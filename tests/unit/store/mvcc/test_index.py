@@ -17,7 +17,7 @@ def listed(keys: KeyIndex, span: Interval, max_keys: int, since: int, reverse: b
     found: list[tuple[bytes, int]] = []
     rest: Interval | None = span
     while rest is not None:
-        some, heads, rest = keys.slice(rest, max_keys, since=since, reverse=reverse)
+        some, heads, rest = keys.batch(rest, max_keys, since=since, reverse=reverse)
         assert len(some) <= max_keys
         found += zip(some, heads, strict=True)
     return found[::-1] if reverse else found

@@ -1,6 +1,6 @@
 """The store compared with a model, through flushes, rewrites, compactions and power failures.
 
-Pages, slices and segments are tiny. Reads, unfinished writes and background work take turns after every step.
+Pages, batches and segments are tiny. Reads, unfinished writes and background work take turns after every step.
 """
 
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
-from raftkv.store.cooperative import Steps, finish
+from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Backend, Flush, Record, Rewrite, View, history, reclaim, segment_file
 from raftkv.store.mvcc import Events, RangePart, Store, hash_as_etcd, hash_history, index, keyspace, validate
 from raftkv.tools.simulation.disk import FaultyDisk
@@ -30,7 +30,7 @@ APPLIED = b"test-applied"
 def tiny(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(index, "PAGE_KEYS", 2 + seed % 3)
     monkeypatch.setattr(history, "SEGMENT_RECORDS", (1, 3, 8, 1000)[seed % 4])
-    monkeypatch.setattr(segment_file, "PIECE_BYTES", 50)
+    monkeypatch.setattr(segment_file, "CHUNK_BYTES", 50)
     monkeypatch.setattr(reclaim, "SMALL_BYTES", 1500)
     monkeypatch.setattr(keyspace, "KEPT_PREVIOUS_BYTES", (0, 0, 30, 700, 10_000)[seed % 5])
 
@@ -45,13 +45,13 @@ class Pair:
         self.model = Model()
         self.log: list[pb.TxnRequest | pb.CompactionRequest] = []
         self.streams: list[tuple[pb.RangeResponse, int, list[bytes], Iterator[RangePart]]] = []
-        self.reads: list[tuple[pb.RangeResponse, ChunkedMessage, Steps[None]]] = []
+        self.reads: list[tuple[pb.RangeResponse, ChunkedMessage, Task[None]]] = []
         self.views: list[tuple[list[Record], View]] = []
         self.open()
 
     def open(self) -> None:
         self.backend = store_steps.open_backend("store", self.disk)
-        self.store = Store(self.backend, slice_keys=self.requests.pick((1, 2, 5)))
+        self.store = Store(self.backend, batch_keys=self.requests.pick((1, 2, 5)))
         self.flush: Flush | None = None
         self.rewrite: Rewrite | None = None
 
@@ -72,7 +72,7 @@ class Pair:
         self.store.set_meta(APPLIED, b"%d" % len(self.log))
         response = ChunkedMessage()
 
-        def steps() -> Steps[None]:
+        def steps() -> Task[None]:
             body = yield from self.store.write_txn(request)
             assert not isinstance(body, bytes)
             yield from body(response)

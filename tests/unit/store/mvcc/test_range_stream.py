@@ -118,7 +118,7 @@ def test_compaction_beyond_its_revision_ends_a_stream(store: Store) -> None:
         list(stream)
 
 
-def test_deleted_keys_count_towards_the_slice_limit(store: Store) -> None:
+def test_deleted_keys_count_towards_the_batch_limit(store: Store) -> None:
     fill(store, 3000)
     store.delete_range(pb.DeleteRangeRequest(key=b"k", range_end=b"l"))
     store.put(pb.PutRequest(key=b"z", value=b"v"))

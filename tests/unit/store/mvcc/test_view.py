@@ -10,7 +10,7 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
-from raftkv.store.cooperative import Steps, finish
+from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store, StoreReplacedError, Txn, validate
 from tests.support.recording_disk import RecordingDisk
@@ -31,7 +31,7 @@ def fill(store: Store, count: int, value: bytes = b"v") -> None:
         store.put(pb.PutRequest(key=b"k%04d" % number, value=value))
 
 
-def cost(steps: Steps[None]) -> int:
+def cost(steps: Task[None]) -> int:
     """Run steps and their jobs, and return their total cost."""
     return sum(step if isinstance(step, int) else step() or 0 for step in steps)
 
@@ -40,7 +40,7 @@ class Pair:
     """A store that reads a few keys per step, and a model that reads at once."""
 
     def __init__(self, seed: int) -> None:
-        self.store = Store(Backend(), slice_keys=(1, 2, 5)[seed % 3])
+        self.store = Store(Backend(), batch_keys=(1, 2, 5)[seed % 3])
         self.model, self.requests = Model(), Requests(seed)
         self.rng = random.Random(seed)
 
@@ -64,7 +64,7 @@ class Pair:
         store.compaction_step(rng.choice((0, 3, 1000)))
         self.requests.revision = store.revision
 
-    def interleaved(self, steps: Steps[None]) -> None:
+    def interleaved(self, steps: Task[None]) -> None:
         for _ in steps:
             for _ in range(self.rng.randrange(3)):
                 self.change()
@@ -117,7 +117,7 @@ def test_reads_of_every_shape_do_not_show_changes_between_steps(seed: int) -> No
     assert not pair.store._readers
 
 
-def test_large_values_end_a_slice_early(store: Store) -> None:
+def test_large_values_end_a_batch_early(store: Store) -> None:
     fill(store, 10, bytes(400_000))
     response = ChunkedMessage()
     sizes = [response.bytes for _ in store.read_range(ALL, response)]

@@ -272,27 +272,27 @@ def test_a_snapshot_neither_loses_nor_repeats_events(world: World, tmp_path: Pat
     assert [len(watcher.received) for watcher in client.watchers.values()] == [11, 18, 8, 2, 0]
 
 
-def test_slices_are_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each slice is limited in revisions and in watchers."""
-    monkeypatch.setattr(watch_history, "SLICE_REVISIONS", 10)
-    monkeypatch.setattr(watch_hub, "SLICE_WATCHERS", 7)
+def test_batches_are_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each batch is limited in revisions and in watchers."""
+    monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 10)
+    monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 7)
     for _ in range(100):
         world.put(b"k")
     clients = [world.client() for _ in range(20)]
     for client in clients:
         client.create(watching(b"k", start=1))
-    slices = 0
+    batches = 0
     while world.catch_up():
-        slices += 1
+        batches += 1
         moved = sum(response > 50 for response in (client.stream.queue.size for client in clients))
-        assert moved <= 7 * slices
-    assert slices >= 20 * 100 // (7 * 10) - 1
+        assert moved <= 7 * batches
+    assert batches >= 20 * 100 // (7 * 10) - 1
     world.settle()
 
 
 def test_a_distant_watcher_does_not_delay_a_close_one(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The watcher that has nearly caught up is synced within two slices."""
-    monkeypatch.setattr(watch_history, "SLICE_REVISIONS", 10)
+    """The watcher that has nearly caught up is synced within two batches."""
+    monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 10)
     for _ in range(200):
         world.put(b"k")
     far, near = world.client(), world.client()
@@ -429,10 +429,10 @@ def test_the_hub_counts_streams_watchers_and_events(world: World) -> None:
     assert world.hub.count().unsynced == 3
 
 
-def test_many_watchers_of_one_key_are_notified_in_slices(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_watchers_of_one_key_are_notified_in_batches(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """One change notifies a limited number of watchers immediately, and the others soon after."""
     monkeypatch.setattr(watch_hub, "FAN_OUT", 30)
-    monkeypatch.setattr(watch_hub, "SLICE_WATCHERS", 40)
+    monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 40)
     clients = [world.client() for _ in range(10)]
     for client in clients:
         for _ in range(10):
@@ -454,25 +454,25 @@ def test_progress_does_not_overtake_events_that_are_sent_while_the_queue_fills(w
     assert client.progress == [2]
 
 
-def test_a_slice_ends_when_its_time_is_up(world: World) -> None:
-    """The size of a slice does not count previous values."""
+def test_a_batch_ends_when_its_time_is_up(world: World) -> None:
+    """The size of a batch does not count previous values."""
     world.put_all({b"k%d" % number: bytes(150_000) for number in range(12)})
     for number in range(12):
         world.delete(b"k%d" % number)
     client = world.client(prompt=True)
     client.create(watching(b"k", b"l", start=3, prev_kv=True))
-    world.seconds_per_reading = watch_history.SLICE_SECONDS / 2.5
+    world.seconds_per_reading = watch_history.BATCH_SECONDS / 2.5
     world.catch_up()
     assert 0 < world.hub.count().events <= 6
     world.settle()
 
 
-def test_the_time_of_a_slice_also_limits_its_watchers(world: World) -> None:
+def test_the_time_of_a_batch_also_limits_its_watchers(world: World) -> None:
     """Selecting the events of an interval takes time, even if the watcher then receives few of them."""
     world.put(b"z")
     for number in range(100):
         world.client().create(watching(b"%d" % number, b"\0", start=1))
-    world.seconds_per_reading = watch_history.SLICE_SECONDS / 40
+    world.seconds_per_reading = watch_history.BATCH_SECONDS / 40
     world.catch_up()
     assert 0 < world.hub.count().events <= 50
     world.settle()

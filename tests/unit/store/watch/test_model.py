@@ -1,6 +1,6 @@
 """Random operations on watchers, with each stream compared with the whole history.
 
-Queues and slices are tiny, so that watchers often become unsynced and synced again.
+Queues and batches are tiny, so that watchers often become unsynced and synced again.
 """
 
 import gc
@@ -34,7 +34,7 @@ keys = st.sampled_from(KEYS)
 def held(stream: watch_hub.WatchStream) -> list[bytes]:
     """Return the buffers in a stream's queue, found through the garbage collector."""
     queues = [thing for thing in gc.get_referents(stream.queue) if isinstance(thing, deque)]
-    return [piece for piece in gc.get_referents(*queues) if isinstance(piece, bytes)]
+    return [chunk for chunk in gc.get_referents(*queues) if isinstance(chunk, bytes)]
 
 
 class Watching(RuleBasedStateMachine):
@@ -171,9 +171,9 @@ class Watching(RuleBasedStateMachine):
             watchers = [watcher for stream in streams for watcher in stream.watchers.values()]
             assert self.world.hub.count().unsynced == sum(len(stream.unsynced) for stream in streams)
             assert self.world.hub.memory.watcher_bytes == sum(watcher.held_bytes for watcher in watchers)
-            pieces = [piece for stream in streams for piece in held(stream)]
-            small = sum(len(piece) for piece in pieces if len(piece) < watch_queue.SHARED_BYTES)
-            shared = {id(piece): len(piece) for piece in pieces if len(piece) >= watch_queue.SHARED_BYTES}
+            chunks = [chunk for stream in streams for chunk in held(stream)]
+            small = sum(len(chunk) for chunk in chunks if len(chunk) < watch_queue.SHARED_BYTES)
+            shared = {id(chunk): len(chunk) for chunk in chunks if len(chunk) >= watch_queue.SHARED_BYTES}
             assert self.world.hub.memory.queued_bytes == small + sum(shared.values())
 
 
@@ -184,11 +184,11 @@ def tiny(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_queue, "SEND_BYTES", 100)
     monkeypatch.setattr(watch_queue, "SHARED_BYTES", 40)
     monkeypatch.setattr(watch_event, "MERGE_BYTES", 150)
-    monkeypatch.setattr(watch_history, "SLICE_BYTES", 200)
-    monkeypatch.setattr(watch_history, "SLICE_REVISIONS", 6)
+    monkeypatch.setattr(watch_history, "BATCH_BYTES", 200)
+    monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 6)
     monkeypatch.setattr(watch_history, "EVENT_BYTES", 10)
     monkeypatch.setattr(watch_history, "SAVED_BYTES", 400)
-    monkeypatch.setattr(watch_hub, "SLICE_WATCHERS", 2)
+    monkeypatch.setattr(watch_hub, "BATCH_WATCHERS", 2)
     monkeypatch.setattr(watch_hub, "FAN_OUT", 3)
 
 

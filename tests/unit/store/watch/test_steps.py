@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.store.cooperative import SLICE_ITEMS, Steps, finish
+from raftkv.store.cooperative import BATCH_ITEMS, Task, finish
 from raftkv.store.mvcc import responses
 from raftkv.store.watch import event as watch_event
 from raftkv.store.watch import history as watch_history
@@ -39,7 +39,7 @@ class Chaos:
         self.snapshots = self.jobs = 0
         self.calm = False
 
-    def _run(self, steps: Steps[None]) -> None:
+    def _run(self, steps: Task[None]) -> None:
         for step in steps:
             if not self.calm:
                 self.act()
@@ -134,7 +134,7 @@ def test_clients_and_snapshots_between_steps_lose_nothing(
     monkeypatch.setattr(watch_queue, "QUEUE_BYTES", 600)
     monkeypatch.setattr(watch_queue, "RESUME_BYTES", 300)
     monkeypatch.setattr(watch_event, "MERGE_BYTES", 150)
-    monkeypatch.setattr(watch_history, "SLICE_REVISIONS", 3)
+    monkeypatch.setattr(watch_history, "BATCH_REVISIONS", 3)
     monkeypatch.setattr(watch_hub, "FAN_OUT", 8)
     chaos = Chaos(tmp_path, seed)
     world, rng = chaos.world, chaos.rng
@@ -151,7 +151,7 @@ def test_clients_and_snapshots_between_steps_lose_nothing(
     world.close()
 
 
-def test_a_watcher_that_has_caught_up_may_leave_before_a_snapshot_ends_its_slice(world: World, tmp_path: Path) -> None:
+def test_a_watcher_that_has_caught_up_may_leave_before_a_snapshot_ends_its_batch(world: World, tmp_path: Path) -> None:
     other = World(tmp_path / "other")
     for each in (world, other):
         each.put(b"k")
@@ -214,12 +214,12 @@ def test_a_revision_that_fits_no_message_cancels_its_watcher(
 def test_a_huge_revision_takes_small_steps_and_arrives_whole(cold: World, synced: bool) -> None:
     costs: list[int] = []
 
-    def measured(steps: Steps[None]) -> Steps[None]:
+    def measured(steps: Task[None]) -> Task[None]:
         for step in steps:
             costs.append(step if isinstance(step, int) else 0)
             yield step
 
-    keys = 12 * SLICE_ITEMS
+    keys = 12 * BATCH_ITEMS
     cold.put_all({b"k%d" % number: b"v" for number in range(keys)})
     cold.flush()
     cold.run = lambda steps: finish(measured(steps))
@@ -233,4 +233,4 @@ def test_a_huge_revision_takes_small_steps_and_arrives_whole(cold: World, synced
         cold.delete(b"k", b"l")
     cold.settle()
     assert flat(client) == [3] * keys
-    assert max(costs) <= 8 * SLICE_ITEMS
+    assert max(costs) <= 8 * BATCH_ITEMS

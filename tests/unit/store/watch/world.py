@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 from raftkv.pb import kv_pb2
 from raftkv.pb import rpc_pb2 as pb
 from raftkv.replica.driver.headers import HeaderEncoder
-from raftkv.store.cooperative import Steps, finish
+from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Flush
 from raftkv.store.mvcc import Store
 from raftkv.store.mvcc.interval import contains, interval
-from raftkv.store.watch import Hub
+from raftkv.store.watch import WatchHub
 from raftkv.system.disk import Disk
 from tests.support.store_steps import open_backend
 
@@ -200,7 +200,7 @@ class World:
         self.seconds_per_reading = 0.0
         """Time that passes whenever the hub reads its clock."""
         self._seconds = 0.0
-        self.hub = Hub(
+        self.hub = WatchHub(
             self.store,
             lambda revision: headers.encode(revision, TERM),
             rng=random.Random(7),
@@ -210,7 +210,7 @@ class World:
             clock=self._clock,
         )
         self._flush: Flush | None = None
-        self.run: Callable[[Steps[None]], None] = finish
+        self.run: Callable[[Task[None]], None] = finish
         """Runs the steps of the hub. A test may replace it to act between them."""
 
     def _clock(self) -> float:
@@ -276,7 +276,7 @@ class World:
         self.end_flush()
 
     def catch_up(self) -> bool:
-        """Send one slice of history, if the hub asked for it, and return whether there is more."""
+        """Send one batch of history, if the hub asked for it, and return whether there is more."""
         if self.catching_up:
             self.run(self.hub.sync())
             self.catching_up = self.hub.can_sync

@@ -280,7 +280,7 @@ def test_only_present_syncs_are_a_problem(
     assert world.found() == found
 
 
-def test_a_slow_leader_should_hand_over_and_its_links_are_not_blamed(world: World) -> None:
+def test_a_slow_leader_should_transfer_leadership_and_its_links_are_not_blamed(world: World) -> None:
     world.syncs(1, [], [0.3] * 9)
     world.syncs(2, [], [0.3] * 9)
     world.seen[3].reads = [Read(0.3)] * 7

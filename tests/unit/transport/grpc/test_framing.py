@@ -7,7 +7,7 @@ import pytest
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc.framing import (
-    PIECE_BYTES,
+    CHUNK_BYTES,
     ChunkedMessage,
     Deframer,
     frame,
@@ -18,7 +18,7 @@ from raftkv.transport.grpc.framing import (
 )
 
 
-def test_messages_arrive_in_pieces_of_any_size() -> None:
+def test_messages_arrive_in_chunks_of_any_size() -> None:
     body = frame(b"one", 9) + frame(b"two", 9) + frame(b"", 9) + frame(b"", 9)
     for step in range(1, len(body) + 1):
         deframer = Deframer(b"", 100)
@@ -71,14 +71,14 @@ def gathered(*parts: list[bytes]) -> ChunkedMessage:
     "parts",
     [
         [[b"k%d" % number * 100 for number in range(2000)]] * 5,
-        [[b"x" * (PIECE_BYTES - 10)], [b""]],
-        [[b"x" * PIECE_BYTES] * 3, [], [b"tail"]],
-        [[b"small"] * 1000 + [random.Random(1).randbytes(5 * PIECE_BYTES)] + [b"small"] * 1000, [b"", b"tail"]],
+        [[b"x" * (CHUNK_BYTES - 10)], [b""]],
+        [[b"x" * CHUNK_BYTES] * 3, [], [b"tail"]],
+        [[b"small"] * 1000 + [random.Random(1).randbytes(5 * CHUNK_BYTES)] + [b"small"] * 1000, [b"", b"tail"]],
         [[rng.randbytes(rng.randrange(20_000)) for _ in range(200)] for rng in map(random.Random, range(5))],
     ],
     ids=["even", "just too large", "large", "one is larger than all", "any"],
 )
-def test_a_large_response_is_sent_in_pieces(parts: list[list[bytes]]) -> None:
+def test_a_large_response_is_sent_in_chunks(parts: list[list[bytes]]) -> None:
     message = gathered(*parts)
     body = b"".join(message)
     assert len(body) == message.bytes
@@ -86,18 +86,18 @@ def test_a_large_response_is_sent_in_pieces(parts: list[list[bytes]]) -> None:
     for answer in (frame_response(message, 1 << 30), frame_response([body], 1 << 30), frame_response(body, 1 << 30)):
         assert isinstance(answer, ChunkedMessage)
         assert len(answer) == len(whole)
-        pieces = list(answer.pieces())
-        assert b"".join(pieces) == whole
-        assert max(map(len, pieces)) <= 2 * PIECE_BYTES
-        assert not list(answer.pieces()), "sent pieces are released"
+        chunks = list(answer.chunks())
+        assert b"".join(chunks) == whole
+        assert max(map(len, chunks)) <= 2 * CHUNK_BYTES
+        assert not list(answer.chunks()), "sent chunks are released"
 
 
-def test_a_small_response_is_one_piece() -> None:
-    fits = b"x" * (PIECE_BYTES - 11)
+def test_a_small_response_is_one_chunk() -> None:
+    fits = b"x" * (CHUNK_BYTES - 11)
     for message in (b"header" + fits, [b"header", fits], gathered([fits])):
         assert frame_response(message, 1 << 30) == frame(b"header" + fits, 1 << 30)
     for message in (b"header" + fits, [b"header", fits], gathered([fits])):
-        with pytest.raises(StatusError, match=rf"larger than max \({PIECE_BYTES - 5} vs. 9\)"):
+        with pytest.raises(StatusError, match=rf"larger than max \({CHUNK_BYTES - 5} vs. 9\)"):
             frame_response(message, 9)
 
 

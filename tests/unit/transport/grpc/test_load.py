@@ -81,7 +81,7 @@ class World:
         return Deferred(self.all, make)
 
     async def many(self, request: bytes, context: Context) -> ChunkedMessage:
-        """Return a large response whose pieces exist already, like those of a range."""
+        """Return a large response whose chunks exist already, like those of a range."""
         answer = ChunkedMessage()
         for _ in range(int(request)):
             await asyncio.sleep(0)
@@ -297,7 +297,7 @@ def test_unread_large_responses_are_limited_and_time_out(monkeypatch: pytest.Mon
             monkeypatch.setattr(responses, "READ_SECONDS", 0.2)
             await wire.data(taken[3], message(b"1000000"), end=True)
             assert (await wire.end_of(taken[3])).reset is not None
-            # Only the last piece of this response has to wait.
+            # Only the last chunk of this response has to wait.
             assert (await at_once(wire, BLOB, message(b"300000"))).reset is not None
             await wire.reset(taken[1])
 
@@ -324,7 +324,7 @@ def test_responses_that_become_ready_together_are_limited_together() -> None:
 
 
 def test_a_large_response_is_not_copied_for_a_slow_client() -> None:
-    """The pieces of the response exist anyway. All of them count, and are released when the client disconnects."""
+    """The chunks of the response exist anyway. All of them count, and are released when the client disconnects."""
 
     async def scenario() -> None:
         async with serving(1 << 30, INITIAL_WINDOW_SIZE=100_000) as (world, wire):
@@ -337,7 +337,7 @@ def test_a_large_response_is_not_copied_for_a_slow_client() -> None:
                 _, peak = tracemalloc.get_traced_memory()
             finally:
                 tracemalloc.stop()
-            assert peak < 5_000_000, "only some pieces are copied"
+            assert peak < 5_000_000, "only some chunks are copied"
             await wire.reset(stream)
             await world.until(lambda: not world.load.bytes)
 

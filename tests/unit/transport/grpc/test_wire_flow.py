@@ -117,13 +117,13 @@ def test_a_handler_that_does_not_read_blocks_only_its_own_call() -> None:
         async with wired() as (service, wire):
             held = await wire.open(HOLD)
             await asyncio.wait_for(service.entered.wait(), 90)
-            piece, sent = message(b"x" * 16_000), 0
+            chunk, sent = message(b"x" * 16_000), 0
             while sent < 8 * STREAM_WINDOW_BYTES:
-                if wire.available_window(held) < len(piece):
+                if wire.available_window(held) < len(chunk):
                     await wire.ping()
-                if wire.available_window(held) < len(piece):
+                if wire.available_window(held) < len(chunk):
                     break
-                await wire.data(held, piece)
+                await wire.data(held, chunk)
                 sent += 16_000
             assert sent <= 3 * STREAM_WINDOW_BYTES, "unread requests pile up"
             stream = await wire.open("/test.Service/Total")

@@ -161,7 +161,7 @@ class Wire:
         if not data:
             self.closed = True
             return
-        # Pass the frames to h2 one by one: it ignores everything that follows a GOAWAY in the same piece.
+        # Pass the frames to h2 one by one: it ignores everything that follows a GOAWAY in the same chunk.
         data, start = self._unread + data, 0
         while len(data) >= start + 9:
             end = start + 9 + int.from_bytes(data[start : start + 3], "big")

@@ -14,13 +14,13 @@ async def mixed(scope: Scope, receive: Receive, send: Send) -> None:
         await plain(b"x" * (100_000 if kind == 1 else 1))(scope, receive, send)
 
 
-async def converse(pieces: list[bytes]) -> None:
-    """Send these pieces. Then the connection must be closed or answer a ping, and leave nothing behind when it is
+async def converse(chunks: list[bytes]) -> None:
+    """Send these chunks. Then the connection must be closed or answer a ping, and leave nothing behind when it is
     lost."""
     app = App(mixed)
     client = Client(app)
-    for piece in pieces:
-        client.send(piece)
+    for chunk in chunks:
+        client.send(chunk)
         await run_iterations(1)
     await run_iterations(3)
     connection = client.connection

@@ -393,13 +393,13 @@ def test_large_answers_starved_a_watch_on_the_same_connection() -> None:
 
 def test_a_response_that_never_waits_yields_to_the_event_loop() -> None:
     """Neither a window nor the socket makes the application wait."""
-    piece = b"x" * (128 << 10)
+    chunk = b"x" * (128 << 10)
 
     async def much(scope: Scope, receive: Receive, send: Send) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})
         for _ in range(100):
-            await send({"type": "http.response.body", "body": piece, "more_body": True})
-        await send({"type": "http.response.body", "body": piece})
+            await send({"type": "http.response.body", "body": chunk, "more_body": True})
+        await send({"type": "http.response.body", "body": chunk})
 
     async def scenario() -> None:
         app = App(much)
@@ -412,7 +412,7 @@ def test_a_response_that_never_waits_yields_to_the_event_loop() -> None:
             most = max(most, len(client.transport.written) - before)
         await run_iterations()
         body = b"".join(frame.payload for frame in client.received() if frame.kind == D)
-        assert body == piece * 101
+        assert body == chunk * 101
         assert most < 1 << 20
 
     run(scenario)

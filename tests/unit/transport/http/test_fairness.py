@@ -1,4 +1,4 @@
-"""Floods share one slice of work in every second event-loop iteration, however many connections they use."""
+"""Floods share one batch of work in every second event-loop iteration, however many connections they use."""
 
 import asyncio
 import contextlib
@@ -11,11 +11,11 @@ import pytest
 
 from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, listen
 from raftkv.transport.http.http2 import FRAMES_PER_WORK
-from raftkv.transport.http.limits import SLICE_WORK
+from raftkv.transport.http.limits import BATCH_WORK
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations
 from tests.unit.transport.http.sockets import HANDSHAKE, WAIT_SECONDS, connect, requests, send_all, serving
 
-FRAMES, LATER_FRAMES = (int(work * FRAMES_PER_WORK) for work in (connection.ITERATION_WORK, SLICE_WORK))
+FRAMES, LATER_FRAMES = (int(work * FRAMES_PER_WORK) for work in (connection.ITERATION_WORK, BATCH_WORK))
 PING = frames.frame(frames.PING, 0, 0, bytes(8))
 
 
@@ -27,7 +27,7 @@ def answered(client: Client) -> int:
     return sum(frame.kind == frames.PING for frame in client.received())
 
 
-def test_floods_share_one_slice_and_take_turns() -> None:
+def test_floods_share_one_batch_and_take_turns() -> None:
     async def scenario() -> None:
         load = ServerLoad()
         floods = [Client(App(), load=load) for _ in range(10)]
@@ -35,7 +35,7 @@ def test_floods_share_one_slice_and_take_turns() -> None:
             flood.send(PING * (FRAMES + 7 * LATER_FRAMES))
             assert answered(flood) == FRAMES
         await run_iterations(2)
-        assert [answered(flood) for flood in floods] == [FRAMES] * 10, "the slice is as large as the work for new data"
+        assert [answered(flood) for flood in floods] == [FRAMES] * 10, "the batch is as large as the work for new data"
         parts = []
         for _ in range(60):
             await run_iterations(1)
@@ -71,7 +71,7 @@ def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> None:
         client.send(PING * 100_000)
         assert answered(client) == FRAMES
         await run_iterations(2)
-        assert answered(client) == FRAMES, "the first slice is as large as the first iteration"
+        assert answered(client) == FRAMES, "the first batch is as large as the first iteration"
         for _ in range(20):
             await run_iterations(2)
             assert answered(client) == LATER_FRAMES
@@ -79,7 +79,7 @@ def test_an_iteration_has_a_limited_number_of_frames_and_requests() -> None:
         client.send(*[client.headers(stream, GET) for stream in range(1, 999, 2)])
         for count in range(1, 10):
             await run_iterations(1)
-            assert len(app.requests) <= 2 * connection.ITERATION_WORK + SLICE_WORK * max(count - 2, 0)
+            assert len(app.requests) <= 2 * connection.ITERATION_WORK + BATCH_WORK * max(count - 2, 0)
             await run_iterations(1)
 
     run(scenario)

@@ -46,12 +46,12 @@ def test_random_frames(said: list[bytes]) -> None:
 @QUICK
 @given(st.lists(FRAMES, max_size=12), st.randoms(use_true_random=False))
 def test_random_frames_split_anywhere(said: list[bytes], rng: random.Random) -> None:
-    data, pieces = b"".join(said), []
+    data, chunks = b"".join(said), []
     while data:
         cut = rng.choice([1, 2, 9, 10, 1000])
-        pieces.append(data[:cut])
+        chunks.append(data[:cut])
         data = data[cut:]
-    asyncio.run(asyncio.wait_for(converse(pieces), 90))
+    asyncio.run(asyncio.wait_for(converse(chunks), 90))
 
 
 def test_a_conversation_split_at_any_byte_has_the_same_responses() -> None:

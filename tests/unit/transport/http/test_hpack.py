@@ -21,7 +21,7 @@ STRINGS = st.one_of(
         [b"\x81\xff", b"\x81\x1f", b"\x84\xff\xff\xff\xff", b"\x82\x1f\xff", b"\x85", b"\x7f\x80\x01", b"\x80"]
     ),
 )
-PIECES = st.one_of(
+CHUNKS = st.one_of(
     st.binary(max_size=6),
     st.integers(0, 255).map(lambda byte: bytes((byte,))),
     st.builds(lambda a, b: b"\x40" + a + b, STRINGS, STRINGS),
@@ -67,7 +67,7 @@ def test_encoded_headers(blocks: list[tuple[list[tuple[bytes, bytes, bool]], boo
 
 
 @QUICK
-@given(st.lists(st.lists(PIECES, max_size=12).map(b"".join), max_size=6))
+@given(st.lists(st.lists(CHUNKS, max_size=12).map(b"".join), max_size=6))
 @example([b"\x40\x01n" + b"\x7f\xe1\x1f" + b"a" * 4064, b"\xbe"])
 def test_arbitrary_blocks(blocks: list[bytes]) -> None:
     pair = Pair()

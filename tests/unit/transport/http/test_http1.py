@@ -222,9 +222,9 @@ def test_an_unread_body_pauses_reading() -> None:
         while sent < 20 << 20:
             await run_iterations()
             assert client.transport.reading
-            piece = min(1 << 16, (20 << 20) - sent)
-            client.connection.data_received(bytes(piece))
-            sent += piece
+            chunk = min(1 << 16, (20 << 20) - sent)
+            client.connection.data_received(bytes(chunk))
+            sent += chunk
         assert b"\r\n20971520\r\n" in await client.ask(b"")
 
     run(scenario)
@@ -254,12 +254,12 @@ def test_pipelined_requests_pause_reading() -> None:
 
 def test_a_client_has_a_limited_share_of_an_iteration() -> None:
     async def scenario() -> None:
-        pieces = 0
+        chunks = 0
 
         async def counting(scope: Scope, receive: Receive, send: Send) -> None:
-            nonlocal pieces
+            nonlocal chunks
             while (event := await receive())["more_body"]:
-                pieces = max(pieces, len(event["body"]))
+                chunks = max(chunks, len(event["body"]))
             await plain(b"ok")(scope, receive, send)
 
         client = Client(App(counting))
@@ -268,7 +268,7 @@ def test_a_client_has_a_limited_share_of_an_iteration() -> None:
         assert not client.transport.reading
         while not client.transport.written:
             await run_iterations(1)
-        assert pieces <= 2 * http1._ITERATION_EVENTS
+        assert chunks <= 2 * http1._ITERATION_EVENTS
         assert client.transport.reading
 
     run(scenario)

@@ -11,7 +11,7 @@ from raftkv.transport.http import HttpServer, ServerLoad, connection, frames, li
 from raftkv.transport.http import limits as patience
 from raftkv.transport.http.asgi import Receive, Scope, Send
 from raftkv.transport.http.http2 import FRAMES_PER_WORK, MAX_BLOCK_FRAMES
-from raftkv.transport.http.limits import SLICE_WORK
+from raftkv.transport.http.limits import BATCH_WORK
 from tests.support import virtual
 from tests.unit.transport.http.memory import GET, App, Client, all_processed, plain, run_iterations, wait
 from tests.unit.transport.http.sockets import (
@@ -260,7 +260,7 @@ def test_floods_of_small_frames_are_deferred(small: bytes) -> None:
         client = Client(App())
         await run_iterations()
         client.received()
-        client.send(small * int((connection.ITERATION_WORK + 6 * SLICE_WORK) * FRAMES_PER_WORK), ping())
+        client.send(small * int((connection.ITERATION_WORK + 6 * BATCH_WORK) * FRAMES_PER_WORK), ping())
         for _ in range(3):
             assert not client.transport.reading
             assert not [frame for frame in client.received() if frame.kind == frames.PING]
@@ -272,18 +272,18 @@ def test_floods_of_small_frames_are_deferred(small: bytes) -> None:
     run(scenario)
 
 
-@pytest.mark.parametrize("pieces", [MAX_BLOCK_FRAMES, MAX_BLOCK_FRAMES + 1])
-def test_a_header_block_has_a_limited_number_of_frames(pieces: int) -> None:
+@pytest.mark.parametrize("chunks", [MAX_BLOCK_FRAMES, MAX_BLOCK_FRAMES + 1])
+def test_a_header_block_has_a_limited_number_of_frames(chunks: int) -> None:
     async def scenario() -> None:
         client = Client(App())
         block = client.encoder.encode([*GET, ("x", "y" * 1000)])
-        first, rest = block[: 1 - pieces], block[1 - pieces :]
+        first, rest = block[: 1 - chunks], block[1 - chunks :]
         client.send(frames.frame(frames.HEADERS, frames.END_STREAM, 1, first))
-        for number in range(pieces - 1):
-            last = frames.END_HEADERS if number == pieces - 2 else 0
+        for number in range(chunks - 1):
+            last = frames.END_HEADERS if number == chunks - 2 else 0
             client.send(frames.frame(frames.CONTINUATION, last, 1, rest[number : number + 1]))
         await run_iterations()
-        if pieces > MAX_BLOCK_FRAMES:
+        if chunks > MAX_BLOCK_FRAMES:
             assert client.goaway() == (0, CALM)
         else:
             assert client.status(1) == "200"
