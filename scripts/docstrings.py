@@ -12,8 +12,8 @@ DIRECTORIES = ("raftkv", "cli", "benchmarks", "scripts", "tests")
 GENERATED = "raftkv/pb/*_pb2.py"
 
 FORBIDDEN = {
-    r"^(Args|Arguments|Parameters|Attributes|Returns|Yields|Note|Notes):|^:(param|returns?|raises?)\b": (
-        "describe arguments and results in prose"
+    r"^(Arguments|Parameters|Attributes|Returns|Yields|Note|Notes):|^:(param|returns?|raises?)\b": (
+        "describe results in prose, and arguments in prose or below a line `Args:`"
     ),
     r"^Raises(?!:$)\b|\. Raises\b": "list errors below a line `Raises:`",
     r"^Invariant(?!s:$)s?:|\. Invariants?:": "list invariants below a line `Invariants:`",
