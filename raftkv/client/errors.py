@@ -22,7 +22,7 @@ from typing import Any
 
 from raftkv import errors
 from raftkv.client._results import Header, Item
-from raftkv.protocol.drain import SENT_AWAY
+from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.protocol.status import Code
 
 
@@ -147,7 +147,7 @@ _NO_LEADER = (
     errors.NoLeader.TEXT,
     # etcd's Raft has neither appended nor forwarded the proposal, usually because leadership is being transferred.
     "raft proposal dropped",
-    SENT_AWAY,
+    DRAIN_MESSAGE,
 )
 _REFUSED_BY_MEMBER = (
     *_NO_LEADER,

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Proposal(_message.Message):
-    __slots__ = ("id", "caller", "put", "delete_range", "txn", "compaction", "lease_grant", "lease_revoke", "alarm", "auth_enable", "auth_disable", "log_in", "user_add", "user_delete", "user_change_password", "user_grant_role", "user_revoke_role", "role_add", "role_delete", "role_grant_permission", "role_revoke_permission", "member_attributes", "lease_expiry", "lease_checkpoints", "state_check", "archive_mark", "level_confirmation")
+    __slots__ = ("id", "caller", "put", "delete_range", "txn", "compaction", "lease_grant", "lease_revoke", "alarm", "auth_enable", "auth_disable", "log_in", "user_add", "user_delete", "user_change_password", "user_grant_role", "user_revoke_role", "role_add", "role_delete", "role_grant_permission", "role_revoke_permission", "member_attributes", "lease_expiry", "lease_checkpoints", "state_check", "archive_mark", "cluster_version_confirmation")
     ID_FIELD_NUMBER: _ClassVar[int]
     CALLER_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
@@ -34,7 +34,7 @@ class Proposal(_message.Message):
     LEASE_CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     STATE_CHECK_FIELD_NUMBER: _ClassVar[int]
     ARCHIVE_MARK_FIELD_NUMBER: _ClassVar[int]
-    LEVEL_CONFIRMATION_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_CONFIRMATION_FIELD_NUMBER: _ClassVar[int]
     id: int
     caller: Caller
     put: _rpc_pb2.PutRequest
@@ -61,8 +61,8 @@ class Proposal(_message.Message):
     lease_checkpoints: LeaseCheckpoints
     state_check: StateCheck
     archive_mark: ArchiveMark
-    level_confirmation: LevelConfirmation
-    def __init__(self, id: _Optional[int] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., put: _Optional[_Union[_rpc_pb2.PutRequest, _Mapping]] = ..., delete_range: _Optional[_Union[_rpc_pb2.DeleteRangeRequest, _Mapping]] = ..., txn: _Optional[_Union[_rpc_pb2.TxnRequest, _Mapping]] = ..., compaction: _Optional[_Union[_rpc_pb2.CompactionRequest, _Mapping]] = ..., lease_grant: _Optional[_Union[_rpc_pb2.LeaseGrantRequest, _Mapping]] = ..., lease_revoke: _Optional[_Union[_rpc_pb2.LeaseRevokeRequest, _Mapping]] = ..., alarm: _Optional[_Union[_rpc_pb2.AlarmRequest, _Mapping]] = ..., auth_enable: _Optional[_Union[_rpc_pb2.AuthEnableRequest, _Mapping]] = ..., auth_disable: _Optional[_Union[_rpc_pb2.AuthDisableRequest, _Mapping]] = ..., log_in: _Optional[_Union[LogIn, _Mapping]] = ..., user_add: _Optional[_Union[_rpc_pb2.AuthUserAddRequest, _Mapping]] = ..., user_delete: _Optional[_Union[_rpc_pb2.AuthUserDeleteRequest, _Mapping]] = ..., user_change_password: _Optional[_Union[_rpc_pb2.AuthUserChangePasswordRequest, _Mapping]] = ..., user_grant_role: _Optional[_Union[_rpc_pb2.AuthUserGrantRoleRequest, _Mapping]] = ..., user_revoke_role: _Optional[_Union[_rpc_pb2.AuthUserRevokeRoleRequest, _Mapping]] = ..., role_add: _Optional[_Union[_rpc_pb2.AuthRoleAddRequest, _Mapping]] = ..., role_delete: _Optional[_Union[_rpc_pb2.AuthRoleDeleteRequest, _Mapping]] = ..., role_grant_permission: _Optional[_Union[_rpc_pb2.AuthRoleGrantPermissionRequest, _Mapping]] = ..., role_revoke_permission: _Optional[_Union[_rpc_pb2.AuthRoleRevokePermissionRequest, _Mapping]] = ..., member_attributes: _Optional[_Union[MemberAttributes, _Mapping]] = ..., lease_expiry: _Optional[_Union[LeaseExpiry, _Mapping]] = ..., lease_checkpoints: _Optional[_Union[LeaseCheckpoints, _Mapping]] = ..., state_check: _Optional[_Union[StateCheck, _Mapping]] = ..., archive_mark: _Optional[_Union[ArchiveMark, _Mapping]] = ..., level_confirmation: _Optional[_Union[LevelConfirmation, _Mapping]] = ...) -> None: ...
+    cluster_version_confirmation: ClusterVersionConfirmation
+    def __init__(self, id: _Optional[int] = ..., caller: _Optional[_Union[Caller, _Mapping]] = ..., put: _Optional[_Union[_rpc_pb2.PutRequest, _Mapping]] = ..., delete_range: _Optional[_Union[_rpc_pb2.DeleteRangeRequest, _Mapping]] = ..., txn: _Optional[_Union[_rpc_pb2.TxnRequest, _Mapping]] = ..., compaction: _Optional[_Union[_rpc_pb2.CompactionRequest, _Mapping]] = ..., lease_grant: _Optional[_Union[_rpc_pb2.LeaseGrantRequest, _Mapping]] = ..., lease_revoke: _Optional[_Union[_rpc_pb2.LeaseRevokeRequest, _Mapping]] = ..., alarm: _Optional[_Union[_rpc_pb2.AlarmRequest, _Mapping]] = ..., auth_enable: _Optional[_Union[_rpc_pb2.AuthEnableRequest, _Mapping]] = ..., auth_disable: _Optional[_Union[_rpc_pb2.AuthDisableRequest, _Mapping]] = ..., log_in: _Optional[_Union[LogIn, _Mapping]] = ..., user_add: _Optional[_Union[_rpc_pb2.AuthUserAddRequest, _Mapping]] = ..., user_delete: _Optional[_Union[_rpc_pb2.AuthUserDeleteRequest, _Mapping]] = ..., user_change_password: _Optional[_Union[_rpc_pb2.AuthUserChangePasswordRequest, _Mapping]] = ..., user_grant_role: _Optional[_Union[_rpc_pb2.AuthUserGrantRoleRequest, _Mapping]] = ..., user_revoke_role: _Optional[_Union[_rpc_pb2.AuthUserRevokeRoleRequest, _Mapping]] = ..., role_add: _Optional[_Union[_rpc_pb2.AuthRoleAddRequest, _Mapping]] = ..., role_delete: _Optional[_Union[_rpc_pb2.AuthRoleDeleteRequest, _Mapping]] = ..., role_grant_permission: _Optional[_Union[_rpc_pb2.AuthRoleGrantPermissionRequest, _Mapping]] = ..., role_revoke_permission: _Optional[_Union[_rpc_pb2.AuthRoleRevokePermissionRequest, _Mapping]] = ..., member_attributes: _Optional[_Union[MemberAttributes, _Mapping]] = ..., lease_expiry: _Optional[_Union[LeaseExpiry, _Mapping]] = ..., lease_checkpoints: _Optional[_Union[LeaseCheckpoints, _Mapping]] = ..., state_check: _Optional[_Union[StateCheck, _Mapping]] = ..., archive_mark: _Optional[_Union[ArchiveMark, _Mapping]] = ..., cluster_version_confirmation: _Optional[_Union[ClusterVersionConfirmation, _Mapping]] = ...) -> None: ...
 
 class StateCheck(_message.Message):
     __slots__ = ()
@@ -171,20 +171,20 @@ class Lineage(_message.Message):
     def __init__(self, member: _Optional[int] = ..., predecessors: _Optional[_Iterable[int]] = ..., promote: bool = ..., attempts: _Optional[int] = ...) -> None: ...
 
 class MemberHistory(_message.Message):
-    __slots__ = ("founders", "removed", "points", "introduced", "changed_at", "lineages")
-    FOUNDERS_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("initial_members", "removed", "points", "introduced", "changed_at", "lineages")
+    INITIAL_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
     POINTS_FIELD_NUMBER: _ClassVar[int]
     INTRODUCED_FIELD_NUMBER: _ClassVar[int]
     CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
     LINEAGES_FIELD_NUMBER: _ClassVar[int]
-    founders: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
+    initial_members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     removed: _containers.RepeatedScalarFieldContainer[int]
     points: _containers.RepeatedCompositeFieldContainer[ConfPoint]
     introduced: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     changed_at: int
     lineages: _containers.RepeatedCompositeFieldContainer[Lineage]
-    def __init__(self, founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., lineages: _Optional[_Iterable[_Union[Lineage, _Mapping]]] = ...) -> None: ...
+    def __init__(self, initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., points: _Optional[_Iterable[_Union[ConfPoint, _Mapping]]] = ..., introduced: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., lineages: _Optional[_Iterable[_Union[Lineage, _Mapping]]] = ...) -> None: ...
 
 class ConfPoint(_message.Message):
     __slots__ = ("index", "conf_state")
@@ -195,26 +195,26 @@ class ConfPoint(_message.Message):
     def __init__(self, index: _Optional[int] = ..., conf_state: _Optional[_Union[ConfState, _Mapping]] = ...) -> None: ...
 
 class MemberAttributes(_message.Message):
-    __slots__ = ("member_id", "name", "client_urls", "version", "level")
+    __slots__ = ("member_id", "name", "client_urls", "version", "cluster_version")
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
-    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     member_id: int
     name: str
     client_urls: _containers.RepeatedScalarFieldContainer[str]
     version: str
-    level: int
-    def __init__(self, member_id: _Optional[int] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., level: _Optional[int] = ...) -> None: ...
+    cluster_version: int
+    def __init__(self, member_id: _Optional[int] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ...) -> None: ...
 
-class LevelConfirmation(_message.Message):
-    __slots__ = ("member_id", "level")
+class ClusterVersionConfirmation(_message.Message):
+    __slots__ = ("member_id", "cluster_version")
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
-    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     member_id: int
-    level: int
-    def __init__(self, member_id: _Optional[int] = ..., level: _Optional[int] = ...) -> None: ...
+    cluster_version: int
+    def __init__(self, member_id: _Optional[int] = ..., cluster_version: _Optional[int] = ...) -> None: ...
 
 class Versions(_message.Message):
     __slots__ = ("members", "confirmed", "term")
@@ -227,14 +227,14 @@ class Versions(_message.Message):
     def __init__(self, members: _Optional[_Iterable[_Union[MemberVersion, _Mapping]]] = ..., confirmed: _Optional[_Iterable[int]] = ..., term: _Optional[int] = ...) -> None: ...
 
 class MemberVersion(_message.Message):
-    __slots__ = ("member", "version", "level")
+    __slots__ = ("member", "version", "cluster_version")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
-    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     member: int
     version: str
-    level: int
-    def __init__(self, member: _Optional[int] = ..., version: _Optional[str] = ..., level: _Optional[int] = ...) -> None: ...
+    cluster_version: int
+    def __init__(self, member: _Optional[int] = ..., version: _Optional[str] = ..., cluster_version: _Optional[int] = ...) -> None: ...
 
 class Identity(_message.Message):
     __slots__ = ("cluster_id", "member_id", "cluster_token")

@@ -73,26 +73,26 @@ class MembersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class KnownMembers(_message.Message):
-    __slots__ = ("cluster_id", "cluster_token", "members", "founders", "lineages", "leading", "level", "healthy_majority", "awaited")
+    __slots__ = ("cluster_id", "cluster_token", "members", "initial_members", "lineages", "leading", "cluster_version", "healthy_majority", "awaited")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
-    FOUNDERS_FIELD_NUMBER: _ClassVar[int]
+    INITIAL_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     LINEAGES_FIELD_NUMBER: _ClassVar[int]
     LEADING_FIELD_NUMBER: _ClassVar[int]
-    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     HEALTHY_MAJORITY_FIELD_NUMBER: _ClassVar[int]
     AWAITED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     cluster_token: str
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
-    founders: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
+    initial_members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     lineages: _containers.RepeatedCompositeFieldContainer[_log_pb2.Lineage]
     leading: bool
-    level: int
+    cluster_version: int
     healthy_majority: bool
     awaited: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
-    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., founders: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., level: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[int] = ..., cluster_token: _Optional[str] = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., initial_members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., lineages: _Optional[_Iterable[_Union[_log_pb2.Lineage, _Mapping]]] = ..., leading: bool = ..., cluster_version: _Optional[int] = ..., healthy_majority: bool = ..., awaited: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ...) -> None: ...
 
 class RejoinRequest(_message.Message):
     __slots__ = ("cluster_id", "name", "peer_urls", "former_id")
@@ -173,18 +173,18 @@ class Introduction(_message.Message):
     def __init__(self, has_data: bool = ...) -> None: ...
 
 class Acquaintance(_message.Message):
-    __slots__ = ("blank", "took_part", "members", "changed_at", "unsure")
-    BLANK_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("empty", "took_part", "members", "changed_at", "unsure")
+    EMPTY_FIELD_NUMBER: _ClassVar[int]
     TOOK_PART_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     CHANGED_AT_FIELD_NUMBER: _ClassVar[int]
     UNSURE_FIELD_NUMBER: _ClassVar[int]
-    blank: bool
+    empty: bool
     took_part: bool
     members: _containers.RepeatedCompositeFieldContainer[_rpc_pb2.Member]
     changed_at: int
     unsure: bool
-    def __init__(self, blank: bool = ..., took_part: bool = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., unsure: bool = ...) -> None: ...
+    def __init__(self, empty: bool = ..., took_part: bool = ..., members: _Optional[_Iterable[_Union[_rpc_pb2.Member, _Mapping]]] = ..., changed_at: _Optional[int] = ..., unsure: bool = ...) -> None: ...
 
 class MessageBatch(_message.Message):
     __slots__ = ("messages",)

@@ -20,7 +20,7 @@ The path of a write:
     applier             applies committed entries, a few milliseconds at a time
     state               `ReplicatedState`: keys, leases, users, members and alarms; apply, snapshot and restore
     alarms, membership  the two components of that state without a package of their own
-    versions            the versions of the members, and the protocol level in force
+    versions            the versions of the members, and the cluster version in force
     changes             the hash of that state, and the changes of each entry
     headers             the header of a response
 

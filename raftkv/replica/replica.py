@@ -43,7 +43,7 @@ class Replica:
         self.fail_stop.subscribe(self._abort)
 
     @property
-    def blank(self) -> bool:
+    def empty(self) -> bool:
         """Whether this member has neither a term nor a log, and so has never voted or acknowledged anything."""
         return self.node.term == 0 and self.node.log.last_index == 0
 

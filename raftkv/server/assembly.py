@@ -33,7 +33,7 @@ REQUEST_OVERHEAD_BYTES = 512 << 10
 """etcd accepts this much more than --max-request-bytes on the wire, so that it can respond with its own error."""
 PUBLISH_RETRY_SECONDS = 1.0
 CONFIRM_SECONDS = 0.5
-"""Interval at which a member looks for a higher protocol level to confirm."""
+"""Interval at which a member looks for a higher cluster version to confirm."""
 REJOIN = "/raftkvpb.Peer/Rejoin"
 
 
@@ -107,10 +107,10 @@ def known_members(identity: Identity, replica: Replica) -> peer_pb2.KnownMembers
         cluster_id=identity.cluster_id,
         cluster_token=identity.cluster_token,
         members=replica.state.membership.members,
-        founders=replica.state.membership.founders,
+        initial_members=replica.state.membership.initial_members,
         lineages=replica.state.membership.lineages.values(),
         leading=replica.node.role is Role.LEADER,
-        level=_above_base(replica.state.membership.versions.level),
+        cluster_version=_above_base(replica.state.membership.versions.in_force),
         healthy_majority=has_healthy_majority(replica.node),
         awaited=_awaited_newcomers(replica),
     )
@@ -132,8 +132,8 @@ def _awaited_newcomers(replica: Replica) -> list[rpc_pb2.Member]:
     return newcomers if len(newcomers) == len(awaited) else []
 
 
-def _above_base(level: int) -> int:
-    return 0 if level == cluster_version.BASE_LEVEL else level
+def _above_base(number: int) -> int:
+    return 0 if number == cluster_version.BASE_VERSION else number
 
 
 async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) -> bytes:
@@ -177,13 +177,13 @@ def watch_for_damage(
 
 
 async def publish(config: Config, replica: Replica, version: str = "") -> None:
-    """Publish this member's name, client URLs, version and protocol level: retry until they have been applied."""
+    """Publish this member's name, client URLs, version and cluster version: retry until they have been applied."""
     attributes = log_pb2.MemberAttributes(
         member_id=replica.node.id,
         name=config.name,
         client_urls=config.advertise_client_urls,
         version=version,
-        level=_above_base(cluster_version.SUPPORTED_LEVEL),
+        cluster_version=_above_base(cluster_version.SUPPORTED_VERSION),
     )
     while True:
         await replica.api.leadership.wait()
@@ -198,16 +198,18 @@ async def publish(config: Config, replica: Replica, version: str = "") -> None:
             return
 
 
-async def confirm_levels(replica: Replica) -> None:
-    """After `publish`, confirm each higher protocol level that all members offer, until this version's is in force."""
+async def confirm_cluster_versions(replica: Replica) -> None:
+    """After `publish`, confirm each higher cluster version that all members offer, until this version's is in force."""
     member, state = replica.node.id, replica.state
     versions = state.membership.versions
-    while versions.level < cluster_version.SUPPORTED_LEVEL:
+    while versions.in_force < cluster_version.SUPPORTED_VERSION:
         # What an earlier process of this member has published may have been applied late.
-        if versions.awaits(member, state.term) and versions.offered <= cluster_version.SUPPORTED_LEVEL:
-            confirmation = log_pb2.LevelConfirmation(member_id=member, level=versions.offered)
+        if versions.awaits(member, state.term) and versions.offered <= cluster_version.SUPPORTED_VERSION:
+            confirmation = log_pb2.ClusterVersionConfirmation(member_id=member, cluster_version=versions.offered)
             try:
-                await replica.api.consensus.propose("level_confirmation", confirmation.SerializeToString(), MEMBER)
+                await replica.api.consensus.propose(
+                    "cluster_version_confirmation", confirmation.SerializeToString(), MEMBER
+                )
             except StatusError as error:
-                logger.info("could not confirm protocol level %d yet: %s", confirmation.level, error.message)
+                logger.info("could not confirm cluster version %d yet: %s", confirmation.cluster_version, error.message)
         await asyncio.sleep(CONFIRM_SECONDS)

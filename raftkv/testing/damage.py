@@ -14,7 +14,7 @@ FILES = {
     "log": "wal/*.wal",
     "vote": "wal/vote.?",
     "extent": "wal/extent",
-    "heard": "heard",
+    "known-peers": "known-peers",
     "manifest": f"store/{MANIFEST}",
     "segment": "store/*.seg",
 }

@@ -1,4 +1,4 @@
-"""Unmodified clients with three endpoints lose no put while one member sends its clients away."""
+"""Unmodified clients with three endpoints lose no put while one member drains its clients."""
 
 import contextlib
 import time
@@ -19,7 +19,7 @@ from raftkv.testing import Cluster
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
 from tests.integration.cluster.store_files import flip_bit
 
-AWAY_SECONDS = 4.0
+DRAIN_SECONDS = 4.0
 """Time for which the clients write afterwards. They return to the member about once a second."""
 
 
@@ -36,7 +36,7 @@ def round_robin(cluster: Cluster, ca: Path | None) -> Iterator[grpc.Channel]:
 
 
 @pytest.mark.parametrize(("stalled", "tls"), [(False, False), (False, True), (True, True)])
-def test_no_put_fails_once_the_member_sends_its_clients_away(stalled: bool, tls: bool) -> None:
+def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: bool) -> None:
     """The Go client also keeps its watches and leases, one of each on that member."""
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
@@ -54,9 +54,9 @@ def test_no_put_fails_once_the_member_sends_its_clients_away(stalled: bool, tls:
                 cluster.slow_disk(victim, 600.0)
             else:
                 cluster.isolate(victim)
-            until(lambda: "sending clients to the other members" in victim.log(), "the member sends its clients away")
+            until(lambda: "draining clients to the other members" in victim.log(), "the member drains its clients")
             since = time.time()
-            while time.time() < since + AWAY_SECONDS:
+            while time.time() < since + DRAIN_SECONDS:
                 for call in [put.future(request, WAIT_TIMEOUT_SECONDS) for _ in range(4)]:
                     assert call.result().header.member_id != victim.id
         assert puts.failures, "the fault did not affect the Go client"

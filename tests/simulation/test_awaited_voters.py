@@ -38,12 +38,13 @@ def add(cluster: SimulatedCluster, number: int, *, learner: bool = False) -> Nod
 
 
 def forget_last_commit(cluster: SimulatedCluster) -> None:
-    """Cut the power, and take away the tails in which the founders have recorded that the last change is committed."""
+    """Cut the power, and take away the tails in which the initial members have recorded that the last change is
+    committed."""
     cluster.run_for(1.0)
     change, leader = max(cluster.invariants.committed_by), cluster.leader()
     assert leader is not None
     # Followers write the commit index only with later entries. Without those, one follower loses the change itself, so
-    # that the other two founders are no trusted majority.
+    # that the other two initial members are no trusted majority.
     recorders = (0, 1, 2) if len(cluster.invariants.committed) > change else (leader.number, (leader.number + 1) % 3)
     for number in cluster.in_service:
         cluster.kill(number, power=True)

@@ -555,7 +555,7 @@ def test_timers_of_earlier_streams_do_not_keep_a_watcher_from_finishing(simulati
         cluster.start(number)
     clients.stop()
     clients.watch_until(put(cluster, 0, b"key", b"third"))
-    assert cluster.run_until(lambda: all(watcher.drained() for watcher in clients.watchers), 8.0)
+    assert cluster.run_until(lambda: all(watcher.caught_up() for watcher in clients.watchers), 8.0)
 
 
 # Replacements

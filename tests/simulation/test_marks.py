@@ -1,4 +1,4 @@
-"""A mark still counts if the data that it belongs to is damaged later."""
+"""A marker file still counts if the data that it belongs to is damaged later."""
 
 import contextlib
 
@@ -20,7 +20,7 @@ def test_a_member_with_a_conflicting_history_does_not_rejoin(log: str) -> None:
         put(cluster, 2, b"key", b"value")
         cluster.kill(2, power=False)
         disk, data_dir = cluster.machines[2].disk, cluster.machines[2].data_dir
-        markers.write_mark(disk, data_dir, ConflictingHistories("two leaders"))
+        markers.write_marker(disk, data_dir, ConflictingHistories("two leaders"))
         for path in [path for path in disk.synced_files(data_dir.wal) if path.endswith(".wal")]:
             if log == "damaged":
                 disk.flip(path, 20, 0)

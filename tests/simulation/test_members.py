@@ -71,7 +71,7 @@ def remove(cluster: SimulatedCluster, member: NodeId) -> None:
     assert cluster.run_until(lambda: cluster.members[member] not in cluster.in_service, 5.0)
 
 
-def test_every_founder_is_replaced_through_learners(cluster: SimulatedCluster) -> None:
+def test_every_initial_member_is_replaced_through_learners(cluster: SimulatedCluster) -> None:
     first = sorted(cluster.members)
     for _ in range(2):
         grow(cluster)

@@ -19,7 +19,7 @@ from raftkv.replica.integrity.repairs import Repairs
 from raftkv.replica.integrity.scrubber import RESULT_SECONDS, Scanner
 from raftkv.replica.state.alarms import CORRUPT
 from raftkv.server.datadir.identity import Identity
-from raftkv.server.datadir.known_peers import KnownPeers, note_heard
+from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
 from raftkv.server.datadir.quarantine import DIFFERED, Kept
 from raftkv.server.member.states import State
 from raftkv.server.recovery import markers
@@ -292,7 +292,7 @@ def test_a_new_voter_starts_while_a_repair_needs_it(quiet: SimulatedCluster, unr
     quiet.run_for(3.0)
     machine = quiet.machines[0]
     if unreadable_seconds:
-        machine.disk.outage = Outage(f"{machine.data_dir.path}/heard", ("read",), errno.EIO, 1.0, passing=True)
+        machine.disk.outage = Outage(f"{machine.data_dir.path}/known-peers", ("read",), errno.EIO, 1.0, passing=True)
     restart_damaged(quiet)
     quiet.run_for(unreadable_seconds)
     machine.disk.outage = None
@@ -324,7 +324,7 @@ def test_a_member_in_repair_does_not_vouch_for_a_wiped_one(quiet: SimulatedClust
     own, wiped = running(machine).identity, running(quiet.machines[1]).identity
     quiet.kill(1, power=False)
     if damaged_list:
-        machine.disk.damage(f"{machine.data_dir.path}/heard", b"damaged")
+        machine.disk.damage(f"{machine.data_dir.path}/known-peers", b"damaged")
     restart_damaged(quiet)
     quiet.run_for(1.0)
     assert quiet.repairing(0)
@@ -338,7 +338,7 @@ def test_a_member_in_repair_does_not_guess_who_took_part_while_its_list_is_unrea
     own, other = running(machine).identity, running(quiet.machines[1]).identity
     quiet.kill(1, power=False)
     quiet.kill(2, power=False)
-    machine.disk.outage = Outage(f"{machine.data_dir.path}/heard", ("read",), errno.EIO, 1.0, passing=True)
+    machine.disk.outage = Outage(f"{machine.data_dir.path}/known-peers", ("read",), errno.EIO, 1.0, passing=True)
     restart_damaged(quiet)
     quiet.run_for(1.0)
     assert quiet.repairing(0)
@@ -721,7 +721,7 @@ def test_a_member_in_repair_votes_once_its_unreadable_list_is_deleted(
     simulation: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster, machine = simulation.cluster, simulation.cluster.machines[0]
-    path = f"{machine.data_dir.path}/heard"
+    path = f"{machine.data_dir.path}/known-peers"
     tear_log(cluster, only_on_member_0=False)
     cluster.kill(0, power=False)
     machine.disk.outage = Outage(path, ("read",), errno.EIO, 1.0, passing=False)
@@ -755,14 +755,14 @@ def test_a_vote_during_a_repair_is_durable_when_it_counts(mutant: str | None, si
 
 
 @pytest.mark.parametrize("damaged", [False, True])
-def test_a_member_in_repair_records_the_candidate_as_heard(simulation: Simulation, damaged: bool) -> None:
+def test_a_member_in_repair_records_the_candidate_as_a_known_peer(simulation: Simulation, damaged: bool) -> None:
     """A damaged list must stay damaged, so that the next start replaces it with all members."""
     cluster, machine = simulation.cluster, simulation.cluster.machines[0]
     tear_log(cluster, only_on_member_0=False)
     cluster.kill(0, power=False)
-    note_heard(machine.disk, machine.data_dir.path, ())
+    write_known_peers(machine.disk, machine.data_dir.path, ())
     if damaged:
-        machine.disk.damage(f"{machine.data_dir.path}/heard", b"damaged")
+        machine.disk.damage(f"{machine.data_dir.path}/known-peers", b"damaged")
     cluster.start(0)
     assert cluster.run_until(lambda: cluster.leader() is not None, 20.0, step=0.001)
     leader = cluster.leader()
@@ -773,12 +773,12 @@ def test_a_member_in_repair_records_the_candidate_as_heard(simulation: Simulatio
 def test_a_list_that_was_briefly_unreadable_does_not_forget_a_candidate() -> None:
     disk = FaultyDisk()
     disk.make_directory("/member")
-    note_heard(disk, "/member", [1])
+    write_known_peers(disk, "/member", [1])
     disk.outage = Outage("/member", ("read",), errno.EIO, 1.0, passing=True)
-    heard = KnownPeers(disk, "/member")
-    assert not heard.remember_now(3)
+    known_peers = KnownPeers(disk, "/member")
+    assert not known_peers.remember_now(3)
     disk.outage = None
-    assert heard.remember_now(2)
+    assert known_peers.remember_now(2)
     disk.crash()
     assert [member in KnownPeers(disk, "/member") for member in (1, 2, 3)] == [True, True, False]
 

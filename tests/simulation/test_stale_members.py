@@ -40,14 +40,14 @@ def add_learner(cluster: SimulatedCluster, url: str) -> int:
     return member
 
 
-def change_founders(cluster: SimulatedCluster, fate: str) -> None:
-    """Remove two of the three founders, or move all of them."""
-    founders = list(cluster.members)[:3]
+def change_initial_members(cluster: SimulatedCluster, fate: str) -> None:
+    """Remove two of the three initial members, or move all of them."""
+    initial_members = list(cluster.members)[:3]
     if fate == "removed":
-        for member in founders[1:]:
+        for member in initial_members[1:]:
             change(cluster, "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member))
     else:
-        for number, member in enumerate(founders):
+        for number, member in enumerate(initial_members):
             url = f"http://moved{number}:2380"
             change(cluster, "MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=member, peerURLs=[url]))
             cluster.machines[number].move(url)
@@ -67,7 +67,7 @@ def test_a_first_start_does_not_wait_for_voters_that_are_gone(
 
     monkeypatch.setattr(rejoin_check, "check_rejoin", after_the_changes)
     add_learner(cluster, "http://m3:2380")
-    change_founders(cluster, fate)
+    change_initial_members(cluster, fate)
     changed = True
     assert cluster.run_until(lambda: cluster.process(3) is not None, 30.0)
 
@@ -98,7 +98,7 @@ def test_the_search_for_witnesses_does_not_wait_for_voters_that_are_gone(
     cluster.network.cuts.update(links)
     cluster.run_for(6.0)
     learner = cluster.processes()[3].replica
-    assert learner.blank
-    change_founders(cluster, fate)
+    assert learner.empty
+    change_initial_members(cluster, fate)
     cluster.network.cuts.subtract(links)
-    assert cluster.run_until(lambda: not learner.blank, 30.0)
+    assert cluster.run_until(lambda: not learner.empty, 30.0)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftkv.server.datadir.known_peers import KnownPeers, note_heard
+from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
 from raftkv.tools.simulation.cluster import SimulatedCluster
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
 from raftkv.tools.simulation.options import Options
@@ -14,7 +14,8 @@ from tests.simulation.calls import put
 
 @pytest.fixture
 def five() -> Iterator[SimulatedCluster]:
-    """Five founders, of which the first has not started yet. It has the highest ID, so it does not campaign early."""
+    """Five initial members, of which the first has not started yet. It has the highest ID, so it does not campaign
+    early."""
     with contextlib.closing(SimulatedCluster(Options(seed=7, nodes=5, faults=frozenset()))) as cluster:
         for number in range(1, 5):
             cluster.start(number)
@@ -47,12 +48,12 @@ def test_a_new_member_takes_part_only_when_it_has_witnesses(five: SimulatedClust
     five.network.cuts.update(links)
     five.run_for(10.0)
     assert machine.process is not None
-    assert machine.process.replica.blank
+    assert machine.process.replica.empty
 
     five.kill(0, power=True)
     five.start(0)
     five.run_for(10.0)
-    assert machine.process.replica.blank
+    assert machine.process.replica.empty
 
     five.network.cuts.subtract(links[:1])
     five.run_for(10.0)
@@ -63,10 +64,10 @@ def test_a_new_member_takes_part_only_when_it_has_witnesses(five: SimulatedClust
 def test_what_a_start_reads_from_the_list_survives_a_power_failure(operations: int) -> None:
     for seed in range(10):
         disk = FaultyDisk(str(seed))
-        note_heard(disk, "/member", [1])
+        write_known_peers(disk, "/member", [1])
         disk.cut_power(after=operations)
         with contextlib.suppress(PowerCut):
-            note_heard(disk, "/member", [1, 2])
+            write_known_peers(disk, "/member", [1, 2])
         disk.calm()
         disk.kill()
         known = 2 in KnownPeers(disk, "/member")

@@ -50,7 +50,7 @@ def run(command: Sequence[str], stdin: bytes = b"", **variables: str) -> Result:
 
 
 def raftctl(*arguments: str, stdin: bytes = b"", **variables: str) -> Result:
-    secrets.check_marks(arguments)
+    secrets.check_markers(arguments)
     result = run([sys.executable, "-m", "raftctl", *arguments], stdin, **variables)
     secrets.search("raftctl", result.stderr)
     return result

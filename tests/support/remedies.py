@@ -97,14 +97,15 @@ def add_and_start(running: MemberGroup, member: MemberProcess, command: str = ""
 
 def restore_all(running: MemberGroup, file: Path) -> None:
     """Stop all members, restore them from one file with a new token, and start them."""
-    founders = ",".join(f"{member.name}={member.peer_url}" for member in running.members)
+    initial_members = ",".join(f"{member.name}={member.peer_url}" for member in running.members)
     for member in running.members:
         member.kill()
         shutil.rmtree(member.data, ignore_errors=True)
     for member in running.members:
         flags = f"--name {member.name} --data-dir {member.data} --initial-advertise-peer-urls {member.peer_url}"
         run(
-            running, f"raftctl snapshot restore {file} {flags} --initial-cluster {founders} --initial-cluster-token new"
+            running,
+            f"raftctl snapshot restore {file} {flags} --initial-cluster {initial_members} --initial-cluster-token new",
         )
     running.start()
 

@@ -42,7 +42,7 @@ def check_marked(password: str) -> None:
         )
 
 
-def check_marks(arguments: Sequence[str]) -> None:
+def check_markers(arguments: Sequence[str]) -> None:
     """Check that the passwords in the arguments of a command would be found."""
     words = [
         word for argument in arguments for word in (argument.split("=", 1) if argument[:2] == "--" else [argument])

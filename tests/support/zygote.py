@@ -43,7 +43,7 @@ class Zygote:
 
     def raftctl(self, *arguments: str, stdin: bytes = b"", **variables: str) -> Result:
         """Run a command and return its result. Its time is limited by an alarm in the forked process."""
-        secrets.check_marks(arguments)
+        secrets.check_markers(arguments)
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         command = [arguments, base64.b64encode(stdin).decode(), environment(**variables)]

@@ -124,4 +124,4 @@ def test_passwords_in_tests_must_be_marked(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match="must contain one of"):
         Fake(tmp_path, "").client(user="ann", password="word")
     for words in (["--user", "ann"], ["--user", "ann:s3cret"], ["--password=s3cret"]):
-        secrets.check_marks(words)
+        secrets.check_markers(words)

@@ -298,12 +298,10 @@ class Replay:
 
 
 def _too_new(entry: archive_pb2.ArchivedEntry) -> str | None:
-    """Return cause and remedy if an entry puts a protocol level into force that this version does not support."""
+    """Return cause and remedy if an entry puts a cluster version into force that this version does not support."""
     for item in entry.items:
-        if (item.table, item.key) == (META, cluster_version.LEVEL_KEY):
-            return cluster_version.too_new(
-                f"entry {entry.index} of the archive", cluster_version.decode_level(item.value)
-            )
+        if (item.table, item.key) == (META, cluster_version.META_KEY):
+            return cluster_version.too_new(f"entry {entry.index} of the archive", cluster_version.decode(item.value))
     return None
 
 

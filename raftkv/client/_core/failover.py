@@ -7,7 +7,7 @@ Each call uses one `Attempts`. The rules:
 2. A read that failed with UNAVAILABLE is sent again, to another endpoint if there is one, and at most once to each.
 3. If there is another endpoint, a read moves on once when a quarter of its time has passed without a response, because
    the member may be frozen. The next attempt gets the remaining time, because the read may simply be slow.
-4. A write is sent again only if it was certainly not proposed: the member has no leader, sends its clients away, is a
+4. A write is sent again only if it was certainly not proposed: the member has no leader, drains its clients, is a
    learner or is overloaded. In the first two cases, attempts continue until the call's time is up, since an election
    takes about a second. A read that meets a damaged store also moves on.
 5. The next call begins at another endpoint if this one could not be reached, did not respond or refused in that way.

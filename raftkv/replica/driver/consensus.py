@@ -11,7 +11,7 @@ from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.entries import Proposal
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
-from raftkv.store.cluster_version import BASE_LEVEL, OPERATION_LEVELS
+from raftkv.store.cluster_version import BASE_VERSION, OPERATION_VERSIONS
 
 
 class Consensus:
@@ -46,7 +46,7 @@ class Consensus:
 
         Raises:
             RequestTooManyRequests: too many bytes of proposals are waiting.
-            StatusError: the operation needs a higher protocol level than the cluster has.
+            StatusError: the operation needs a higher cluster version than the cluster has.
             Stopped: this member has failed or is closed.
         """
         return self.submit(self._proposals.prepare(operation, request, caller))
@@ -63,7 +63,7 @@ class Consensus:
         """Replicate a prepared request, like `propose`."""
         if self._fail_stop.stopped:
             raise errors.Stopped
-        if OPERATION_LEVELS[proposal.operation] > BASE_LEVEL:
+        if OPERATION_VERSIONS[proposal.operation] > BASE_VERSION:
             self._state.membership.versions.require(proposal.operation)
         future = self._proposals.add(proposal)
         self._wakeup.set()

@@ -63,7 +63,7 @@ class Repairs:
         in_thread: Callable[[Callable[[], bytes]], Awaitable[bytes]],
         fail: Callable[[StoreDamaged], None],
     ) -> None:
-        """`state` is only read. `lasting_damage` reads damaged files again. `prepare_to_leave` also sends clients away,
+        """`state` is only read. `lasting_damage` reads damaged files again. `prepare_to_leave` also drains clients,
         and `stay` accepts them again. `fail` stops this member."""
         self._node = node
         self._state = state

@@ -33,7 +33,7 @@ class VoteExchange:
     async def exchange(self, voter: NodeId, batches: AsyncIterable[bytes]) -> bytes:
         """Process the messages of a voter, and return the `MessageBatch` with the request that it should answer next.
 
-        The batch is empty unless this member campaigns. The voter must have been recorded as heard.
+        The batch is empty unless this member campaigns. The voter must have been recorded as a known peer.
 
         Raises:
             StatusError: a batch is malformed, or this member has stopped.

@@ -52,7 +52,7 @@ class Availability:
         self._listeners.append(listener)
 
     async def leave(self, transfer_leadership: Callable[[], Awaitable[None]], proposals: Sized) -> None:
-        """Prepare for a repair: send clients away, transfer leadership, and wait briefly for the `proposals`."""
+        """Prepare for a repair: drain clients, transfer leadership, and wait briefly for the `proposals`."""
         self._set(Outage.DAMAGED)
         await transfer_leadership()
         for _ in range(round(LEAVE_SECONDS / POLL_SECONDS)):

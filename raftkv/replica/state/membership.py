@@ -64,14 +64,14 @@ def replicated_meta(key: bytes, value: bytes) -> bytes:
     history = log_pb2.MemberHistory.FromString(value)
     history.ClearField("introduced")
     history.ClearField("points")
-    founders = _in_order(history.founders)
-    history.ClearField("founders")
-    history.founders.extend(founders)
+    initial_members = _in_order(history.initial_members)
+    history.ClearField("initial_members")
+    history.initial_members.extend(initial_members)
     return history.SerializeToString()
 
 
 def _in_order(members: Iterable[rpc_pb2.Member]) -> list[rpc_pb2.Member]:
-    """Sort members and their peer URLs. Each founder takes their order from its own --initial-cluster."""
+    """Sort members and their peer URLs. Each initial member takes their order from its own --initial-cluster."""
     copies = sorted(map(_copy, members), key=lambda member: member.ID)
     for member in copies:
         member.peerURLs.sort()
@@ -90,7 +90,7 @@ class Membership:
         """Load the members from a store. Changes are saved in its metadata."""
         self._store = store
         self._members: dict[NodeId, rpc_pb2.Member] = {}
-        self.founders: tuple[rpc_pb2.Member, ...] = ()
+        self.initial_members: tuple[rpc_pb2.Member, ...] = ()
         """The members before the first entry of the log."""
         self._introduced: tuple[rpc_pb2.Member, ...] = ()
         """For a member that joined a running cluster: the members it was given, until it has learned of them from the
@@ -104,7 +104,7 @@ class Membership:
         self.changed_at = 0
         """Log index of the last membership change."""
         self.versions = Versions(store)
-        """The versions of the members, and the protocol level."""
+        """The versions of the members, and the cluster version."""
         self.load()
 
     def load(self) -> None:
@@ -114,7 +114,7 @@ class Membership:
             return
         self._members = {member.ID: member for member in rpc_pb2.MemberListResponse.FromString(encoded).members}
         history = log_pb2.MemberHistory.FromString(self._store.get_meta(_HISTORY) or b"")
-        self.founders = tuple(history.founders)
+        self.initial_members = tuple(history.initial_members)
         self._introduced = tuple(history.introduced)
         self.removed = set(history.removed)
         self.lineages = {lineage.member: lineage for lineage in history.lineages}
@@ -122,16 +122,16 @@ class Membership:
         self.points = [(point.index, _decode_conf_state(point.conf_state)) for point in history.points]
         self.versions.load(self._members)
 
-    def bootstrap(self, founders: Iterable[rpc_pb2.Member], introduced: Iterable[rpc_pb2.Member] = ()) -> None:
-        """Start with the founders of the cluster, on every member alike: the log contains all later changes.
+    def bootstrap(self, initial_members: Iterable[rpc_pb2.Member], introduced: Iterable[rpc_pb2.Member] = ()) -> None:
+        """Start with the initial members of the cluster, on every member alike: the log contains all later changes.
 
         A member that joins later also gets the current members (`introduced`), because one of them may be the leader.
         """
-        self.founders = _unnamed(founders)
+        self.initial_members = _unnamed(initial_members)
         self._introduced = tuple(
             rpc_pb2.Member(ID=member.ID, peerURLs=member.peerURLs, isLearner=member.isLearner) for member in introduced
         )
-        self._members = {member.ID: _copy(member) for member in self.founders}
+        self._members = {member.ID: _copy(member) for member in self.initial_members}
         self.removed = set()
         self.lineages = {}
         self.changed_at = 0
@@ -143,7 +143,7 @@ class Membership:
         if self._members.keys() | self.removed >= {member.ID for member in self._introduced}:
             self._introduced = ()
         history = log_pb2.MemberHistory(
-            founders=self.founders,
+            initial_members=self.initial_members,
             introduced=self._introduced,
             removed=sorted(self.removed),
             lineages=[self.lineages[member] for member in sorted(self.lineages)],

@@ -147,7 +147,7 @@ class ReplicatedState:
             "lease_grant": self._grant_lease,
             "lease_checkpoints": self._checkpoint_leases,
             "member_attributes": membership.publish,
-            "level_confirmation": self._confirm_level,
+            "cluster_version_confirmation": self._confirm_cluster_version,
             "state_check": self._check_state,
             "archive_mark": self._mark_archive,
             "log_in": lambda request: apply_login(auth, tokens, request, self.index + 1).encode(),
@@ -226,7 +226,7 @@ class ReplicatedState:
         """Apply the next committed entry. After any error, the member must stop.
 
         Raises:
-            RuntimeError, UnknownEntry: the entry is out of order, or holds an unknown operation or level.
+            RuntimeError, UnknownEntry: the entry is out of order, or holds an unknown operation or cluster version.
             StoreDamaged: a value that the entry needs cannot be read. Other members may be able to apply it.
         """
         if entry.index != self.index + 1 or self._applying is not None:
@@ -299,7 +299,7 @@ class ReplicatedState:
             error = refused
         self._on_conf_change(change, entry.index, error)
 
-    def _confirm_level(self, confirmation: log_pb2.LevelConfirmation) -> None:
+    def _confirm_cluster_version(self, confirmation: log_pb2.ClusterVersionConfirmation) -> None:
         assert self._applying is not None, "no entry is in progress"
         self.membership.versions.confirm(confirmation, self._applying.term)
 

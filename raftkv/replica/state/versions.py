@@ -1,7 +1,8 @@
-"""The versions that the members have published, and the protocol level in force (docs/decisions/0032).
+"""The versions that the members have published, and the cluster version in force (docs/decisions/0032).
 
-The level rises in two rounds. First every member publishes a higher level. Then every member confirms it, because one
-that has published it may have been rolled back since. Everything here is a function of the log.
+The cluster version rises in two rounds. First every member publishes a higher cluster version. Then every member
+confirms it, because one that has published it may have been rolled back since. Everything here is a function of the
+log.
 """
 
 import logging
@@ -23,7 +24,7 @@ class Versions:
     """What each member supports, and what the cluster uses.
 
     Invariants:
-    1. `level` never falls, and is at most `cluster_version.SUPPORTED_LEVEL`.
+    1. `in_force` never falls, and is at most `cluster_version.SUPPORTED_VERSION`.
     2. The confirmations are from one term, and newer than the last publication and the last membership change.
     """
 
@@ -34,8 +35,8 @@ class Versions:
         self._published: dict[NodeId, log_pb2.MemberVersion] = {}
         self._confirmed: set[NodeId] = set()
         self._term = 0
-        self.level = cluster_version.BASE_LEVEL
-        """The protocol level in force."""
+        self.in_force = cluster_version.BASE_VERSION
+        """The cluster version in force."""
 
     def load(self, members: Collection[NodeId]) -> None:
         """Load what the store holds now, given its members."""
@@ -43,62 +44,67 @@ class Versions:
         self._members = frozenset(members)
         self._published = {one.member: one for one in stored.members}
         self._confirmed, self._term = set(stored.confirmed), stored.term
-        self.level = cluster_version.decode_level(self._store.get_meta(cluster_version.LEVEL_KEY))
+        self.in_force = cluster_version.decode(self._store.get_meta(cluster_version.META_KEY))
 
     @property
     def published(self) -> Mapping[NodeId, tuple[str, int]]:
-        """Version and supported level of each member. Before its first start, they are "" and the base level."""
+        """Version and supported cluster version of each member. Before its first start, they are "" and the base
+        version."""
         found = {member: self._published.get(member) or log_pb2.MemberVersion() for member in sorted(self._members)}
-        return {member: (one.version, one.level or cluster_version.BASE_LEVEL) for member, one in found.items()}
+        return {
+            member: (one.version, one.cluster_version or cluster_version.BASE_VERSION) for member, one in found.items()
+        }
 
     @property
     def offered(self) -> int:
-        """The highest level that all members, including learners, have published."""
-        return min((level for _, level in self.published.values()), default=cluster_version.BASE_LEVEL)
+        """The highest cluster version that all members, including learners, have published."""
+        return min((number for _, number in self.published.values()), default=cluster_version.BASE_VERSION)
 
     def awaits(self, member: NodeId, term: int) -> bool:
-        """Return whether `offered` is above the level in force, and lacks a member's confirmation in this term."""
-        return self.offered > self.level and not (term == self._term and member in self._confirmed)
+        """Return whether `offered` is above the cluster version in force, and lacks a member's confirmation in this
+        term."""
+        return self.offered > self.in_force and not (term == self._term and member in self._confirmed)
 
     def require(self, operation: str) -> None:
         """Check that an operation or a membership change may be proposed.
 
         Raises:
-            StatusError: FAILED_PRECONDITION if it needs a higher level.
+            StatusError: FAILED_PRECONDITION if it needs a higher cluster version.
         """
-        needed = cluster_version.OPERATION_LEVELS[operation]
-        if needed > self.level:
+        needed = cluster_version.OPERATION_VERSIONS[operation]
+        if needed > self.in_force:
             raise StatusError(
                 Code.FAILED_PRECONDITION,
-                f"raftkv: {operation} needs protocol level {needed}, but the cluster is at level {self.level}: "
+                f"raftkv: {operation} needs cluster version {needed}, but the cluster is at version {self.in_force}: "
                 "upgrade all members",
             )
 
     # Changes
 
     def set_members(self, members: Collection[NodeId], *, anew: bool = False) -> None:
-        """Follow a membership change. With `anew`, they found another cluster with the same data, and so its level."""
+        """Follow a membership change. With `anew`, they found another cluster with the same data, and so its cluster
+        version."""
         self._members = frozenset(members)
         self._published = {member: one for member, one in self._published.items() if member in members and not anew}
         self._start_again()
 
     def publish(self, attributes: log_pb2.MemberAttributes) -> None:
         """Apply what a current member has published at its start."""
-        member, version, level = attributes.member_id, attributes.version, attributes.level
+        member, version, number = attributes.member_id, attributes.version, attributes.cluster_version
         self._published.pop(member, None)
-        if version or level:
+        if version or number:
             # A new message, so that fields of later versions never become part of the state.
-            self._published[member] = log_pb2.MemberVersion(member=member, version=version, level=level)
+            self._published[member] = log_pb2.MemberVersion(member=member, version=version, cluster_version=number)
         self._start_again()
 
-    def confirm(self, confirmation: log_pb2.LevelConfirmation, term: int) -> None:
-        """Apply a confirmation in an entry of this term. The last one puts the level into force.
+    def confirm(self, confirmation: log_pb2.ClusterVersionConfirmation, term: int) -> None:
+        """Apply a confirmation in an entry of this term. The last one puts the cluster version into force.
 
         Raises:
-            UnknownEntry: this member was rolled back too late, and does not support that level.
+            UnknownEntry: this member was rolled back too late, and does not support that cluster version.
         """
-        member, level = confirmation.member_id, confirmation.level
-        if member not in self._members or level != self.offered or level <= self.level:
+        member, number = confirmation.member_id, confirmation.cluster_version
+        if member not in self._members or number != self.offered or number <= self.in_force:
             return
         # A majority may have been rolled back since an earlier term.
         confirmed = {member, *(self._confirmed if term == self._term else ())}
@@ -106,12 +112,12 @@ class Versions:
             self._confirmed, self._term = confirmed, term
             self._save()
             return
-        if level > cluster_version.SUPPORTED_LEVEL:
-            raise UnknownEntry(f"a protocol level ({level})")
-        self.level = level
-        self._store.set_meta(cluster_version.LEVEL_KEY, cluster_version.encode_level(level))
+        if number > cluster_version.SUPPORTED_VERSION:
+            raise UnknownEntry(f"a cluster version ({number})")
+        self.in_force = number
+        self._store.set_meta(cluster_version.META_KEY, cluster_version.encode(number))
         self._start_again()
-        logger.info("protocol level %d is in force: versions that do not support it can no longer be used", level)
+        logger.info("cluster version %d is in force: versions that do not support it can no longer be used", number)
 
     def _start_again(self) -> None:
         self._confirmed, self._term = set(), 0

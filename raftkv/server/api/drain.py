@@ -1,4 +1,4 @@
-"""Which calls a member still serves while it sends its clients away, and which streams it ends."""
+"""Which calls a member still serves while it drains its clients, and which streams it ends."""
 
 from collections.abc import Callable
 
@@ -66,7 +66,7 @@ def is_leader_stream(path: str, headers: Headers) -> bool:
 
 
 def served_when_cut_off(path: str, headers: Headers) -> bool | Callable[[bytes], bool]:
-    """Return `CallScreen.serves` for a member without a leader.
+    """Return `GrpcDrainPolicy.serves` for a member without a leader.
 
     A stream that requires a leader is served, so that it ends with `no leader`. That is how a client whose streams were
     ended learns that no other member is better off.
@@ -75,15 +75,17 @@ def served_when_cut_off(path: str, headers: Headers) -> bool | Callable[[bytes],
 
 
 def served_without_replica(path: str, headers: Headers) -> bool:
-    """Return `CallScreen.serves` for a member without a replica. Status is about this member, so it gets the error."""
+    """Return `GrpcDrainPolicy.serves` for a member without a replica. Status is about this member, so it gets the
+    error."""
     return path == STATUS
 
 
 def served_when_joining(path: str, headers: Headers) -> bool:
-    """Return `CallScreen.serves` for a joining member. raftkv's client calls the health service before Status."""
+    """Return `GrpcDrainPolicy.serves` for a joining member. raftkv's client calls the health service before Status."""
     return path == STATUS or not path.startswith(_NEED_QUORUM)
 
 
 def served_when_stalled(path: str, headers: Headers) -> bool | Callable[[bytes], bool]:
-    """Return `CallScreen.serves` for a member that has a leader, but a stalled or full disk. Renewals need no disk."""
+    """Return `GrpcDrainPolicy.serves` for a member that has a leader, but a stalled or full disk. Renewals need no
+    disk."""
     return path == KEEP_ALIVE or is_local(path)

@@ -131,7 +131,7 @@ class _Stream:
                 if data := self._watches.take():
                     return self._framed(data)
             elif self._watches.queue.size:
-                await push.drained()
+                await push.wait_writable()
                 if not self.send():
                     self._schedule(self)
             if self._exhausted and not self._watches.queue.size:

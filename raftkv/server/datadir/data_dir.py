@@ -4,7 +4,7 @@ As in etcd, all data of a member is in the subdirectory `member`, so that script
 delete it have the effect that they intend (docs/decisions/0018). Other programs may keep files beside it.
 
 One process at a time may change that subdirectory (`raftkv.server.datadir.directory_lock`). A refused start leaves the
-disk unchanged: everything this process created is removed again, unless it has also created a log or a mark.
+disk unchanged: everything this process created is removed again, unless it has also created a log or a marker file.
 """
 
 import contextlib
@@ -20,8 +20,8 @@ from raftkv.system.disk import MORE_FILES, Disk, OsDisk
 
 MEMBER = "member"
 TOOK_PART = "took-part"
-"""The mark of a member without data (`raftkv.server.recovery.markers`). A directory with only this file counts as
-empty."""
+"""The marker file of a member without data (`raftkv.server.recovery.markers`). A directory with only this file counts
+as empty."""
 _FIXTURES = "fixtures"
 _IGNORED = frozenset({"lost+found"})
 """Entries of a newly created file system."""
@@ -175,7 +175,7 @@ class DataDir:
                 f"{self.path} contains another directory `{MEMBER}`, whose data would be ignored: move the data that "
                 f"you want to use to {os.path.join(self.root, MEMBER)}, and the rest out of {self.root}"
             )
-        if not {"wal", "store"} & names and (others := names - {"heard", "kept"}):
+        if not {"wal", "store"} & names and (others := names - {"known-peers", "kept"}):
             raise StartError(
                 f"{self.path} holds other files ({min(others)}), but neither a log nor a store: move it away, or "
                 "choose another --data-dir"
@@ -210,7 +210,7 @@ class DataDir:
             shutil.rmtree(os.path.join(self.root, _FIXTURES), ignore_errors=True)
         # The file rarely exists, and a read-only file system returns an error even for missing files.
         with contextlib.suppress(OSError):
-            os.unlink(os.path.join(self.path, "heard"))
+            os.unlink(os.path.join(self.path, "known-peers"))
 
 
 def disk_error(error: OSError, path: str) -> StartError:

@@ -51,8 +51,8 @@ def bootstrap(
     introduced: Sequence[rpc_pb2.Member] = (),
     segment_bytes: int = SEGMENT_BYTES,
 ) -> Wal:
-    """Write a new member's identity and the founders of the cluster, durably. A member that joins later also gets the
-    current members (`introduced`).
+    """Write a new member's identity and the initial members of the cluster, durably. A member that joins later also
+    gets the current members (`introduced`).
 
     Raises:
         DataLost: there is a used store or a vote, but no log.

@@ -1,7 +1,7 @@
 """The identity of a member: IDs derived from the settings of the first start, and kept in the data directory.
 
-All founders compute the same IDs, as etcd does: the first eight bytes, big endian, of a SHA-1. A cluster moved from
-etcd with the same URLs and token keeps its IDs. The header of every log segment contains the identity, so it is as
+All initial members compute the same IDs, as etcd does: the first eight bytes, big endian, of a SHA-1. A cluster moved
+from etcd with the same URLs and token keeps its IDs. The header of every log segment contains the identity, so it is as
 durable as the log.
 
 After the first start, the data directory determines the identity, and the --initial-... settings are ignored: members
@@ -55,7 +55,7 @@ class TookPart(DataLost):
 
 
 def first_members(config: Config) -> tuple[Identity, Sequence[rpc_pb2.Member]]:
-    """Derive this member's identity and all founders from the settings of a first start.
+    """Derive this member's identity and all initial members from the settings of a first start.
 
     Raises:
         StartError: the settings do not describe a cluster that contains this member.
@@ -109,7 +109,7 @@ def member_id(peer_urls: Iterable[str], cluster_token: str) -> int:
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:
-    """Derive the cluster's ID from the IDs of its founders, in any order."""
+    """Derive the cluster's ID from the IDs of its initial members, in any order."""
     return _first_eight_bytes(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
 
 

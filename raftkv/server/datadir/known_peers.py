@@ -23,7 +23,7 @@ from raftkv.system.disk import Disk, with_retries
 
 logger = logging.getLogger(__name__)
 
-FILE = "heard"
+FILE = "known-peers"
 
 
 def _encode(members: Iterable[NodeId]) -> bytes:
@@ -38,7 +38,7 @@ def _decode(data: bytes) -> frozenset[NodeId]:
     return members
 
 
-def note_heard(disk: Disk, directory: str, members: Iterable[NodeId]) -> None:
+def write_known_peers(disk: Disk, directory: str, members: Iterable[NodeId]) -> None:
     """Replace the file in a data directory, durably. Blocks."""
     data = _encode(members)
     path = os.path.join(directory, FILE)
@@ -61,14 +61,14 @@ def _added(contents: WalContents) -> set[NodeId]:
 
 
 class KnownPeers:
-    """The members in the file `heard` of a data directory.
+    """The members in the file `known-peers` of a data directory.
 
     Invariants:
     1. A member is in `_noted` before its first message is considered, and in `_durable` before Raft processes it.
     """
 
     def __init__(self, disk: Disk, directory: str) -> None:
-        """Read the file. Unless it is `complete`, `mend` must be called before `remember`.
+        """Read the file. Unless it is `complete`, `repair` must be called before `remember`.
 
         Raises:
             OSError: it cannot be synced, or cannot be read for a reason other than its absence or an I/O error.
@@ -99,11 +99,11 @@ class KnownPeers:
         self._durable, self._noted = members, set(members)
         return ""
 
-    def mend(self, membership: Membership, contents: WalContents | None) -> None:
+    def repair(self, membership: Membership, contents: WalContents | None) -> None:
         """Write the file if it is missing or damaged. `contents` are those of the log; None for a new one. Blocks.
 
-        Every member that the store or the log names then counts as heard. At worst, one that has never started is
-        refused, and must be added again. If a member without a term has no file, its first start was interrupted
+        Every member that the store or the log names then counts as a known peer. At worst, one that has never started
+        is refused, and must be added again. If a member without a term has no file, its first start was interrupted
         before it could hear anybody.
         """
         if not self._problem:
@@ -113,7 +113,7 @@ class KnownPeers:
             # A joining member knows the current members only from its introduction, and `members` lacks those.
             self._noted.update(membership.peers)
             self._noted.update(_added(contents))
-        note_heard(self._disk, self._directory, self._noted)
+        write_known_peers(self._disk, self._directory, self._noted)
         self._durable, self._problem = frozenset(self._noted), ""
 
     def __contains__(self, member: NodeId) -> bool:
@@ -121,13 +121,13 @@ class KnownPeers:
 
     @property
     def complete(self) -> bool:
-        """Whether the file was intact, or has been mended. Otherwise any member may have been in it."""
+        """Whether the file was intact, or has been repaired. Otherwise any member may have been in it."""
         return not self._problem
 
     def remember_now(self, member: NodeId) -> bool:
-        """Like `remember`, for a member without a store, which cannot `mend`. Blocks.
+        """Like `remember`, for a member without a store, which cannot `repair`. Blocks.
 
-        A damaged file stays as it is, because the next `mend` then records all members. Return False if the file
+        A damaged file stays as it is, because the next `repair` then records all members. Return False if the file
         cannot be read. The caller must then ignore the member, because the file would look complete without it once the
         error has passed.
         """
@@ -142,7 +142,7 @@ class KnownPeers:
             return False
         if not self._problem and member not in self._durable:
             self._noted.add(member)
-            note_heard(self._disk, self._directory, self._noted)
+            write_known_peers(self._disk, self._directory, self._noted)
             self._durable = frozenset(self._noted)
         return True
 
@@ -158,5 +158,5 @@ class KnownPeers:
         async with self._writing:
             members = frozenset(self._noted)
             if not members <= self._durable:
-                await asyncio.to_thread(note_heard, self._disk, self._directory, members)
+                await asyncio.to_thread(write_known_peers, self._disk, self._directory, members)
                 self._durable = members

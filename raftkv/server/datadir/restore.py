@@ -2,8 +2,8 @@
 
 The store is the snapshot's, with the members of the new cluster and without alarms. The log is new and begins after
 entry 1 of term 1, which stands for the store: a member without data, or one that joins later, is sent the store instead
-of starting from nothing. For the same reason, all founders are recorded as known: one that starts without a restored
-directory would vote for an empty store, and is refused as a member that lost its data.
+of starting from nothing. For the same reason, all initial members are recorded as known: one that starts without a
+restored directory would vote for an empty store, and is refused as a member that lost its data.
 
 Everything is written to `member/restoring/`, synced and moved into place. The log comes last: without a
 log there is no member, and a start is refused.
@@ -31,7 +31,7 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.host_names import with_listed_urls
 from raftkv.server.datadir.identity import Identity, first_members
 from raftkv.server.datadir.known_peers import FILE as KNOWN_PEERS
-from raftkv.server.datadir.known_peers import note_heard
+from raftkv.server.datadir.known_peers import write_known_peers
 from raftkv.store.engine import MANIFEST, Backend, Packer, StoreDamaged, Unpacker, UnsupportedFormat
 from raftkv.store.lease import LeaseStore
 from raftkv.store.mvcc import Store, load_bump
@@ -158,7 +158,7 @@ def _write(
         wal.write([wal.encode((TERM, 0, INDEX), (), snapshot=(INDEX, TERM, encode_conf_state(conf_state)))])
     finally:
         wal.close()
-    note_heard(disk, scratch, [member.ID for member in members])
+    write_known_peers(disk, scratch, [member.ID for member in members])
     data_dir = os.path.dirname(scratch)
     for part in ("store", KNOWN_PEERS, "wal"):
         disk.sync_directory(scratch)

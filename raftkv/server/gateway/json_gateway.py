@@ -21,7 +21,7 @@ from raftkv.server.gateway.json_messages import decode, transcode
 from raftkv.server.gateway.json_paths import Route, json_routes
 from raftkv.server.gateway.json_text import InvalidJson, JsonSplitter, dumps
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, frame, parse_timeout
-from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, drain, in_time
+from raftkv.transport.grpc.inflight import ByteReservation, body_deadline, discard_body, in_time
 from raftkv.transport.http.asgi import BODY_COMPLETE, ASGIApp, Receive, Scope, Send, respond
 from raftkv.transport.http.limits import IterationBudget, ServerLoad
 
@@ -55,7 +55,7 @@ _EVENT_BYTES = 2 << 10
 _MAX_FRAME_BYTES = (1 << 32) - 1
 
 T = TypeVar("T")
-Screen = Callable[[str, Iterable[tuple[bytes, bytes]], Message], StatusError | None]
+DrainCheck = Callable[[str, Iterable[tuple[bytes, bytes]], Message], StatusError | None]
 """Called with the gRPC path, the metadata and the first request of a call. It returns an error to refuse the call."""
 
 
@@ -66,12 +66,17 @@ class Gateway:
     """
 
     def __init__(
-        self, grpc: ASGIApp, *, max_receive_bytes: int, load: ServerLoad | None = None, screen: Screen = lambda *_: None
+        self,
+        grpc: ASGIApp,
+        *,
+        max_receive_bytes: int,
+        load: ServerLoad | None = None,
+        drain_error: DrainCheck = lambda *_: None,
     ) -> None:
         """`max_receive_bytes` is the maximum size of a message in `grpc`. Request bodies count towards `load`."""
         self._load = load or ServerLoad()
         self._grpc = grpc
-        self._screen = screen
+        self._drain_error = drain_error
         self._routes = json_routes()
         self._budget = IterationBudget(_INLINE_WATCH_BYTES)
         # JSON is longer than the encoded message, because of base64, field names and decimal numbers.
@@ -90,7 +95,7 @@ class Gateway:
             finally:
                 requests.reserved.resize(0)
         else:
-            await drain(receive)
+            await discard_body(receive)
             if route is None:
                 await _send_error(send, Code.NOT_FOUND, "Not Found")
             else:
@@ -109,7 +114,7 @@ class Gateway:
             await _send_error(send, error.code, error.message)
             return
         responses = _Responses(route, send, self._budget)
-        if refusal := self._screen(route.call, headers, first):
+        if refusal := self._drain_error(route.call, headers, first):
             await responses.end(refusal.code, refusal.message)
             return
         call = {**scope, "method": "POST", "path": route.call, "headers": headers}

@@ -245,12 +245,12 @@ class Metrics:
 
     def _versions(self) -> Iterator[str]:
         versions = self._components.state.membership.versions
-        yield gauge("raftkv_protocol_level", "Protocol level in force.", versions.level)
+        yield gauge("raftkv_cluster_version", "Cluster version in force.", versions.in_force)
         members = (
-            ({"member_id": f"{member:x}", "version": version}, level)
-            for member, (version, level) in versions.published.items()
+            ({"member_id": f"{member:x}", "version": version}, number)
+            for member, (version, number) in versions.published.items()
         )
-        yield gauge("raftkv_member_protocol_level", "Highest level that each member supports.", members)
+        yield gauge("raftkv_member_cluster_version", "Highest cluster version that each member supports.", members)
 
     def _calls(self) -> Iterator[str]:
         versions = (

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs
 
-from raftkv.transport.grpc.inflight import drain
+from raftkv.transport.grpc.inflight import discard_body
 from raftkv.transport.http.asgi import (
     CERTIFICATE_USER,
     ONLY_TEXT,
@@ -73,7 +73,7 @@ class Router:
             origin = b"*" if b"*" in self._origins else dict(scope["headers"]).get(b"origin", b"")
             send = _with_cors(send, origin) if origin in self._origins else send
             if scope["method"] == "OPTIONS":
-                await drain(receive)
+                await discard_body(receive)
                 await respond(send, 200, b"", ())
                 return
         path = re.sub("^/v3beta/", "/v3/", scope["path"])
@@ -85,7 +85,7 @@ class Router:
             await receive()
             await send({"type": "websocket.close"})
         else:
-            await drain(receive)
+            await discard_body(receive)
             await respond(send, *(_COMMON_NAME_IGNORED if refused else await self._page(scope)))
 
     async def _page(self, scope: Scope) -> PageResponse:

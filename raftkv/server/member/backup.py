@@ -10,19 +10,19 @@ from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.background import Blocking
 from raftkv.server.config import Config, StartError
 from raftkv.server.gateway.metrics import counter, gauge
-from raftkv.server.member.resource_scope import Run
+from raftkv.server.member.resource_scope import ResourceScope
 
 
 class Backup:
     """Runs an archiver beside each replica, if --backup-url is set."""
 
-    def __init__(self, config: Config, run: Run) -> None:
+    def __init__(self, config: Config, scope: ResourceScope) -> None:
         """The archive is not contacted: a member starts without it.
 
         Raises:
             StartError: a setting is invalid, or needs an extra that is not installed.
         """
-        self._run = run
+        self._scope = scope
         self._options = ArchiveOptions(retention_seconds=config.backup_retention_seconds)
         self._archiver: Archiver | None = None
         flag = "--backup-url"
@@ -34,7 +34,8 @@ class Backup:
             raise StartError(f"{flag}: {error}") from error
 
     def attach(self, replica: Replica, thread: Callable[[str], Blocking]) -> None:
-        """Archive the changes of a replica that has not started, until the end of the run. `thread` starts one."""
+        """Archive the changes of a replica that has not started, until the end of the resource scope. `thread` starts
+        one."""
         if self._bucket is None:
             return
         ports = ArchivePorts(
@@ -52,7 +53,7 @@ class Backup:
             # The state of a replica that has failed may be wrong.
             await archiver.close(upload=not replica.fail_stop.failed.done())
 
-        self._run.closing.push_async_callback(close)
+        self._scope.closing.push_async_callback(close)
 
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4; none without an archiver."""

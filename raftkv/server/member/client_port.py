@@ -24,9 +24,9 @@ from raftkv.server.gateway import (
 )
 from raftkv.server.gateway.metrics import Metrics, starting_metrics
 from raftkv.server.member.backup import Backup
-from raftkv.server.member.drain import ClientDiversion
+from raftkv.server.member.drain import ClientDrain
 from raftkv.server.member.listeners import Listeners
-from raftkv.server.member.resource_scope import Run, completed
+from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.system.disk import DiskTimes
@@ -52,7 +52,7 @@ class ClientPort:
         self,
         config: Config,
         listeners: Listeners,
-        run: Run,
+        scope: ResourceScope,
         current: CurrentState,
         repairs: RepairStatus,
         backup: Backup,
@@ -63,13 +63,13 @@ class ClientPort:
         """`current`, `repairs` and `backup` are only read."""
         self._config = config
         self._listeners = listeners
-        self._run = run
+        self._scope = scope
         self._current = current
         self._repairs = repairs
         self._backup = backup
         self._audit = audit
         self._clock = clock
-        self._diversion = ClientDiversion(listeners.send_away)
+        self._drain = ClientDrain(listeners.set_drain_policy)
         self._serving: tuple[Replica, App] | None = None
         self._refusing: asyncio.Task[None] | None = None
         """Starts the server that answers without a replica."""
@@ -104,12 +104,12 @@ class ClientPort:
             quietly = state in (State.STARTING, State.JOINING)
             has_replica = state in (State.JOINING, State.SERVING, State.DRAINING)
             serves = served_when_joining if has_replica else served_without_replica
-            self._diversion.begin(self._current.absence, serves, quietly=quietly)
+            self._drain.begin(self._current.absence, serves, quietly=quietly)
         elif state is State.SERVING:
-            self._diversion.end()
+            self._drain.end()
         elif self._serving is not None:
             replica, app = self._serving
-            self._diversion.follow(app, replica.api.leadership, replica.components.availability.outage)
+            self._drain.follow(app, replica.api.leadership, replica.components.availability.outage)
 
     def _new_load(self) -> ServerLoad:
         config = self._config
@@ -118,7 +118,7 @@ class ClientPort:
         )
 
     def _render_metrics(self) -> bytes:
-        parts = (self._current, self._repairs, self._diversion, self._backup)
+        parts = (self._current, self._repairs, self._drain, self._backup)
         return self._replica_metrics() + b"".join(part.render() for part in parts)
 
     def _router(self, grpc: ASGIApp, load: ServerLoad, replica: Replica | None) -> Router:
@@ -128,7 +128,7 @@ class ClientPort:
         pages = client_pages(self._checks, self._render_metrics, debug=config.enable_pprof)
         if replica is not None:
             pages["/debug/vars"] = partial(variables_page, replica.api)
-        gateway = Gateway(grpc, max_receive_bytes=max_bytes, load=load, screen=self._diversion.screen_json)
+        gateway = Gateway(grpc, max_receive_bytes=max_bytes, load=load, drain_error=self._drain.json_error)
         return Router(
             pages,
             gateway=gateway if config.enable_grpc_gateway else None,
@@ -141,7 +141,8 @@ class ClientPort:
     async def serve(
         self, replica: Replica, transport: PeerTransport, log_times: DiskTimes, flush_seconds: Histogram
     ) -> None:
-        """Serve a replica until the end of the run. Its metrics include the times of the log and of flushes."""
+        """Serve a replica until the end of the resource scope. Its metrics include the times of the log and of
+        flushes."""
         config, current, checks, load = self._config, self._current, self._checks, self._new_load()
         methods = client_methods(
             config, replica.api, absence=lambda: current.absence, audit=self._audit, clock=self._clock
@@ -156,8 +157,8 @@ class ClientPort:
         self._serving, self._replica_metrics = (replica, app), metrics.render
         # The member may have begun to drain while connections waited.
         self._follow_state()
-        self._run.closing.push_async_callback(self._listeners.stop)
-        self._run.closing.callback(self._forget_replica)
+        self._scope.closing.push_async_callback(self._listeners.stop)
+        self._scope.closing.callback(self._forget_replica)
         both = Multiplexer(app, self._router(app, load, replica))
         await self._listeners.serve(both, load, ping_seconds=config.grpc_keepalive_min_time_seconds)
 

@@ -7,7 +7,7 @@ from functools import partial
 from google.protobuf.message import Message
 
 from raftkv import errors
-from raftkv.protocol.drain import SENT_AWAY
+from raftkv.protocol.drain import DRAIN_MESSAGE
 from raftkv.protocol.status import Code, StatusError
 from raftkv.replica.driver.leadership import Leadership
 from raftkv.replica.requests.availability import Outage
@@ -21,19 +21,19 @@ from raftkv.server.api.drain import (
 )
 from raftkv.server.gateway.metrics import counter, gauge
 from raftkv.transport.grpc import App
-from raftkv.transport.grpc.drain import CallScreen, Headers, Refuses, Serves, refuse
-from raftkv.transport.http.drain import Away
+from raftkv.transport.grpc.drain import GrpcDrainPolicy, Headers, Refuses, Serves, refuse
+from raftkv.transport.http.drain import DrainPolicy
 
 logger = logging.getLogger(__name__)
 
 
-class ClientDiversion:
+class ClientDrain:
     """Switches the client port between serving its clients and sending them away. It outlives a replica."""
 
-    def __init__(self, send_away: Callable[[Away | None], None]) -> None:
-        """`send_away` switches the servers of the client port."""
-        self._send_away = send_away
-        self._screen: CallScreen | None = None
+    def __init__(self, set_drain_policy: Callable[[DrainPolicy | None], None]) -> None:
+        """`set_drain_policy` switches the servers of the client port."""
+        self._set_drain_policy = set_drain_policy
+        self._screen: GrpcDrainPolicy | None = None
         """Set while clients are sent away."""
         self._logged = False
         self._calls = 0
@@ -63,16 +63,16 @@ class ClientDiversion:
         *,
         quietly: bool = False,
     ) -> None:
-        """Send clients away, except for the calls that `serves` selects. `refusal` is for raftkv's own client.
+        """Drain clients, except for the calls that `serves` selects. `refusal` is for raftkv's own client.
 
         Unless `quietly` is set, the beginning and the end are logged.
         """
         if not quietly and not self._logged:
-            logger.warning("sending clients to the other members, because %s", reason)
+            logger.warning("draining clients to the other members, because %s", reason)
             self._logged = True
-        text = f"{SENT_AWAY}, because {reason}"
-        self._screen = CallScreen(serves, refusal or (lambda: StatusError(Code.UNAVAILABLE, text)), self._count)
-        self._send_away(Away(text, self._screen, partial(refuse, refuses)))
+        text = f"{DRAIN_MESSAGE}, because {reason}"
+        self._screen = GrpcDrainPolicy(serves, refusal or (lambda: StatusError(Code.UNAVAILABLE, text)), self._count)
+        self._set_drain_policy(DrainPolicy(text, self._screen, partial(refuse, refuses)))
 
     def end(self) -> None:
         """Serve all clients again. Safe to call twice."""
@@ -80,7 +80,7 @@ class ClientDiversion:
             logger.info("serving all clients again")
         if self._screen is not None:
             self._screen, self._logged = None, False
-            self._send_away(None)
+            self._set_drain_policy(None)
 
     def screen_json(self, path: str, metadata: Iterable[tuple[bytes, bytes]], request: Message) -> StatusError | None:
         """Return the error for a call of the JSON gateway, if a gRPC client would be sent away with that call.
@@ -101,8 +101,8 @@ class ClientDiversion:
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format 0.0.4."""
         own = (
-            gauge("raftkv_sending_clients_away", "1 while clients are sent to the other members.", bool(self._screen)),
-            counter("raftkv_calls_sent_away_total", "Calls that were sent to the other members.", self._calls),
+            gauge("raftkv_draining_clients", "1 while clients are sent to the other members.", bool(self._screen)),
+            counter("raftkv_drained_calls_total", "Calls that were sent to the other members.", self._calls),
         )
         return "".join(own).encode()
 

@@ -65,7 +65,8 @@ class Network(Protocol):
 
 
 class Host(Protocol):
-    """The machine of one member. Threads, connections and replicas last until the end of the current `Run`."""
+    """The machine of one member. Threads, connections and replicas last until the end of the current
+    `ResourceScope`."""
 
     disk: Disk
     """Holds the log and the small files."""
@@ -82,7 +83,8 @@ class Host(Protocol):
     peer_port: Listening
 
     async def blocking(self, work: Callable[[], T]) -> T:
-        """Do blocking work outside the event loop. A cancellation waits for it, so it may add to `Run.closing`."""
+        """Do blocking work outside the event loop. A cancellation waits for it, so it may add to
+        `ResourceScope.closing`."""
 
     def repair_thread(self) -> Blocking:
         """Start the thread in which a repair writes the new store."""

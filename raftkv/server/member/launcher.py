@@ -33,7 +33,7 @@ from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.member.first_election import hold_first_election
 from raftkv.server.member.host import Host
 from raftkv.server.member.peer_port import PeerPort
-from raftkv.server.member.resource_scope import Run
+from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.recovery import join, markers, rejoin_check
 from raftkv.server.recovery.rejoin import Rejoiner
 from raftkv.server.recovery.repair import other_urls
@@ -60,13 +60,13 @@ class OpenData(NamedTuple):
 
 
 class Launcher:
-    """Opens the data of a member, and starts a replica. Both last until the end of the run."""
+    """Opens the data of a member, and starts a replica. Both last until the end of the resource scope."""
 
-    def __init__(self, config: Config, data_dir: DataDir, host: Host, run: Run, peers: PeerPort) -> None:
+    def __init__(self, config: Config, data_dir: DataDir, host: Host, scope: ResourceScope, peers: PeerPort) -> None:
         self._config = config
         self._data_dir = data_dir
         self._host = host
-        self._run = run
+        self._scope = scope
         self._peers = peers
         self._identity: Identity | None = None
 
@@ -94,7 +94,7 @@ class Launcher:
 
     async def launch(self, data: OpenData) -> Replica:
         """Start a replica, and let it answer on the peer port."""
-        closing = self._run.closing
+        closing = self._scope.closing
 
         witnessed = asyncio.Event()
         search: asyncio.Task[None] | None = None
@@ -123,22 +123,22 @@ class Launcher:
             await self._peers.serve(self.identity, data.known_peers)
         # Closed first: the server of the peer port waits for the streams of other members to end.
         closing.push_async_callback(network.close)
-        if replica.blank and needs_witnesses(self.identity.member_id, data.membership):
+        if replica.empty and needs_witnesses(self.identity.member_id, data.membership):
             witnesses = Witnesses(self.identity, data.membership, self._host.caller(), network.announced_urls)
-            search = self._run.task(witnesses.find())
+            search = self._scope.task(witnesses.find())
             search.add_done_callback(lambda _: witnessed.set())
         else:
             witnessed.set()
         network.start()
         replica.start()
-        self._run.task(hold_first_election(replica.node, network.is_connected, replica.components.wakeup.set))
+        self._scope.task(hold_first_election(replica.node, network.is_connected, replica.components.wakeup.set))
         return replica
 
     def open_log(self) -> tuple[Wal, WalContents]:
-        """Open the log for this run, and take the identity from it, with the errors of `first_start.open_log`.
-        Blocks."""
+        """Open the log for this resource scope, and take the identity from it, with the errors of
+        `first_start.open_log`. Blocks."""
         wal, contents = open_log(self._host.disk, self._data_dir, self._host.segment_bytes)
-        self._run.closing.callback(wal.close)
+        self._scope.closing.callback(wal.close)
         if contents.repaired:
             logger.warning("%s", contents.repaired)
         self._identity = Identity.decode(contents.identity)
@@ -152,7 +152,7 @@ class Launcher:
         failpoint("store-open")
         store = open_store(self._host.store_disk, self._data_dir, contents, batch_keys=self._host.batch_keys)
         # An installed snapshot replaces the backend.
-        self._run.closing.callback(lambda: store.backend.close())
+        self._scope.closing.callback(lambda: store.backend.close())
         return store
 
     def _open_store_without_log(self) -> Store:
@@ -162,7 +162,7 @@ class Launcher:
             raise DataLost(f"{refusal.damage.problem}, and the log is missing", str(refusal)) from refusal
 
     async def _first_start(self, known_peers: KnownPeers, also_check: AlsoCheck) -> OpenData:
-        founders: Sequence[rpc_pb2.Member]
+        initial_members: Sequence[rpc_pb2.Member]
         voters: Sequence[rpc_pb2.Member]
         members: Sequence[rpc_pb2.Member] = ()
         host = self._host
@@ -172,11 +172,11 @@ class Launcher:
         if joins:
             config, known = await join.ask_members(config, call, host.look_up)
             self._identity = join.joined_identity(config, known)
-            founders, members = known.founders, join.all_members(known)
+            initial_members, members = known.initial_members, join.all_members(known)
             voters = [one for one in members if not one.isLearner]
         else:
-            self._identity, founders = first_members(config)
-            voters = founders
+            self._identity, initial_members = first_members(config)
+            voters = initial_members
         await self._peers.serve(self.identity, known_peers)
         rejoiner = Rejoiner(config, call, lambda: self._peers.announced)
 
@@ -199,11 +199,11 @@ class Launcher:
                 self._data_dir,
                 store,
                 self.identity,
-                founders,
+                initial_members,
                 introduced=members,
                 segment_bytes=host.segment_bytes,
             )
-            self._run.closing.callback(wal.close)
+            self._scope.closing.callback(wal.close)
             return _tidied(OpenData(wal, None, store, Membership(store), known_peers))
 
         return await host.blocking(create)
@@ -212,7 +212,7 @@ class Launcher:
         config, data_dir, disk = self._config, self._data_dir, self._host.disk
         wal, contents = self.open_log()
         if not force:
-            markers.check_marks(disk, data_dir, self.identity)
+            markers.check_markers(disk, data_dir, self.identity)
         try:
             store = self._open_store(contents)
             check_store_follows(data_dir, store, contents)
@@ -228,7 +228,7 @@ class Launcher:
         continue_from_store(wal, contents, store)
         if force:
             force_new_cluster(config, wal, contents, membership, self.identity.member_id)
-            markers.remove_marks(disk, data_dir)
+            markers.remove_markers(disk, data_dir)
         return data
 
 
@@ -236,5 +236,5 @@ def _tidied(data: OpenData) -> OpenData:
     """Complete or undo what a crash has interrupted. These are the first changes, after the last refusal. Blocks."""
     data.wal.repair()
     data.store.backend.tidy()
-    data.known_peers.mend(data.membership, data.contents)
+    data.known_peers.repair(data.membership, data.contents)
     return data

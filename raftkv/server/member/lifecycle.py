@@ -21,7 +21,7 @@ from raftkv.raft import ConflictingHistories, LostEntries
 from raftkv.replica.persistence.compaction import AutoCompactor
 from raftkv.replica.replica import Replica
 from raftkv.replica.runtime.failures import Replaced, StateDiffers, explain_conflict
-from raftkv.server.assembly import confirm_levels, publish, watch_for_damage
+from raftkv.server.assembly import confirm_cluster_versions, publish, watch_for_damage
 from raftkv.server.config import Config, StartError
 from raftkv.server.datadir.data_dir import DataDir, disk_error
 from raftkv.server.datadir.first_start import DamagedStore
@@ -32,7 +32,7 @@ from raftkv.server.datadir.quarantine import Kept
 from raftkv.server.member.host import Host
 from raftkv.server.member.launcher import Launcher
 from raftkv.server.member.peer_port import PeerPort
-from raftkv.server.member.resource_scope import Run
+from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import START_WAIT_SECONDS, CurrentState, State
 from raftkv.server.recovery import markers, rejoin
 from raftkv.server.recovery.repair import StoreRepair, keep_differing_store, other_urls
@@ -48,8 +48,8 @@ PROMPT_REPAIRS = 3
 MAX_REPAIR_PAUSE_SECONDS = 600.0
 JOINING_POLL_SECONDS = 0.02
 """Interval at which a joining member checks whether it has caught up."""
-MARK_RETRY_SECONDS = 1.0
-"""Pause between attempts to write a mark."""
+MARKER_RETRY_SECONDS = 1.0
+"""Pause between attempts to write a marker file."""
 
 
 class _Next(NamedTuple):
@@ -68,21 +68,27 @@ class MemberLifecycle:
     """
 
     def __init__(
-        self, config: Config, data_dir: DataDir, host: Host, run: Run, current: CurrentState, repairs: RepairStatus
+        self,
+        config: Config,
+        data_dir: DataDir,
+        host: Host,
+        scope: ResourceScope,
+        current: CurrentState,
+        repairs: RepairStatus,
     ) -> None:
         """Describe a member that is starting.
 
-        `data_dir` is locked. The caller ends `run` after `live` has returned or was cancelled. `current` and `repairs`
-        are updated from here.
+        `data_dir` is locked. The caller ends `scope` after `live` has returned or was cancelled. `current` and
+        `repairs` are updated from here.
         """
         self._config = config
         self._data_dir = data_dir
         self._host = host
-        self._run = run
+        self._scope = scope
         self._current = current
         self._repairs = repairs
-        self._peer_port = PeerPort(host.peer_port, run)
-        self._launcher = Launcher(config, data_dir, host, run, self._peer_port)
+        self._peer_port = PeerPort(host.peer_port, scope)
+        self._launcher = Launcher(config, data_dir, host, scope, self._peer_port)
         self._stopping = False
         self._relapses = 0
         """Number of replicas in a row that have stopped before they counted as healthy."""
@@ -118,9 +124,9 @@ class MemberLifecycle:
                     await self._recover(cause)
                 state, cause = await self._serve(await self._open())
             except Exception as error:
-                # StateDiffers is raised here only for a store that has its mark already.
+                # StateDiffers is raised here only for a store that has its marker file already.
                 if isinstance(error, TookPart | ConflictingHistories):
-                    await self._mark(error)
+                    await self._write_marker(error)
                 state, cause = self._after_refusal(error)
             if state is State.STOPPED or self._stopping:
                 self._current.enter(State.STOPPED, cause)
@@ -185,7 +191,7 @@ class MemberLifecycle:
         rejoiner = self._rejoiner()
         await rejoiner.wait_for_cluster()
         await rejoiner.check_first_start()
-        await self._run.end()
+        await self._scope.end()
 
     async def _count_kept(self) -> None:
         await self._host.blocking(partial(self._repairs.count, Kept(self._host.disk, self._data_dir.path)))
@@ -211,10 +217,10 @@ class MemberLifecycle:
         self.started.set()
 
         error = await asyncio.shield(replica.fail_stop.failed)
-        if markers.needs_mark(error):
+        if markers.needs_marker(error):
             # A replica that has failed still answers serializable reads.
             self._current.withhold_data("this member has found that its data is wrong")
-            await self._mark(error)
+            await self._write_marker(error)
         self._relapses = self._relapses + 1 if clock() - began < HEALTHY_SECONDS + stay_seconds else 0
         return self._after_failure(replica)
 
@@ -222,7 +228,7 @@ class MemberLifecycle:
         """Wait until the member has caught up, but no longer than `START_WAIT_SECONDS` after its start."""
         seconds = self._wait_until - asyncio.get_running_loop().time()
         if seconds > 0:
-            caught_up = self._run.task(self._caught_up.wait())
+            caught_up = self._scope.task(self._caught_up.wait())
             ends: list[asyncio.Future[Any]] = [caught_up, replica.fail_stop.failed]
             await asyncio.wait(ends, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
 
@@ -235,14 +241,14 @@ class MemberLifecycle:
             self._caught_up.set()
 
     def _drain_before_leaving(self, replica: Replica) -> None:
-        """Send clients away from a replica that has just failed, unless the process exits at once."""
+        """Drain clients from a replica that has just failed, unless the process exits at once."""
         stays = self._after_failure(replica).state is not State.STOPPED
-        if stays or markers.needs_mark(replica.fail_stop.failed.result()):
+        if stays or markers.needs_marker(replica.fail_stop.failed.result()):
             replica.components.availability.damaged()
 
     def _start_tasks(self, replica: Replica, stay_seconds: float) -> None:
         """Start the background tasks of a replica. For `stay_seconds`, it leaves for a repair only if it must."""
-        config, api, task = self._config, replica.api, self._run.task
+        config, api, task = self._config, replica.api, self._scope.task
         task(self._publish(replica))
         task(self._finish_joining(replica))
         task(self._end_if_removed(replica))
@@ -258,7 +264,7 @@ class MemberLifecycle:
         await publish(self._config, replica, self._host.version)
         self._follow(replica)
         self.ready.set()
-        await confirm_levels(replica)
+        await confirm_cluster_versions(replica)
 
     async def _finish_joining(self, replica: Replica) -> None:
         while self._current.state is State.JOINING:
@@ -277,11 +283,12 @@ class MemberLifecycle:
         await self._rejoiner(replica).wait_until_replaced(self.identity, lambda: bool(replica.node.leader))
         replica.fail_stop.fail(Replaced("another process has replaced it"))
 
-    async def _mark(self, error: BaseException) -> None:
-        """Write a mark, however long that takes. If the member exited without it, a restart would use the data."""
+    async def _write_marker(self, error: BaseException) -> None:
+        """Write a marker file, however long that takes. If the member exited without it, a restart would use the
+        data."""
         for attempt in itertools.count():
             try:
-                return await self._host.blocking(partial(markers.write_mark, self._host.disk, self._data_dir, error))
+                return await self._host.blocking(partial(markers.write_marker, self._host.disk, self._data_dir, error))
             except OSError as failure:
                 if not attempt:
                     logger.error(
@@ -289,13 +296,13 @@ class MemberLifecycle:
                         "not restart this member until then, because it would use that data again",
                         failure,
                     )
-            await asyncio.sleep(MARK_RETRY_SECONDS)
+            await asyncio.sleep(MARKER_RETRY_SECONDS)
         return None
 
     # Repairing and rejoining
 
     async def _recover(self, cause: BaseException) -> None:
-        """Do the work of the states repairing and rejoining, in a run of its own."""
+        """Do the work of the states repairing and rejoining, in a resource scope of its own."""
         await self._end_run()
         await self._host.refuse_clients()
         if isinstance(cause, DataLost):
@@ -309,7 +316,7 @@ class MemberLifecycle:
         await self._end_run()
 
     async def _end_run(self) -> None:
-        await self._run.end()
+        await self._scope.end()
         self._host.collect_garbage()
 
     async def _repair(self, damage: StoreDamaged) -> None:
@@ -329,14 +336,23 @@ class MemberLifecycle:
         logger.warning("%s; fetching a store from another member", damage.problem)
         await self._count_kept()
         await host.blocking(wal.repair)
-        heard = await host.blocking(partial(KnownPeers, disk, data_dir.path))
+        known_peers = await host.blocking(partial(KnownPeers, disk, data_dir.path))
         call, thread = host.caller(), host.repair_thread()
         repair = StoreRepair(
-            damage, disk, data_dir, wal, contents, heard=heard, urls=urls, call=call, thread=thread, volume=host.volume
+            damage,
+            disk,
+            data_dir,
+            wal,
+            contents,
+            known_peers=known_peers,
+            urls=urls,
+            call=call,
+            thread=thread,
+            volume=host.volume,
         )
-        self._run.closing.push_async_callback(repair.close)
+        self._scope.closing.push_async_callback(repair.close)
         self._repairs.attempt(repair.room)
-        await self._peer_port.serve(self.identity, heard, repair.methods)
+        await self._peer_port.serve(self.identity, known_peers, repair.methods)
         if await repair.run():
             self._repairs.repaired()
 

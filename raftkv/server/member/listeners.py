@@ -14,7 +14,7 @@ from raftkv.server.config.tls import Port, listener_tls
 from raftkv.server.member.resource_scope import completed
 from raftkv.transport.http import HttpServer, ServerLoad, listen, listen_unix
 from raftkv.transport.http.asgi import ASGIApp
-from raftkv.transport.http.drain import Away
+from raftkv.transport.http.drain import DrainPolicy
 from raftkv.transport.http.tls import ListenerTls
 
 _REMEDIES = {
@@ -52,7 +52,7 @@ class Listeners:
         self._servers: list[HttpServer] = []
         self._tls: ListenerTls | None = None
         """Outlives the servers, so that a repair does not fail on files that are just being replaced."""
-        self._away: Away | None = None
+        self._drain_policy: DrainPolicy | None = None
         closing.callback(self.unbind)
         for url in self._urls:
             self._sockets.append(self._bind(flag, url))
@@ -84,7 +84,7 @@ class Listeners:
                 ping_seconds=ping_seconds,
             )
             self._servers.append(server)
-            server.send_away(self._away)
+            server.set_drain_policy(self._drain_policy)
             await server.start()
         self.addresses = tuple(server.address for server in self._servers)
 
@@ -96,11 +96,11 @@ class Listeners:
         self._tls = self._tls or ListenerTls(rules)
         return self._tls
 
-    def send_away(self, away: Away | None) -> None:
+    def set_drain_policy(self, policy: DrainPolicy | None) -> None:
         """Send the clients of every socket to other members, also after the next `serve`; None: serve them again."""
-        self._away = away
+        self._drain_policy = policy
         for server in self._servers:
-            server.send_away(away)
+            server.set_drain_policy(policy)
 
     async def stop(self) -> None:
         """Stop serving. Until `unbind`, new connections wait for the next `serve`. Safe to call twice."""

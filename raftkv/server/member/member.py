@@ -23,7 +23,7 @@ from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.listeners import Listeners
-from raftkv.server.member.resource_scope import Run
+from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
 from raftkv.server.recovery.repair_status import RepairStatus
@@ -109,14 +109,14 @@ class Member:
 
     async def _acquire(self) -> MemberLifecycle:
         """Check the settings, and take what lasts as long as the member: its addresses, its lock and its audit log."""
-        config, current, run, repairs = self.config, self._current, Run(), RepairStatus()
+        config, current, scope, repairs = self.config, self._current, ResourceScope(), RepairStatus()
         check_rate_limits(config.rate_limit)
         try:
             check_files(config)
             make_tokens(config)
         except ValueError as error:
             raise StartError(str(error)) from error
-        backup = Backup(config, run)
+        backup = Backup(config, scope)
         clients = Listeners(config, "listen-client-urls", "client", self._exit)
         peers = Listeners(config, "listen-peer-urls", "peer", self._exit)
         monitors = Listeners(config, "listen-metrics-urls", "client", self._exit)
@@ -128,8 +128,8 @@ class Member:
         make_files(config)
         self._listeners = {"client": clients, "peer": peers}
         audit = self._open_audit_log()
-        client_port = ClientPort(config, clients, run, current, repairs, backup, audit=audit, clock=self._clock)
-        self._exit.push_async_callback(run.end)
+        client_port = ClientPort(config, clients, scope, current, repairs, backup, audit=audit, clock=self._clock)
+        self._exit.push_async_callback(scope.end)
         self._exit.push_async_callback(client_port.stop_refusing)
         self._exit.push_async_callback(monitors.stop)
         for listeners in (clients, peers, monitors):
@@ -137,9 +137,9 @@ class Member:
             self._exit.callback(listeners.unbind)
         await client_port.start(monitors)
         host = SystemHost(
-            config, run, peers, client_port, backup, clock=self._clock, collect_garbage=self._collect_garbage
+            config, scope, peers, client_port, backup, clock=self._clock, collect_garbage=self._collect_garbage
         )
-        return MemberLifecycle(config, data_dir, host, run, current, repairs)
+        return MemberLifecycle(config, data_dir, host, scope, current, repairs)
 
     async def stop(self) -> None:
         """Transfer leadership, finish the calls in progress, flush and close. Safe to call twice."""

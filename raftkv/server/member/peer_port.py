@@ -15,7 +15,7 @@ from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.gateway import Router, peer_pages
 from raftkv.server.member.host import Listening, Network, Remember
-from raftkv.server.member.resource_scope import Run
+from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.recovery import rejoin_check
 from raftkv.transport.grpc import App, Context, Method, Multiplexer, Requests
 from raftkv.transport.grpc.framing import decode
@@ -36,11 +36,11 @@ MAX_ANNOUNCED_URLS = 64
 
 
 class PeerPort:
-    """The peer port. Each `serve` lasts until the end of the run."""
+    """The peer port. Each `serve` lasts until the end of the resource scope."""
 
-    def __init__(self, listeners: Listening, run: Run) -> None:
+    def __init__(self, listeners: Listening, scope: ResourceScope) -> None:
         self._listeners = listeners
-        self._run = run
+        self._scope = scope
         self._replica: Replica | None = None
         self._network: Network | None = None
         self._record: Remember | None = None
@@ -48,24 +48,27 @@ class PeerPort:
         """Peer URLs that other members have announced while this one had no replica."""
 
     def attach(self, replica: Replica, network: Network, record: Remember) -> None:
-        """Let a replica answer from now on, and stop serving before anything that the run has opened so far closes.
+        """Let a replica answer from now on, and stop serving before anything that the resource scope has opened so far
+        closes.
 
         `record` makes this member the witness of another one.
         """
         self._replica, self._network, self._record = replica, network, record
-        self._run.closing.callback(self._detach)
-        self._run.closing.push_async_callback(self._listeners.stop)
+        self._scope.closing.callback(self._detach)
+        self._scope.closing.push_async_callback(self._listeners.stop)
 
     def _detach(self) -> None:
         self._replica = self._network = self._record = None
 
-    async def serve(self, identity: Identity, heard: KnownPeers, instead: Mapping[str, Method] | None = None) -> None:
+    async def serve(
+        self, identity: Identity, known_peers: KnownPeers, instead: Mapping[str, Method] | None = None
+    ) -> None:
         """Serve the calls of other members. Until `attach`, only introductions and the methods in `instead` are
         answered."""
         cluster_id, member_id = identity.cluster_id, identity.member_id
         authenticator = PeerAuthenticator(cluster_id, member_id)
         methods = {
-            rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, heard)),
+            rejoin_check.INTRODUCE: Method.unary(partial(self._answer_introduction, authenticator, known_peers)),
             PEER_MEMBERS: Method.unary(partial(self._answer_members, identity)),
             REJOIN: Method.unary(partial(self._answer_rejoin, identity)),
             MESSAGES: Method.client_stream(self._receive, PEER_MESSAGE_BYTES, limited=False),
@@ -91,7 +94,7 @@ class PeerPort:
 
     async def _serve(self, methods: Mapping[str, Method], pages: Router) -> None:
         load = ServerLoad(PEER_INFLIGHT_BYTES, max_streams=PEER_STREAMS)
-        self._run.closing.push_async_callback(self._listeners.stop)
+        self._scope.closing.push_async_callback(self._listeners.stop)
         await self._listeners.serve(Multiplexer(App(methods, load=load, urgent=methods), pages), load)
 
     def _note_urls(self, context: Context) -> None:
@@ -129,7 +132,7 @@ class PeerPort:
         return await answer_rejoin(identity, self._replica, request)
 
     async def _answer_introduction(
-        self, authenticator: PeerAuthenticator, heard: KnownPeers, request: bytes, context: Context
+        self, authenticator: PeerAuthenticator, known_peers: KnownPeers, request: bytes, context: Context
     ) -> bytes:
         """Tell a member without data whether it has taken part before, or become the witness of a new member."""
         sender = authenticator.sender(context)
@@ -140,5 +143,5 @@ class PeerPort:
             await self._record(sender)
             answer = peer_pb2.Acquaintance(members=membership.members, changed_at=membership.changed_at)
             return answer.SerializeToString()
-        blank = self._replica is None or self._replica.blank
-        return peer_pb2.Acquaintance(blank=blank, took_part=sender in heard).SerializeToString()
+        empty = self._replica is None or self._replica.empty
+        return peer_pb2.Acquaintance(empty=empty, took_part=sender in known_peers).SerializeToString()

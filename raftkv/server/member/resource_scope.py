@@ -1,4 +1,4 @@
-"""A run: the threads, tasks, files and servers of a member that end together.
+"""A resource scope: the threads, tasks, files and servers of a member that end together.
 
 The addresses and the lock last as long as the member. Everything else belongs to a replica, or to a repair or a rejoin
 between two replicas.
@@ -14,19 +14,19 @@ from raftkv import errors
 T = TypeVar("T")
 
 
-class Run:
-    """What the current run has opened. After `end`, the same object collects what the next one opens."""
+class ResourceScope:
+    """What the current resource scope has opened. After `end`, the same object collects what the next one opens."""
 
     def __init__(self) -> None:
         self.closing = contextlib.AsyncExitStack()
-        """Ends the run, in the reverse order of its beginning."""
+        """Ends the resource scope, in the reverse order of its beginning."""
 
     async def end(self) -> None:
         """Close everything, even if the caller is cancelled meanwhile."""
         await completed(self.closing.aclose())
 
     def task(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-        """Run a task until the end of the run. If it fails, the event loop reports the error at once."""
+        """Run a task until the end of the resource scope. If it fails, the event loop reports the error at once."""
         task = asyncio.get_running_loop().create_task(work)
         task.add_done_callback(_raise_failure)
         self.closing.callback(task.cancel)
@@ -34,7 +34,7 @@ class Run:
 
 
 def _raise_failure(task: "asyncio.Task[T]") -> None:
-    # A replica stops before its run ends.
+    # A replica stops before its resource scope ends.
     with contextlib.suppress(asyncio.CancelledError, errors.Stopped):
         task.result()
 

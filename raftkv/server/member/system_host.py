@@ -26,7 +26,7 @@ from raftkv.server.member.backup import Backup
 from raftkv.server.member.client_port import ClientPort
 from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.peer_network import PeerNetwork
-from raftkv.server.member.resource_scope import Run, completed
+from raftkv.server.member.resource_scope import ResourceScope, completed
 from raftkv.server.recovery.contacts import CallUrl
 from raftkv.store.auth.tokens import JwtTokens, SimpleTokens, parse_auth_token
 from raftkv.store.cooperative import BATCH_ITEMS
@@ -61,7 +61,7 @@ class SystemHost:
     def __init__(
         self,
         config: Config,
-        run: Run,
+        scope: ResourceScope,
         peer_port: Listening,
         client_port: ClientPort,
         backup: Backup,
@@ -71,7 +71,7 @@ class SystemHost:
     ) -> None:
         """`clock` and `collect_garbage` are those of `Member`."""
         self._config = config
-        self._run = run
+        self._scope = scope
         self._client_port = client_port
         self._backup = backup
         self._clock = clock
@@ -101,7 +101,7 @@ class SystemHost:
 
     def caller(self) -> CallUrl:
         connections = ConnectionPool(self._dial)
-        self._run.closing.callback(connections.close)
+        self._scope.closing.callback(connections.close)
         return connections.call
 
     async def look_up(self, name: str) -> list[str]:
@@ -120,7 +120,7 @@ class SystemHost:
         network = self._network = PeerNetwork(
             identity, membership, remember, dial=self._dial, rng=self._rng, snapshot_bytes_per_second=rate
         )
-        self._run.closing.callback(self._forget_network)
+        self._scope.closing.callback(self._forget_network)
         options = replace(replica_options(config), tokens=make_tokens(config))
         replica = assemble(identity, wal, contents, store, membership, self._environment(network), options)
         network.attach(replica)
@@ -164,7 +164,7 @@ class SystemHost:
 
     def _thread(self, name: str) -> Blocking:
         worker = WorkerThread(name)
-        self._run.closing.callback(worker.stop)
+        self._scope.closing.callback(worker.stop)
         return worker.run
 
     def _timed_thread(self, name: str, seconds: Histogram) -> Blocking:

@@ -50,9 +50,9 @@ def all_members(known: peer_pb2.KnownMembers) -> list[rpc_pb2.Member]:
     return list({member.ID: member for member in (*known.members, *known.awaited)}.values())
 
 
-def check_level(known: peer_pb2.KnownMembers) -> None:
-    """Raise StartError if this version does not support the protocol level of a cluster."""
-    if problem := cluster_version.too_new(f"cluster {known.cluster_id:x}", known.level):
+def check_cluster_version(known: peer_pb2.KnownMembers) -> None:
+    """Raise StartError if this version does not support the cluster version of a cluster."""
+    if problem := cluster_version.too_new(f"cluster {known.cluster_id:x}", known.cluster_version):
         raise StartError(problem)
 
 
@@ -62,7 +62,7 @@ def joined_identity(config: Config, known: peer_pb2.KnownMembers) -> Identity:
     Raises:
         StartError: the members differ from the settings, or this one has started before, or is too old for them.
     """
-    check_level(known)
+    check_cluster_version(known)
     if not fits(config, known):
         listed = ", ".join(",".join(sorted(member.peerURLs)) for member in known.members)
         count = " member count is unequal," if len(known.members) != len(config.initial_cluster) else ""

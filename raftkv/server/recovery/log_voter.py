@@ -55,7 +55,7 @@ class LogVoter:
         thread: Blocking,
     ) -> None:
         """`wal` is open for writing, and held `contents` then. Only `thread` writes to it. `remember` records a member
-        as heard, in that thread. If it returns False, the request of that member is ignored."""
+        as a known peer, in that thread. If it returns False, the request of that member is ignored."""
         self._wal = wal
         self._contents = contents
         self._call = call
@@ -68,7 +68,7 @@ class LogVoter:
         self._retired = False
 
     @property
-    def blank(self) -> bool:
+    def empty(self) -> bool:
         """Whether this member has neither a term nor a log, and so has never voted or acknowledged anything."""
         return not (self._hard_state[0] or self._contents.snapshot[0] or self._contents.entries)
 

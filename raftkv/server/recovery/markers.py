@@ -1,16 +1,16 @@
-"""Marks: files that say that a log, a store or an empty directory must not be used again.
+"""Marker files: files that say that a log, a store or an empty directory must not be used again.
 
 A member can learn from the others that its data is wrong although every checksum is valid. Nothing in the data shows
-that, and the others may be down at the next start. The member therefore writes a mark before it exits, rejoins or
-repairs itself.
+that, and the others may be down at the next start. The member therefore writes a marker file before it exits, rejoins
+or repairs itself.
 
     member/wal/rolled-back   the leader has shown that the log lacks entries that this member has acknowledged
     member/wal/conflicts     another member contradicts this one about a term or about committed entries
     member/store/differs     the state in the store differs from that of a majority
     member/took-part         there is no log, but another member knows that this one has run before
 
-The mark of a log or a store is in its directory, so it is moved or replaced together with it. Only the existence of a
-mark counts; its text is for operators. All functions block, and raise OSError.
+The marker file of a log or a store is in its directory, so it is moved or replaced together with it. Only the existence
+of a marker file counts; its text is for operators. All functions block, and raise OSError.
 """
 
 import contextlib
@@ -29,13 +29,13 @@ CONFLICTS = "conflicts"
 DIFFERS = "differs"
 
 
-def needs_mark(error: BaseException) -> bool:
+def needs_marker(error: BaseException) -> bool:
     """Return whether an error is a problem that the next start could not find in the data."""
     return isinstance(error, LostEntries | ConflictingHistories | StateDiffers | TookPart)
 
 
-def write_mark(disk: Disk, data_dir: DataDir, error: BaseException) -> None:
-    """Durably write the mark for an error that `needs_mark`."""
+def write_marker(disk: Disk, data_dir: DataDir, error: BaseException) -> None:
+    """Durably write the marker file for an error that `needs_marker`."""
     if isinstance(error, TookPart):
         directory, name = data_dir.path, TOOK_PART
     elif isinstance(error, StateDiffers):
@@ -62,8 +62,8 @@ def check_no_conflict(disk: Disk, data_dir: DataDir) -> None:
         )
 
 
-def check_marks(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
-    """Check for the marks that a rejoin or a repair can resolve. `identity` is that in the log.
+def check_markers(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
+    """Check for the marker files that a rejoin or a repair can resolve. `identity` is that in the log.
 
     Raises:
         DataLost: the log was rolled back.
@@ -78,7 +78,7 @@ def check_marks(disk: Disk, data_dir: DataDir, identity: Identity) -> None:
 
 
 def check_may_found(disk: Disk, data_dir: DataDir) -> None:
-    """Raise DataLost if a directory without a log is marked, so that its member must not start as a founder.
+    """Raise DataLost if a directory without a log is marked, so that its member must not start as an initial member.
 
     A member that joins an existing cluster needs no such check. That cluster may have given it a new ID.
     """
@@ -89,8 +89,9 @@ def check_may_found(disk: Disk, data_dir: DataDir) -> None:
         raise DataLost(f"{problem}. {remedy}", f"{problem}: {FORGOTTEN}. {remedy}")
 
 
-def remove_marks(disk: Disk, data_dir: DataDir) -> None:
-    """Durably remove the marks of log and store. This is safe only for a sole member, whose data is the truth."""
+def remove_markers(disk: Disk, data_dir: DataDir) -> None:
+    """Durably remove the marker files of log and store. This is safe only for a sole member, whose data is the
+    truth."""
     for directory, name in ((data_dir.wal, ROLLED_BACK), (data_dir.wal, CONFLICTS), (data_dir.store, DIFFERS)):
         if name in disk.list(directory):
             disk.remove(os.path.join(directory, name))

@@ -28,7 +28,7 @@ from raftkv.server.datadir.identity import DataLost, Identity, TookPart
 from raftkv.server.datadir.quarantine import DIFFERED, LOST, Kept
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.contacts import CallUrl
-from raftkv.server.recovery.join import check_level
+from raftkv.server.recovery.join import check_cluster_version
 from raftkv.server.recovery.repair import keep_differing_store
 from raftkv.store.engine import MANIFEST, StoreDamaged, UnsupportedFormat, read_tables
 from raftkv.store.wal.log import SEGMENT_BYTES
@@ -54,7 +54,7 @@ _NO_MAJORITY = (
 )
 
 
-class StaysOut(StartError):
+class RejoinRefused(StartError):
     """The cluster has no place for this process."""
 
 
@@ -96,8 +96,10 @@ class Rejoiner:
         for known in [known for known in answers.values() if known.leading] or answers.values():
             own = listed_at(known.members, await self._own_urls(known))
             started = own is not None and bool(own.name)
-            founding = own is not None and not known.lineages and any(own.ID == one.ID for one in known.founders)
-            if started or (config.initial_cluster_state == "new" and not founding):
+            is_initial = (
+                own is not None and not known.lineages and any(own.ID == one.ID for one in known.initial_members)
+            )
+            if started or (config.initial_cluster_state == "new" and not is_initial):
                 problem = f"there is no data in {config.data_dir}, but cluster {known.cluster_id:x} is running"
                 raise TookPart(problem) if started else DataLost(problem)
 
@@ -154,7 +156,7 @@ class Rejoiner:
         process has, and the members.
 
         Raises:
-            StaysOut: this member was removed, another process runs in its place, or it knows no other member.
+            RejoinRefused: this member was removed, another process runs in its place, or it knows no other member.
             StartError: it is too old for the cluster.
         """
         logger.warning("%s; this member will rejoin its cluster with a new ID", lost.problem)
@@ -171,18 +173,16 @@ class Rejoiner:
                 )
                 return identity, known
             if response.outcome == RejoinResponse.NOT_A_MEMBER:
-                raise self._stays_out(
+                raise self._refusal(
                     lost, response.reason, "correct its flags, or run `raftctl member add` and use an empty --data-dir"
                 )
             # A member that has just died also counts as alive, but not for long.
             if response.outcome != RejoinResponse.ALIVE:
                 silent_at = clock()
             elif clock() - silent_at > request_timeout:
-                raise self._stays_out(
-                    lost, response.reason, "another process has its --name and URLs; stop one of them"
-                )
+                raise self._refusal(lost, response.reason, "another process has its --name and URLs; stop one of them")
             if not self._peers() and clock() - began > request_timeout:
-                raise self._stays_out(
+                raise self._refusal(
                     lost,
                     "no other member is known",
                     "name one in --initial-cluster, or restore a backup (`raftctl snapshot restore`)",
@@ -192,9 +192,11 @@ class Rejoiner:
             self._waiting(f"{response.reason}. {_NO_MAJORITY}" if stuck else response.reason)
             await asyncio.sleep(election / 2)
 
-    def _stays_out(self, lost: DataLost, reason: str, remedy: str) -> StaysOut:
+    def _refusal(self, lost: DataLost, reason: str, remedy: str) -> RejoinRefused:
         name = self._config.name
-        return StaysOut(f"{lost.problem}. Member {name} cannot rejoin, and has deleted nothing: {reason}: {remedy}")
+        return RejoinRefused(
+            f"{lost.problem}. Member {name} cannot rejoin, and has deleted nothing: {reason}: {remedy}"
+        )
 
     def _waiting(self, reason: str) -> None:
         if self._log.allows(reason):
@@ -209,7 +211,7 @@ class Rejoiner:
         if url is None:
             reason = f"there is no leader at {', '.join(self._peers()) or 'any known address'}"
             return RejoinResponse(outcome=RejoinResponse.NO_MAJORITY, reason=reason)
-        check_level(answers[url])
+        check_cluster_version(answers[url])
         # Only a first start needs the flag.
         omitted = former is not None and config.initial_advertise_peer_urls == DEFAULT_PEER_URLS
         request = RejoinRequest(
@@ -323,8 +325,10 @@ def start_anew(
         kept.make_room(wanted_bytes)
     store = open_store(disk, data_dir, None)
     try:
-        founders, members = known.founders, known.members
-        bootstrap(disk, data_dir, store, identity, founders, introduced=members, segment_bytes=segment_bytes).close()
+        initial_members, members = known.initial_members, known.members
+        bootstrap(
+            disk, data_dir, store, identity, initial_members, introduced=members, segment_bytes=segment_bytes
+        ).close()
     finally:
         store.backend.close()
     failpoint("rejoin-created")
@@ -334,7 +338,8 @@ def _make_room_to_keep(disk: Disk, data_dir: DataDir, wanted_bytes: int) -> None
     """Delete kept files, and then the segments of the replaced member, until this much space is free.
 
     On a full disk, not even the directory for the old files could be created. All segments of a directory are deleted,
-    the oldest first. Votes, marks and the manifest stay, so after a crash the rest still counts as damaged or lost.
+    the oldest first. Votes, marker files and the manifest stay, so after a crash the rest still counts as damaged or
+    lost.
     """
     kept = Kept(disk, data_dir.path)
     kept.make_room(wanted_bytes)

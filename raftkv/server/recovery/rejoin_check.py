@@ -3,11 +3,11 @@
 A member that has lost its data has forgotten its votes and acknowledgements. If it voted again, a majority could elect
 a leader without entries that this member helped to commit. So it first asks the other members. An answer may say:
 
-- `blank`: I have neither a term nor a log, so I have never counted a vote or an acknowledgement;
+- `empty`: I have neither a term nor a log, so I have never counted a vote or an acknowledgement;
 - `took_part`: I am your witness, or have accepted messages from you (this is recorded durably, and never removed);
 - `unsure`: I am being repaired and lack that record, so I can neither confirm nor deny it.
 
-One `took_part` of a member that is not blank refuses the start. Otherwise `may_start` decides whether enough members
+One `took_part` of a member that is not empty refuses the start. Otherwise `may_start` decides whether enough members
 have answered, or `may_found` with --auto-rejoin, or `may_join` in an existing cluster; docs/decisions/0001 explains the
 rules.
 """
@@ -43,28 +43,28 @@ def may_start(voters: int, answers: Collection[Acquaintance]) -> bool:
 
     A member that has taken part has `majority - 1` witnesses (`raftkv.server.recovery.witnesses`). So this one has not
     if more than `voters - majority` others deny knowing it. It may also start if a majority, including itself, is
-    blank, because then nothing has ever been committed.
+    empty, because then nothing has ever been committed.
     """
     majority = voters // 2 + 1
     if sum(not (answer.took_part or answer.unsure) for answer in answers) > voters - majority:
         return True
-    return len(answers) >= majority - 1 and all(answer.blank for answer in answers)
+    return len(answers) >= majority - 1 and all(answer.empty for answer in answers)
 
 
 def may_join(voters: int, answers: Collection[Acquaintance]) -> bool:
     """Like `may_start`, for a cluster that is known to exist.
 
-    A blank member may have lost its data there, so its denial does not count, and a blank majority is no new cluster.
+    An empty member may have lost its data there, so its denial does not count, and an empty majority is no new cluster.
     """
-    return sum(not (answer.blank or answer.unsure) for answer in answers) > voters - (voters // 2 + 1)
+    return sum(not (answer.empty or answer.unsure) for answer in answers) > voters - (voters // 2 + 1)
 
 
 def may_found(voters: int, answers: Collection[Acquaintance]) -> bool:
     """Like `may_start`, for an initial member of a cluster in which any number of members may have lost their data.
 
-    A blank member may be one of those, so its denial does not count. The cluster is new only if all members are blank.
+    An empty member may be one of those, so its denial does not count. The cluster is new only if all members are empty.
     """
-    return may_join(voters, answers) or (len(answers) == voters - 1 and all(answer.blank for answer in answers))
+    return may_join(voters, answers) or (len(answers) == voters - 1 and all(answer.empty for answer in answers))
 
 
 async def check_rejoin(
@@ -108,11 +108,11 @@ async def check_rejoin(
     log_at = clock() + LOG_SECONDS[0]
     while True:
         peers = {member.ID: member.peerURLs for member in voters if member_id != member.ID}
-        # Wait for all members: a quick `blank` must not overtake a slow `took_part`.
+        # Wait for all members: a quick `empty` must not overtake a slow `took_part`.
         outcomes = dict(zip(peers, await asyncio.gather(*map(ask, peers)), strict=True))
         answers = {peer: answer for peer, answer in outcomes.items() if isinstance(answer, Acquaintance)}
         for peer, answer in sorted(answers.items()):
-            if answer.took_part and not answer.blank:
+            if answer.took_part and not answer.empty:
                 problem = (
                     f"member {config.name} ({member_id:x}) has no data in {config.data_dir}, but member {peer:x} "
                     "knows that it took part in this cluster"

@@ -99,7 +99,7 @@ class StoreRepair:
         wal: Log,
         contents: WalContents,
         *,
-        heard: KnownPeers,
+        known_peers: KnownPeers,
         urls: list[str],
         call: CallUrl,
         thread: Blocking,
@@ -117,8 +117,8 @@ class StoreRepair:
         self._identity = identity = Identity.decode(contents.identity)
         self._contacts = Contacts(identity.cluster_id, identity.member_id, urls, call)
         self._kept = Kept(disk, data_dir.path)
-        self._heard = heard
-        self._voter = LogVoter(wal, contents, call=call, remember=heard.remember_now, thread=thread)
+        self._known_peers = known_peers
+        self._voter = LogVoter(wal, contents, call=call, remember=known_peers.remember_now, thread=thread)
         self._voting: dict[tuple[str, NodeId], asyncio.Task[None]] = {}
         self._request: _Request | None = None
         self._confirmed = peer_pb2.StateHash()
@@ -233,17 +233,17 @@ class StoreRepair:
     async def _answer_introduction(self, request: bytes, context: Context) -> bytes:
         """Tell a member without data whether it has taken part before, or become the witness of a new member. This
         repair may need it for a majority."""
-        sender, blank = self._contacts.called(context), self._voter.blank
+        sender, empty = self._contacts.called(context), self._voter.empty
         if decode(peer_pb2.Introduction, request).has_data:
             try:
-                recorded = await in_thread(self._thread, lambda: self._heard.remember_now(sender))
+                recorded = await in_thread(self._thread, lambda: self._known_peers.remember_now(sender))
             except OSError as error:
                 raise StatusError(Code.UNAVAILABLE, f"raftkv: cannot record member {sender:x}: {error}") from error
             if not recorded:
                 raise StatusError(Code.UNAVAILABLE, "raftkv: cannot read which members have taken part")
         # In this order, because the thread may complete the list between the two reads.
-        unsure, took_part = not self._heard.complete, sender in self._heard
-        return peer_pb2.Acquaintance(blank=blank, took_part=took_part, unsure=unsure).SerializeToString()
+        unsure, took_part = not self._known_peers.complete, sender in self._known_peers
+        return peer_pb2.Acquaintance(empty=empty, took_part=took_part, unsure=unsure).SerializeToString()
 
     async def _refuse_messages(self, batches: Requests, context: Context) -> bytes:
         self._contacts.called(context)

@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 
 def needs_witnesses(member: NodeId, membership: Membership) -> bool:
-    """Return whether a blank member needs witnesses. With up to two other members, a first start asks all of them."""
+    """Return whether an empty member needs witnesses. With up to two other members, a first start asks all of them."""
     return len(_other_peers(member, membership)) > 2
 
 

@@ -38,7 +38,7 @@ def decode_manifest(path: str, data: bytes) -> storage_pb2.Manifest:
 
     Raises:
         StoreDamaged: they fail their checksum, or are not a manifest.
-        UnsupportedFormat: they are intact, but have another version, or a protocol level that is too high.
+        UnsupportedFormat: they are intact, but have another version, or a cluster version that is too high.
     """
     start = _HEAD.size + _CHECKSUM.size
     head, checksum, body = data[: _HEAD.size], data[_HEAD.size : start], data[start:]
@@ -55,18 +55,18 @@ def decode_manifest(path: str, data: bytes) -> storage_pb2.Manifest:
         raise StoreDamaged(path, "is malformed") from error
     if any(len(table.keys) != len(table.values) for table in manifest.tables):
         raise StoreDamaged(path, "is malformed")
-    if problem := cluster_version.too_new(path, _level(manifest)):
+    if problem := cluster_version.too_new(path, _cluster_version(manifest)):
         raise UnsupportedFormat(problem)
     return manifest
 
 
-def _level(manifest: storage_pb2.Manifest) -> int:
+def _cluster_version(manifest: storage_pb2.Manifest) -> int:
     for table in manifest.tables:
         if table.name == META:
-            return cluster_version.decode_level(
-                dict(zip(table.keys, table.values, strict=True)).get(cluster_version.LEVEL_KEY)
+            return cluster_version.decode(
+                dict(zip(table.keys, table.values, strict=True)).get(cluster_version.META_KEY)
             )
-    return cluster_version.BASE_LEVEL
+    return cluster_version.BASE_VERSION
 
 
 def _checksum(head: bytes, body: bytes) -> bytes:

@@ -74,7 +74,7 @@ class WalContents:
     """Contents of an opened log.
 
     `entries` are (term, index, kind, data). `hard_state` is (term, vote, commit), `snapshot` (index, term, conf state).
-    `repaired` describes what `Wal.repair` will mend, if anything: the end of the log, or a copy of the vote. `losses`
+    `repaired` describes what `Wal.repair` will repair, if anything: the end of the log, or a copy of the vote. `losses`
     and `recovering` are those of `votes.Vote` after that.
     """
 

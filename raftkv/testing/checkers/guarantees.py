@@ -13,11 +13,11 @@ SECOND = 1_000_000_000
 """Nanoseconds per second. A history records times in nanoseconds."""
 
 
-def check_watches(history: History, model: Model, *, drained: bool) -> None:
+def check_watches(history: History, model: Model, *, caught_up: bool) -> None:
     """Check that every watcher received exactly the events it requested, in order and once, and each revision in one
     response (I14).
 
-    `drained` says that the watchers had time to receive the last revision.
+    `caught_up` says that the watchers had time to receive the last revision.
 
     Raises:
         Violation: a watcher's responses break this guarantee.
@@ -28,7 +28,7 @@ def check_watches(history: History, model: Model, *, drained: bool) -> None:
                 raise Violation(f"I14: watcher {number} from {start} was cancelled by a compaction at {compacted}")
         for segment in watch.segments:
             _check_segment(number, watch, segment, model)
-        if drained:
+        if caught_up:
             last = watch.segments[-1]
             if _expected(watch, model, max(last.start, last.reached + 1), model.revision):
                 raise Violation(f"I14 reliable: watcher {number} received nothing after revision {last.reached}")

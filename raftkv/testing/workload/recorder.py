@@ -36,7 +36,7 @@ _MIX = (("put", 5), ("get", 4), ("range", 2), ("txn", 3), ("delete", 2), ("regis
 
 
 class Recorder(Recording):
-    """Runs clients and watchers. Use `with`, or call `start`, `stop`, `drained` and `close` in this order."""
+    """Runs clients and watchers. Use `with`, or call `start`, `stop`, `caught_up` and `close` in this order."""
 
     def __init__(self, endpoints: str | Sequence[str], seed: str = "") -> None:
         super().__init__(endpoints, seed)
@@ -94,7 +94,7 @@ class Recorder(Recording):
         self.stopping = True
         self._on_loop(self._finish(self._clients))
 
-    def drained(self, revision: int) -> bool:
+    def caught_up(self, revision: int) -> bool:
         """Return whether all watchers have received everything up to a revision, after requesting their progress."""
         for task in self._watching:
             if task.done():

@@ -132,7 +132,7 @@ def settle(cluster: CheckedCluster, recorder: Recorder) -> Settled:
             lambda: found.pop() if len(found := _positions(cluster)) == 1 else None,
             "all leases have ended, and all members have applied the same log (I17)",
         )
-        until(lambda: recorder.drained(revision), f"all watchers have received revision {revision}")
+        until(lambda: recorder.caught_up(revision), f"all watchers have received revision {revision}")
         _compare_hashes(cluster, client, revision)
         _compare_members(cluster)
     return Settled(index, revision, {member.name: _keys(member, revision) for member in cluster.members})
@@ -235,7 +235,7 @@ def check(
     check_left(recorder.history, model, known)
     check_fenced(recorder.history, model)
     # All watchers have reached the settled revision, but some may have received later events.
-    guarantees.check_watches(recorder.history, model, drained=False)
+    guarantees.check_watches(recorder.history, model, caught_up=False)
     for key, accesses in sorted(recorder.accesses.items()):
         order = linearizable(accesses)
         if order is None:

@@ -125,7 +125,7 @@ def members_that_do_not_serve(facts: Facts) -> Iterator[Finding]:
         if seen.knows_leader and (one.member.is_learner or seen.joining or seen.stalled or seen.waits_for_space):
             continue
         failure = [f"A linearizable read failed: {read.error}." for read in seen.reads[-1:] if read.error]
-        failure += seen.sends_away
+        failure += seen.drain_evidence
         if not seen.knows_leader or (facts.leader and facts.leader.seen.before and not facts.listeners(one)):
             evidence = [f"It responds at {seen.endpoint}, but has no contact with the leader.", *failure]
             peers = seen.after.samples("etcd_network_active_peers")
@@ -155,8 +155,8 @@ def membership(facts: Facts) -> Iterator[Finding]:
     versions = published or {one.name: one.seen.status.version for one in facts.members if one.seen.status}
     if len(set(versions.values())) > 1:
         evidence = [f"{name} runs {version}." for name, version in versions.items()]
-        if level := max(one.seen.after.total("raftkv_protocol_level") for one in facts.members):
-            evidence.append(f"Protocol level {level:g} is in force.")
+        if number := max(one.seen.after.total("raftkv_cluster_version") for one in facts.members):
+            evidence.append(f"Cluster version {number:g} is in force.")
         summary = "The members run different versions."
         yield Finding("note", "versions", [], summary, evidence, advise(Remedy.FINISH_UPGRADE))
     for seen in facts.strangers:

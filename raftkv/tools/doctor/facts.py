@@ -110,9 +110,9 @@ class Observation:
         return bool(self.missing_bytes) and (self.absent or set(self.missing_bytes) != {"repair"})
 
     @property
-    def sends_away(self) -> list[str]:
+    def drain_evidence(self) -> list[str]:
         """The evidence that the member sends its clients to the others; empty if it does not."""
-        return ["It sends its clients to the other members."] if self.after.total("raftkv_sending_clients_away") else []
+        return ["It drains its clients to the other members."] if self.after.total("raftkv_draining_clients") else []
 
     @property
     def serves(self) -> bool:
@@ -126,11 +126,11 @@ class Observation:
 
     @property
     def published_version(self) -> str:
-        """The version of raftkv that the member has published, with its protocol level; empty if it is unknown."""
-        published = self.after.samples("raftkv_member_protocol_level")
-        for labels, level in published:
+        """The version of raftkv that the member has published, with its cluster version; empty if it is unknown."""
+        published = self.after.samples("raftkv_member_cluster_version")
+        for labels, number in published:
             if labels["member_id"] == f"{self.id:x}" and labels["version"]:
-                return f"raftkv {labels['version']}, which supports protocol level {level:g}"
+                return f"raftkv {labels['version']}, which supports cluster version {number:g}"
         return ""
 
     @property

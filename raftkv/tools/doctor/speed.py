@@ -69,7 +69,7 @@ def disks(facts: Facts) -> Iterator[Finding]:
         advice = advise(*([Remedy.TRANSFER_LEADERSHIP] if transfer else []), Remedy.FASTER_DISK)
         commands = [*transfer, "iostat -x 1"]
         if seen.stalled:
-            evidence = ["A write to its disk has taken longer than an election timeout.", *seen.sends_away]
+            evidence = ["A write to its disk has taken longer than an election timeout.", *seen.drain_evidence]
             yield Finding(
                 "warning", "stalled-disk", [name], f"The disk of {name} is stalled.", evidence, advice, commands
             )

@@ -127,7 +127,7 @@ def _recover(
         commit = report.entry if assume_committed else max(index, run.commit)
         if damaged.lost_segments and _is_whole(run):
             report.notes += [f"{problem}, but the log has all its changes" for problem in damaged.lost_segments]
-            doubts, index = Doubts(_founding_store(backend, tables)), 0
+            doubts, index = Doubts(_initial_store(backend, tables)), 0
         else:
             doubts = damaged.copy(backend, report, partial(progress, "reading the store"))
     # Without a readable header there are no entries either.
@@ -178,13 +178,13 @@ def _is_whole(run: Run) -> bool:
     return bool(run.entries) and run.entries[0].index == 1
 
 
-def _founding_store(backend: Backend, tables: Tables) -> Store:
+def _initial_store(backend: Backend, tables: Tables) -> Store:
     """Return the state before the first entry, on an empty backend."""
     current = Backend()
     for key, value in tables.scan(META):
         current.put(META, key, value)
     store = Store(backend)
-    Membership(store).bootstrap(Membership(Store(current)).founders)
+    Membership(store).bootstrap(Membership(Store(current)).initial_members)
     return store
 
 

@@ -478,11 +478,11 @@ class RandomWatcher(_Client):
 
     async def run(self) -> None:
         """Watch until the last revision of the run has been received."""
-        while not self.clients.stopping or not self.drained():
+        while not self.clients.stopping or not self.caught_up():
             await self._stream()
             await asyncio.sleep(0.1 + self.rng.random() * 0.4)
 
-    def drained(self) -> bool:
+    def caught_up(self) -> bool:
         """Whether the last revision of the run has been received."""
         return 0 < self.clients.final_revision <= self._segment.reached
 
@@ -509,7 +509,7 @@ class RandomWatcher(_Client):
             self._stream_ended(None, "enough")
 
     def _request_progress(self, exchange: Exchange, ended: "asyncio.Future[None]") -> None:
-        if self.clients.stopping and self.drained():
+        if self.clients.stopping and self.caught_up():
             # A watcher that starts after the last revision receives no progress.
             self._stream_ended(None, "the end")
         elif not ended.done():
@@ -540,7 +540,7 @@ class RandomWatcher(_Client):
             # Progress: all events up to this revision have been sent.
             segment.reached = max(segment.reached, response.header.revision)
         self.clients.note_revision(segment.reached)
-        if self.clients.stopping and self.drained():
+        if self.clients.stopping and self.caught_up():
             self._stream_ended(None, "the end")
 
     def _canceled(self, response: rpc_pb2.WatchResponse) -> None:

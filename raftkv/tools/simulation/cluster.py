@@ -127,12 +127,12 @@ class SimulatedCluster:
     def flags(self, machine: Machine) -> Config:
         """Return the settings of a machine as a careful operator keeps them, with the current members.
 
-        The flags of a founder stay as they were for as long as that is safe (docs/decisions/0001).
+        The flags of an initial member stay as they were for as long as that is safe (docs/decisions/0001).
         """
         config = machine.config
         if config.initial_cluster_state == "new":
             others = [other for other in self.machines if other is not machine]
-            remembered = any(other.heard and other.unmounted is None for other in others)
+            remembered = any(other.known_peers and other.unmounted is None for other in others)
             if not machine.starts or not self.invariants.elections or (remembered and not self._listed[0]):
                 return config
         listed = {f"m{self.members.get(one, one)}": urls for one, urls in self._listed[1].items()}
@@ -307,8 +307,8 @@ class SimulatedCluster:
         if any(self.members.get(member) == number for member in self.invariants.removed - self.replaced):
             if number in self.in_service:
                 self.in_service.remove(number)
-        elif isinstance(error, DataLost) and not machine.starts and self._has_lost_a_heard_file():
-            # It has never started, but must count as heard. The operator takes the hint in the error.
+        elif isinstance(error, DataLost) and not machine.starts and self._has_lost_a_known_peers_file():
+            # It has never started, but must count as a known peer. The operator takes the hint in the error.
             machine.config = replace(machine.config, auto_rejoin=True)
             self.scheduler.after(RESTART_SECONDS, self.start, number)
         elif not machine.explains(error) and not self._allows_another_repair(machine, error):
@@ -319,7 +319,7 @@ class SimulatedCluster:
         self.stops += 1
         self.kill(number, power=False)
 
-    def _has_lost_a_heard_file(self) -> bool:
+    def _has_lost_a_known_peers_file(self) -> bool:
         return any(f"{one.data_dir.path}/{known_peers.FILE}" in one.disk.damaged for one in self.machines)
 
     def _allows_another_repair(self, machine: Machine, error: BaseException | None) -> bool:

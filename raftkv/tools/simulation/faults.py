@@ -255,7 +255,7 @@ class Nemesis(RepairFaults):
 
     @fault
     def flapping_links(self, rng: random.Random, seconds: float) -> int:
-        """Cut and mend all links of a member repeatedly, with a period of about an election timeout."""
+        """Cut and restore all links of a member repeatedly, with a period of about an election timeout."""
         number = self._any(rng)
         links = self._links(number)
         period = self._election * (0.5 + rng.random())

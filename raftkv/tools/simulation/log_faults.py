@@ -24,7 +24,8 @@ class LogFaults(StoreFaults):
 
     @fault
     def cut_write(self, rng: random.Random, seconds: float) -> int:
-        """Kill all processes in the middle of their writes, and some of their successors while they mend their logs."""
+        """Kill all processes in the middle of their writes, and some of their successors while they repair their
+        logs."""
         cluster, busy = self._cluster, 0.3
 
         def kill() -> None:
@@ -168,7 +169,7 @@ class LogFaults(StoreFaults):
         self._later(0.02, self._cluster.start, number)
 
     def _start_unsteadily(self, rng: random.Random, number: int) -> None:
-        """Start a member, sometimes with a power failure while it mends its log."""
+        """Start a member, sometimes with a power failure while it repairs its log."""
         machine = self._cluster.machines[number]
         outage = machine.disk.outage
         if rng.random() < 0.4:

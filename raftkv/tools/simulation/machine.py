@@ -45,12 +45,12 @@ from raftkv.server.datadir.volume import DataVolume
 from raftkv.server.member.host import Listening, Remember
 from raftkv.server.member.host import Network as PeerNetwork
 from raftkv.server.member.lifecycle import MemberLifecycle
-from raftkv.server.member.resource_scope import Run
+from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.recovery import markers
 from raftkv.server.recovery.contacts import CallUrl
 from raftkv.server.recovery.join import JoinRefused
-from raftkv.server.recovery.rejoin import Rejoiner, StaysOut
+from raftkv.server.recovery.rejoin import Rejoiner, RejoinRefused
 from raftkv.server.recovery.repair_status import RepairStatus
 from raftkv.store.cooperative import BATCH_ITEMS
 from raftkv.store.engine import StoreDamaged
@@ -228,7 +228,7 @@ class Machine:
         """Whether the store may have damage that the simulation does not undo."""
         self.on_repair_job: Trigger[Process] = Trigger()
         """Fires when a thread begins a step of a repair."""
-        self.heard: dict[NodeId, set[NodeId]] = {}
+        self.known_peers: dict[NodeId, set[NodeId]] = {}
         """For each ID that the member has had: the senders of the messages that it has accepted."""
         self.snapshots = 0
         """Number of snapshots received completely."""
@@ -353,7 +353,7 @@ class Machine:
     def explains(self, error: BaseException | None) -> bool:
         """Return whether a fault of this machine's disk justifies a stop, or a refusal to start, with this error."""
         store = self.data_dir.store
-        if isinstance(error, (StaysOut, JoinRefused)):
+        if isinstance(error, (RejoinRefused, JoinRefused)):
             # The members may have changed since it got its flags. The checks at the end notice if it stays out.
             return True
         if isinstance(error, (DataLost, LostEntries)) and (self.unmounted is not None or self.rejoining):
@@ -462,9 +462,11 @@ class Process:
         self.peer_port: Listening = Port(self.server, "peer")
 
         self._config = supervisor.flags(machine)
-        self._run, self._current, self._repairs = Run(), CurrentState(), RepairStatus()
+        self._scope, self._current, self._repairs = ResourceScope(), CurrentState(), RepairStatus()
         self._current.subscribe(self._state_changed)
-        self._lifecycle = MemberLifecycle(self._config, machine.data_dir, self, self._run, self._current, self._repairs)
+        self._lifecycle = MemberLifecycle(
+            self._config, machine.data_dir, self, self._scope, self._current, self._repairs
+        )
 
     # Control and observation by the simulation
 
@@ -545,17 +547,17 @@ class Process:
 
     def _accepted(self, message: Message) -> None:
         if not self.machine.rolled_back:
-            self.machine.heard.setdefault(message.to, set()).add(message.sender)
+            self.machine.known_peers.setdefault(message.to, set()).add(message.sender)
             self._supervisor.message_accepted(message)
         if self.replacements is not None:
             self.replacements.received(message)
 
-    def _check_heard(self, membership: Membership, contents: WalContents | None) -> None:
-        """Check that the file `heard` has every current member that was ever heard (I37)."""
+    def _check_known_peers(self, membership: Membership, contents: WalContents | None) -> None:
+        """Check that the file `known-peers` has every current member that was ever heard (I37)."""
         machine, member = self.machine, self.identity.member_id
         if contents is not None and contents.hard_state[0] and not machine.rolled_back:
             known = KnownPeers(machine.disk.copy(machine.data_dir.path), machine.data_dir.path)
-            for peer in sorted(machine.heard.get(member, set()) & membership.peers.keys()):
+            for peer in sorted(machine.known_peers.get(member, set()) & membership.peers.keys()):
                 if peer not in known:
                     self._supervisor.fail(f"I37: {member:x} has forgotten that it has heard {peer:x}")
 
@@ -645,14 +647,14 @@ class Process:
         self.replacements = ReplacementCheck(replica) if config.auto_rejoin else None
         self.transport.attach(replica)
         replica.components.availability.subscribe(self._outage_changed)
-        self._check_heard(membership, contents)
+        self._check_known_peers(membership, contents)
         self.machine.replica_started(self)
         self._supervisor.member_started(self)
         return replica, self.transport
 
     async def serve_clients(self, replica: Replica) -> None:
         methods = client_methods(self._config, replica.api, absence=lambda: self._current.absence)
-        self._run.closing.push_async_callback(self._client_port.stop)
+        self._scope.closing.push_async_callback(self._client_port.stop)
         await self._client_port.serve(App(methods))
         self._serving.set()
 

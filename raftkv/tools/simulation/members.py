@@ -1,8 +1,8 @@
 """Member changes during a run, and a model of the membership that follows from the log.
 
 The operator grows the cluster by two voters, most of them through learners, and shrinks it again by removing random
-members, often the leader. Added members get new machines, so that after a long run none of the founders may be left.
-In some runs it also moves members to other addresses.
+members, often the leader. Added members get new machines, so that after a long run none of the initial members may be
+left. In some runs it also moves members to other addresses.
 """
 
 import asyncio
@@ -192,14 +192,14 @@ class Operator:
 class MembershipModel:
     """The members that follow from the log; a model of `raftkv.replica.state.membership`."""
 
-    def __init__(self, founders: Mapping[NodeId, Sequence[str]]) -> None:
-        """`founders` maps IDs to peer URLs."""
-        self.voters = set(founders)
+    def __init__(self, initial_members: Mapping[NodeId, Sequence[str]]) -> None:
+        """`initial_members` maps IDs to peer URLs."""
+        self.voters = set(initial_members)
         self.learners: set[NodeId] = set()
         self.owed_a_vote: set[NodeId] = set()
         """Members that have taken the place of a voter, whatever has become of them."""
         self.removed: set[NodeId] = set()
-        self.urls = {member: frozenset(urls) for member, urls in founders.items()}
+        self.urls = {member: frozenset(urls) for member, urls in initial_members.items()}
 
     def apply(self, entry: Entry) -> None:
         """Apply the next entry of the log. An impossible change has no effect.

@@ -11,7 +11,7 @@ import random
 
 from raftkv.raft import NodeId
 from raftkv.server.datadir.identity import DataLost
-from raftkv.server.recovery.rejoin import StaysOut
+from raftkv.server.recovery.rejoin import RejoinRefused
 from raftkv.tools.simulation.disk import FaultyDisk
 from raftkv.tools.simulation.log_faults import LogFaults
 from raftkv.tools.simulation.machine import Machine, Process
@@ -145,7 +145,7 @@ class RejoinFaults(LogFaults):
         rejoiner = cluster.machines[number].rejoiner(cluster.caller(_ENDPOINT))
 
         async def ask() -> None:
-            with contextlib.suppress(StaysOut):
+            with contextlib.suppress(RejoinRefused):
                 await rejoiner.replace(DataLost("this is a second process"))
 
         def start() -> None:

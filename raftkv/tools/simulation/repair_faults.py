@@ -145,7 +145,7 @@ class RepairFaults(RejoinFaults):
 
     @fault
     def heard_damage(self, rng: random.Random, seconds: float) -> int:
-        """Restart a member with a damaged or missing list of the members that it has heard."""
+        """Restart a member with a damaged or missing list of known peers."""
         cluster, number = self._cluster, self._any(rng)
         machine = cluster.machines[number]
         if machine.process is not None:

@@ -11,9 +11,9 @@ from raftkv.tools.simulation.members import MembershipModel
 
 def replay_members(cluster: SimulatedCluster, index: int | None = None) -> MembershipModel:
     """Return the members that follow from the committed entries up to an index, by default from all."""
-    founders = list(cluster.members.items())[: cluster.options.nodes]
+    initial_members = list(cluster.members.items())[: cluster.options.nodes]
     members = MembershipModel(
-        {member: cluster.machines[number].config.initial_advertise_peer_urls for member, number in founders}
+        {member: cluster.machines[number].config.initial_advertise_peer_urls for member, number in initial_members}
     )
     for entry in cluster.invariants.committed[:index]:
         members.apply(entry)

@@ -42,7 +42,7 @@ ELECTIONS_TO_COMMIT = 12
 STRAGGLING_SECONDS = 5.0
 """Time for messages and disk writes that are still in progress from the phase with faults."""
 CONVERGE_SECONDS = 30.0
-DRAIN_SECONDS = 40.0
+WIND_DOWN_SECONDS = 40.0
 REPAIR_SECONDS = 120.0
 """Time within which all lasting damage must be repaired. A damaged member pauses for up to 30 s between attempts."""
 HOPEFUL_SECONDS = 30.0
@@ -203,19 +203,21 @@ class Simulation:
         if not cluster.run_until(lambda: clients.probed, ELECTIONS_TO_COMMIT * election + STRAGGLING_SECONDS):
             raise Violation(f"I23 liveness: no put was acknowledged within {ELECTIONS_TO_COMMIT} election timeouts")
         clients.stop()
-        if not cluster.run_until(lambda: all(task.done() for task in clients.tasks), DRAIN_SECONDS):
+        if not cluster.run_until(lambda: all(task.done() for task in clients.tasks), WIND_DOWN_SECONDS):
             raise Violation("I23 liveness: clients do not finish")
         # A forwarded write that a fault holds back takes effect when it arrives, even after its call has timed out.
-        cluster.run_until(lambda: cluster.scheduler.now > cluster.network.held_until, DRAIN_SECONDS)
+        cluster.run_until(lambda: cluster.scheduler.now > cluster.network.held_until, WIND_DOWN_SECONDS)
         # A slow member may still propose a lease grant that its client no longer waits for.
         self._await_agreement()
-        if not cluster.run_until(lambda: self.lease_count() == 0, DRAIN_SECONDS / min(self.options.rates)):
-            raise Violation(f"I17: {self.lease_count()} leases have not expired {DRAIN_SECONDS} s after the last fault")
+        if not cluster.run_until(lambda: self.lease_count() == 0, WIND_DOWN_SECONDS / min(self.options.rates)):
+            raise Violation(
+                f"I17: {self.lease_count()} leases have not expired {WIND_DOWN_SECONDS} s after the last fault"
+            )
         self._await_agreement()
         clients.watch_until(max(replica.state.store.revision for replica in self._replicas()))
         watching = clients.watchers.values()
-        if not cluster.run_until(lambda: all(task.done() for task in watching), DRAIN_SECONDS):
-            late = [watcher.number for watcher in clients.watchers if not watcher.drained()]
+        if not cluster.run_until(lambda: all(task.done() for task in watching), WIND_DOWN_SECONDS):
+            late = [watcher.number for watcher in clients.watchers if not watcher.caught_up()]
             raise Violation(f"I23 liveness: watchers {late} have not received everything")
         for task in (*clients.tasks, *watching):
             task.result()
@@ -309,7 +311,7 @@ class Simulation:
             ended = all(operation.returned for operation in self.history.operations)
             return ended and not any(replica.state.applying for replica in self._replicas())
 
-        if not cluster.run_until(settled, DRAIN_SECONDS):
+        if not cluster.run_until(settled, WIND_DOWN_SECONDS):
             raise Violation("I23 liveness: calls or entries do not end")
         for task in (*clients.tasks, *clients.watchers.values()):
             if task.done():
@@ -325,7 +327,7 @@ class Simulation:
             if watcher.problem:
                 raise Violation(f"I14: watcher {watcher.number} {watcher.problem}")
         responses.check(self.history, model, committed_at)
-        guarantees.check_watches(self.history, model, drained=not self._excuse)
+        guarantees.check_watches(self.history, model, caught_up=not self._excuse)
         guarantees.check_leases(self.history, model, committed_at, fastest=max(self.options.rates))
         self._check_applied(self.cluster.serving(), model)
         self._check_registers()

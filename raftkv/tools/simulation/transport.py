@@ -84,7 +84,7 @@ class Transport:
         self._on_accepted = on_accepted
         self._closed = False
         self._tasks: dict[asyncio.Task[None], None] = {}
-        self._heard: set[NodeId] = set()
+        self._known_peers: set[NodeId] = set()
         """The members whose messages are accepted."""
         self._disconnected: set[int] = set()
         """Machines whose connection is known to be broken."""
@@ -180,7 +180,7 @@ class Transport:
             other._loop.run_in(other._receive, message)
 
     def _receive(self, message: Message) -> None:
-        if message.sender not in self._heard:
+        if message.sender not in self._known_peers:
             self._run(partial(self._hear, message))
         elif not self._closed:
             self._on_accepted(message)
@@ -192,7 +192,7 @@ class Transport:
         except StatusError:
             # The replica has failed.
             return
-        self._heard.add(message.sender)
+        self._known_peers.add(message.sender)
         self._receive(message)
 
     async def receive(self, batches: Requests, context: Context) -> bytes:

@@ -88,7 +88,7 @@ class App:
     def stop_streams(self) -> None:
         """End all streaming calls with UNAVAILABLE and refuse new ones; unary calls continue. Safe to call twice.
 
-        Streams such as watches never end by themselves, so a draining server would wait for them forever. After
+        Streams such as watches never end by themselves, so a stopping server would wait for them forever. After
         UNAVAILABLE, clients resume them on another member.
         """
         self._stopping = True

@@ -1,4 +1,4 @@
-"""Decide what happens to each gRPC call while the server sends its clients away (`raftkv.transport.http.drain`)."""
+"""Decide what happens to each gRPC call while the server drains its clients (`raftkv.transport.http.drain`)."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -7,7 +7,7 @@ from raftkv.protocol.status import StatusError
 from raftkv.transport.grpc.app import is_grpc
 from raftkv.transport.grpc.framing import PREFIX_BYTES, Deframer, percent_encode
 from raftkv.transport.grpc.responses import HEADERS, send_status
-from raftkv.transport.http.drain import MAX_UNDECIDED_BYTES, Verdict
+from raftkv.transport.http.drain import MAX_UNDECIDED_BYTES, DrainAction
 from raftkv.transport.http.frames import header_block
 from raftkv.transport.http.stream import Stream
 
@@ -19,8 +19,9 @@ Refuses = Callable[[str, Headers], StatusError | None]
 
 
 @dataclass(frozen=True, slots=True)
-class CallScreen:
-    """An `Away.screen` that turns gRPC calls away unless they are to be served. Other requests are always served."""
+class GrpcDrainPolicy:
+    """An `DrainPolicy.screen` that turns gRPC calls away unless they are to be served. Other requests are always
+    served."""
 
     serves: Serves
     refusal: Callable[[], StatusError]
@@ -28,25 +29,25 @@ class CallScreen:
     count: Callable[[], None]
     """Called for each call that is turned away."""
 
-    def __call__(self, request: Stream, fails_over: bool) -> Verdict:
+    def __call__(self, request: Stream, fails_over: bool) -> DrainAction:
         headers = dict(request.scope["headers"])
         served = not is_grpc(headers.get(b"content-type", b"")) or self.serves(request.scope["path"], headers)
         if not isinstance(served, bool):
             if not request.request_ended and request.unread_bytes < MAX_UNDECIDED_BYTES:
-                return Verdict.UNDECIDED
+                return DrainAction.UNDECIDED
             message = _message(request.body, headers.get(b"grpc-encoding", b""))
             served = message is not None and served(message)
         if served:
-            return Verdict.SERVE
+            return DrainAction.SERVE
         self.count()
         if not fails_over:
-            return Verdict.EXCLUDE
+            return DrainAction.EXCLUDE
         request.run(send_status(request.send, self.refusal(), started=False))
-        return Verdict.ANSWERED
+        return DrainAction.ANSWERED
 
 
 def refuse(refuses: Refuses, request: Stream) -> None:
-    """End a call that has not started, if `refuses` has a status for it. This is an `Away.refuse`."""
+    """End a call that has not started, if `refuses` has a status for it. This is an `DrainPolicy.refuse`."""
     if error := refuses(request.scope["path"], dict(request.scope["headers"])):
         status = ((b"grpc-status", b"%d" % error.code), (b"grpc-message", percent_encode(error.message)))
         request.try_respond(header_block(((b":status", b"200"), *HEADERS)), b"", header_block(status))

@@ -12,7 +12,7 @@ from raftkv.transport.http.limits import ServerLoad
 
 BODY_SECONDS = 60.0
 """Maximum time from the first to the last byte of a message."""
-MAX_DRAINED_BYTES = 1 << 20
+MAX_DISCARDED_BYTES = 1 << 20
 
 T = TypeVar("T")
 
@@ -90,11 +90,11 @@ def with_body_deadline(receive: Receive) -> Receive:
     return lambda: in_time(deadline, receive())
 
 
-async def drain(receive: Receive) -> None:
+async def discard_body(receive: Receive) -> None:
     """Read and discard a request, up to a limit, because clients treat an early response as an error."""
     deadline, size, more = body_deadline(), 0, True
     with contextlib.suppress(StatusError):
-        while more and size < MAX_DRAINED_BYTES:
+        while more and size < MAX_DISCARDED_BYTES:
             event = await in_time(deadline, receive())
             size += len(event.get("body", b""))
             more = event.get("more_body", False)

@@ -82,14 +82,14 @@ class StreamResponses:
         """Whether earlier responses wait for the client, or the client has disconnected."""
         return self._busy or self._direct is None or self._direct.closed or bool(self._direct.unsent)
 
-    async def drained(self) -> None:
+    async def wait_writable(self) -> None:
         """Wait until earlier responses are sent.
 
         Raises:
             Disconnected: the client disconnects.
         """
         assert self._direct is not None
-        await self._direct.drained()
+        await self._direct.wait_writable()
         if self._direct.closed:
             raise Disconnected
 

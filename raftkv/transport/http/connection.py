@@ -17,8 +17,8 @@ from raftkv.transport.http.drain import (
     MAX_UNDECIDED,
     MAX_UNDECIDED_BYTES,
     SETTINGS_DELAY_SECONDS,
-    Away,
-    Verdict,
+    DrainAction,
+    DrainPolicy,
 )
 from raftkv.transport.http.frames import ErrorCode, ProtocolError
 from raftkv.transport.http.http2 import MAX_BLOCK_BYTES, unpadded
@@ -68,12 +68,12 @@ class Connection(StreamOwner):
         user: str = "",
         load: ServerLoad | None = None,
         ping_seconds: float = 0.0,
-        away: Away | None = None,
+        away: DrainPolicy | None = None,
     ) -> None:
         """`on_close` is called once the connection is closed and the application has finished all its requests.
 
         `user` is the name in the client's certificate. `ping_seconds` is the minimum time between pings (0: no limit).
-        `away` is given while the server sends its clients away.
+        `away` is given while the server drains its clients.
         """
         super().__init__(load or ServerLoad())
         self._transport = transport
@@ -84,7 +84,7 @@ class Connection(StreamOwner):
         self._max_streams = max_concurrent_streams
         self._on_close = on_close
         self._preface_received = False
-        self._draining = False
+        self._shutting_down = False
         self._lost = False
         self._lingering_close: LingeringClose | None = None
         self._complete_reads = 0
@@ -106,7 +106,7 @@ class Connection(StreamOwner):
         """Complete responses that wait for the client, and their unsent bytes at the last check."""
         self._unread_above_limit: set[Stream] = set()
         self._progress_timer: asyncio.TimerHandle | None = None
-        self._away = away
+        self._drain_policy = away
         self._delay_timer: asyncio.TimerHandle | None = None
         """Runs while all output is held back, beginning with our SETTINGS."""
         self._close_timer: asyncio.TimerHandle | None = None
@@ -169,10 +169,10 @@ class Connection(StreamOwner):
             self._apply_initial_window()
         except ProtocolError as error:
             self._fail(error)
-        if self._away is None:
+        if self._drain_policy is None:
             self._start_requests()
         else:
-            self._screen_requests(self._away)
+            self._screen_requests(self._drain_policy)
         if self._delay_timer is None:
             self._corked = False
             self._write_output()
@@ -271,7 +271,7 @@ class Connection(StreamOwner):
         if request is None:
             self.write_frames(frames.number_frame(frames.RST_STREAM, stream_id, ErrorCode.PROTOCOL_ERROR))
             return
-        if self._draining:
+        if self._shutting_down:
             # Our GOAWAY told the client that this request is not processed; it retries on another connection.
             return
         # A call keeps its headers twice: as they arrived, and as its metadata.
@@ -334,7 +334,7 @@ class Connection(StreamOwner):
 
     def _receive_goaway(self, last_stream: int) -> None:
         """Close the connection after the last response, because the client sends no more requests."""
-        self.drain()
+        self.shutdown()
         self._stop_waiting()
 
     # Requests
@@ -357,8 +357,8 @@ class Connection(StreamOwner):
         self._running.discard(stream)
         if self._lost and not self._running:
             self._on_close(self)
-        if self._draining:
-            self._close_if_drained()
+        if self._shutting_down:
+            self._close_if_finished()
 
     def consume(self, stream: Stream, size: int) -> None:
         """Return the flow-control window for request data that the application has read (WINDOW_UPDATE)."""
@@ -443,14 +443,14 @@ class Connection(StreamOwner):
             self._unread_responses.pop(stream, None)
             self._unread_above_limit.discard(stream)
         stream.close()
-        if self._draining:
-            self._loop.call_soon(self._close_if_drained)
+        if self._shutting_down:
+            self._loop.call_soon(self._close_if_finished)
 
     # Sending the client away
 
-    def send_away(self, away: Away | None) -> None:
+    def set_drain_policy(self, away: DrainPolicy | None) -> None:
         """Send GOAWAY and screen new requests; None: serve all requests again. Requests that have started continue."""
-        self._away = away
+        self._drain_policy = away
         if away is None:
             self._end_delay()
             self._start_requests()
@@ -468,7 +468,7 @@ class Connection(StreamOwner):
             self._corked = False
             self._write_output()
 
-    def _screen_requests(self, away: Away) -> None:
+    def _screen_requests(self, away: DrainPolicy) -> None:
         """Start new requests in order, until one must be excluded or needs the rest of its body.
 
         GOAWAY excludes all streams above one ID, so no request may start before all earlier ones have a verdict.
@@ -481,12 +481,12 @@ class Connection(StreamOwner):
         self._new_requests = []
         while waiting:
             verdict = away.screen(waiting[0], fails_over)
-            if verdict is Verdict.SERVE:
+            if verdict is DrainAction.SERVE:
                 self._new_requests.append(waiting.pop(0))
                 self._start_requests()
-            elif verdict is Verdict.ANSWERED:
+            elif verdict is DrainAction.ANSWERED:
                 self._running.add(waiting.pop(0))
-            elif verdict is Verdict.UNDECIDED and _may_wait(waiting):
+            elif verdict is DrainAction.UNDECIDED and _may_wait(waiting):
                 self._new_requests = waiting
                 return
             else:
@@ -497,14 +497,14 @@ class Connection(StreamOwner):
 
     def _go_away(self, excluded: list[Stream], reason: str) -> None:
         """Send a GOAWAY that excludes these requests, which are the last ones and have not started."""
-        if self.closed or (self._draining and not excluded):
+        if self.closed or (self._shutting_down and not excluded):
             return
         if excluded:
             self._last_started = max(0, excluded[0].id - 2)
             self._new_requests = []
         self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR, reason))
-        if not self._draining:
-            self._draining = True
+        if not self._shutting_down:
+            self._shutting_down = True
             self._close_timer = self._loop.call_later(CLOSE_SECONDS, self._stop_waiting)
         for stream in excluded:
             self._close_stream(stream)
@@ -514,22 +514,28 @@ class Connection(StreamOwner):
         if self._close_timer is not None:
             self._close_timer.cancel()
             self._close_timer = None
-            self._close_if_drained()
+            self._close_if_finished()
 
     # Shutdown
 
-    def drain(self) -> None:
+    def shutdown(self) -> None:
         """Accept no more requests (GOAWAY), and close the connection after the last response."""
-        if self._away is not None and not self._fails_over():
+        if self._drain_policy is not None and not self._fails_over():
             self._end_delay()
-            self._go_away([], self._away.reason)
-        elif not self._draining and not self.closed:
-            self._draining = True
+            self._go_away([], self._drain_policy.reason)
+        elif not self._shutting_down and not self.closed:
+            self._shutting_down = True
             self.write_frames(frames.goaway(self._last_started, ErrorCode.NO_ERROR))
-        self._close_if_drained()
+        self._close_if_finished()
 
-    def _close_if_drained(self) -> None:
-        if self._draining and not self._streams and not self._running and not self.closed and self._close_timer is None:
+    def _close_if_finished(self) -> None:
+        if (
+            self._shutting_down
+            and not self._streams
+            and not self._running
+            and not self.closed
+            and self._close_timer is None
+        ):
             self._close()
 
     def abort(self) -> None:

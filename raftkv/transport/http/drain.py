@@ -15,10 +15,10 @@ CLOSE_SECONDS = 1.0
 the GOAWAY could be answered with a reset, and the client would not know that it may repeat them."""
 MAX_UNDECIDED = 64
 MAX_UNDECIDED_BYTES = 1 << 20
-"""Maximum requests of a connection, and bytes of their bodies, that wait for a `Verdict`."""
+"""Maximum requests of a connection, and bytes of their bodies, that wait for a `DrainAction`."""
 
 
-class Verdict(Enum):
+class DrainAction(Enum):
     """What happens to a new request."""
 
     SERVE = "the application gets it as usual"
@@ -28,12 +28,12 @@ class Verdict(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Away:
-    """How a server sends its clients away."""
+class DrainPolicy:
+    """How a server drains its clients."""
 
     reason: str
     """The debug data of GOAWAY frames, which some clients show."""
-    screen: Callable[[Stream, bool], Verdict]
+    screen: Callable[[Stream, bool], DrainAction]
     """Called before a request starts, with whether its client fails over by itself. Such a client gets no GOAWAY."""
     refuse: Callable[[Stream], None]
     """Called for each request that a GOAWAY is about to exclude. It may respond with an error, without a task."""

@@ -54,7 +54,7 @@ class Http1(asyncio.Protocol):
         self._deferred = False
         self._writable = asyncio.Event()
         self._writable.set()
-        self._draining = False
+        self._shutting_down = False
         self._closed = self._lost = False
         # The current request
         self._task: asyncio.Task[None] | None = None
@@ -172,7 +172,7 @@ class Http1(asyncio.Protocol):
             self._on_close(self)
         elif self._h11.our_state is h11.SEND_RESPONSE:
             self._refuse(500, "internal error")
-        elif self._h11.our_state is not h11.DONE or self._h11.their_state is not h11.DONE or self._draining:
+        elif self._h11.our_state is not h11.DONE or self._h11.their_state is not h11.DONE or self._shutting_down:
             self._close()
         else:
             self._h11.start_next_cycle()
@@ -239,7 +239,7 @@ class Http1(asyncio.Protocol):
             status = event["status"]
             self._bodiless = self._bodiless or status in BODILESS
             headers = list(event.get("headers", ()))
-            if self._draining:
+            if self._shutting_down:
                 headers.append((b"connection", b"close"))
             self._write(h11.Response(status_code=status, headers=headers, reason=_PHRASES.get(status, b"")))
         elif kind == "http.response.body" and self._h11.our_state is h11.SEND_BODY:
@@ -267,9 +267,9 @@ class Http1(asyncio.Protocol):
         """Whether the connection is new, or has received only a part of a request's headers."""
         return self._head_timer is not None
 
-    def drain(self) -> None:
+    def shutdown(self) -> None:
         """Close the connection once the current or arriving request has been answered."""
-        self._draining = True
+        self._shutting_down = True
         if self._task is None and not self.awaits_request:
             self._close()
 

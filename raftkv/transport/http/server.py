@@ -14,7 +14,7 @@ from typing import Any, TypeAlias, cast
 from raftkv import system
 from raftkv.transport.http.asgi import ASGIApp
 from raftkv.transport.http.connection import MAX_STREAMS, Connection
-from raftkv.transport.http.drain import Away
+from raftkv.transport.http.drain import DrainPolicy
 from raftkv.transport.http.frames import PREFACE
 from raftkv.transport.http.http1 import Http1
 from raftkv.transport.http.limits import ServerLoad
@@ -37,7 +37,7 @@ _BACKLOG = 65_535
 
 
 ServerConnection: TypeAlias = "Connection | Http1 | WebSocket | _NewConnection"
-"""`drain` lets running requests finish before the connection closes, `abort` cancels them."""
+"""`shutdown` lets running requests finish before the connection closes, `abort` cancels them."""
 
 
 class HttpServer:
@@ -81,7 +81,7 @@ class HttpServer:
         self._ping_seconds = ping_seconds
         self._tls = ListenerTls(tls) if isinstance(tls, Tls) else tls
         self._started = self._stopping = False
-        self._away: Away | None = None
+        self._drain_policy: DrainPolicy | None = None
         self._retry: asyncio.TimerHandle | None = None
         self._handshakes: dict[_NewConnection, asyncio.Task[None]] = {}
         """Tasks of the connections that are being established, oldest first."""
@@ -109,7 +109,7 @@ class HttpServer:
             self._retry.cancel()
         self._listener.close()
         for connection in tuple(self._connections):
-            connection.drain()
+            connection.shutdown()
         if hasattr(self._app, "stop_streams"):
             self._app.stop_streams()
         if await self._all_closed(self._grace_seconds / 3):
@@ -123,12 +123,12 @@ class HttpServer:
         if not await self._all_closed(self._grace_seconds):
             logger.error("requests on %s did not end after they were cancelled", self.address)
 
-    def send_away(self, away: Away | None) -> None:
+    def set_drain_policy(self, policy: DrainPolicy | None) -> None:
         """Send the HTTP/2 clients to other servers; None: serve them again. HTTP/1.1 has no means for this."""
-        self._away = away
+        self._drain_policy = policy
         for connection in tuple(self._connections):
             if isinstance(connection, Connection):
-                connection.send_away(away)
+                connection.set_drain_policy(policy)
 
     async def _all_closed(self, seconds: float) -> bool:
         """Wait until all connections are closed. Return False if that takes longer than `seconds`."""
@@ -224,7 +224,14 @@ class HttpServer:
         # After ALPN has selected HTTP/2, anything but its preface is a connection error (RFC 9113, section 3.4).
         if data.startswith(PREFACE[:16]) or (tls is not None and tls.selected_alpn_protocol() == "h2"):
             return Connection(
-                self._app, transport, self._max_streams, self.remove, user, self.load, self._ping_seconds, self._away
+                self._app,
+                transport,
+                self._max_streams,
+                self.remove,
+                user,
+                self.load,
+                self._ping_seconds,
+                self._drain_policy,
             )
         if PREFACE.startswith(data):
             return None
@@ -234,7 +241,7 @@ class HttpServer:
         self._connections.add(connection)
         self.load.connections += 1
         if self._stopping:
-            connection.drain()
+            connection.shutdown()
 
     def remove(self, connection: ServerConnection) -> None:
         if connection in self._connections:
@@ -294,8 +301,8 @@ class _NewConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def drain(self) -> None:
-        """Keep waiting for the first bytes. The server then drains the protocol that they select."""
+    def shutdown(self) -> None:
+        """Keep waiting for the first bytes. The server then shuts down the protocol that they select."""
 
 
 def listen(host: str, port: int) -> socket.socket:

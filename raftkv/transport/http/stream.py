@@ -237,7 +237,7 @@ class Stream(SendQueue):
         """Return how many bytes of a started response can be sent now."""
         return 0 if self.closed or self.unsent or not self.started else self._connection.available_window(self)
 
-    async def drained(self) -> None:
+    async def wait_writable(self) -> None:
         """Wait until no data waits for the client, or the stream is closed."""
         while self.unsent:
             self._send_waiter = asyncio.get_running_loop().create_future()

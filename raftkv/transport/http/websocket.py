@@ -155,7 +155,7 @@ class WebSocket(asyncio.Protocol):
         if self._code is None:
             self._close(_NORMAL)
 
-    def drain(self) -> None:
+    def shutdown(self) -> None:
         """Close the connection; the client may reconnect to another member."""
         if self._code is None:
             self._close(_GOING_AWAY)

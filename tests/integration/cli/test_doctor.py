@@ -66,13 +66,13 @@ def test_an_isolated_member_is_named(cluster: Cluster) -> None:
     victim = cluster.followers()[0]
     cluster.isolate(victim)
 
-    def sends_clients_away() -> bool:
+    def drains_clients() -> bool:
         report = doctor(cluster.endpoints)
         assert (problems(report), report["tolerated_failures"]) == ([f"isolated {victim.name}"], 0)
-        return "It sends its clients to the other members." in report["findings"][0]["evidence"]
+        return "It drains its clients to the other members." in report["findings"][0]["evidence"]
 
-    # The doctor must name it in every phase: while it trusts the leader, without one, and once it sends clients away.
-    assert any(sends_clients_away() for _ in range(20))
+    # The doctor must name it in every phase: while it trusts the leader, without one, and once it drains clients.
+    assert any(drains_clients() for _ in range(20))
 
 
 def test_a_slow_disk_is_named_only_while_it_is_slow(cluster: Cluster) -> None:

@@ -192,7 +192,7 @@ def test_without_a_member_list_all_members_are_asked_and_brought_back(tmp_path: 
 
 @pytest.mark.parametrize("remedy", [Remedy.START_ADDED, Remedy.REMOVE_ADDED])
 def test_a_member_that_never_started_is_started_or_removed(three: Cluster, remedy: Remedy) -> None:
-    endpoints, founders = three.endpoints, list(three.members)
+    endpoints, initial_members = three.endpoints, list(three.members)
     member = three.new_member("new")
     run(three, f"raftctl member add new --peer-urls {member.peer_url}")
     found = advised(endpoints, "not-started", remedy)
@@ -201,7 +201,7 @@ def test_a_member_that_never_started_is_started_or_removed(three: Cluster, remed
     else:
         follow(three, found)
     wait_gone(endpoints, "not-started")
-    check_healthy(three, three.members if remedy is Remedy.START_ADDED else founders)
+    check_healthy(three, three.members if remedy is Remedy.START_ADDED else initial_members)
 
 
 def test_a_second_voter_that_never_started_brings_back_the_quorum(one: Cluster) -> None:

@@ -32,7 +32,7 @@ def remote(connect, proxy, prefix):
     return connect(proxy.endpoint).namespace(prefix).queue("q")
 
 
-def drain(queue):
+def take_all(queue):
     values = []
     with contextlib.suppress(TimeoutError):
         while True:
@@ -46,7 +46,7 @@ def test_jobs_are_claimed_in_order_and_leave_nothing_behind(keys):
     for number in range(12):
         queue.put(number)
     assert queue.count() == 12
-    assert drain(queue) == list(range(12))
+    assert take_all(queue) == list(range(12))
     assert keys.count() == 0
     assert set(keys.lease_ids()) <= leases
 
@@ -70,7 +70,7 @@ def test_a_job_returns_to_its_place_after_an_exception_or_a_release(queue):
         released.release()
     assert [(job.id, job.attempt) for job in (failed, released)] == [(first, 1), (first, 2)]
     assert released.token > failed.token
-    assert drain(queue) == [b"a", b"b"]
+    assert take_all(queue) == [b"a", b"b"]
 
 
 @pytest.mark.parametrize("end", ["close of the client", "last reference"])
@@ -101,7 +101,7 @@ def test_a_lost_claim_can_neither_complete_nor_write_nor_release(keys, queue):
     with pytest.raises(JobLost):
         keys.put("result", "stale", fence=stale[1])
     stale[2].release()
-    assert (queue.count(), drain(queue)) == (3, [])
+    assert (queue.count(), take_all(queue)) == (3, [])
     assert not successors[0].wait_lost(0.05)
     keys.put("fenced", "1", fence=successors[0])
     for job in successors:
@@ -115,7 +115,7 @@ def test_a_failed_completion_is_not_repeated_without_its_results(queue):
     queue.put("a")
     with queue.claim(ttl=LONG) as job, pytest.raises(Refused):
         job.complete(then=[Put("result", bytes(3 << 20))])
-    assert drain(queue) == [b"a"]
+    assert take_all(queue) == [b"a"]
 
 
 def test_damaged_jobs_do_not_block_the_queue(keys, queue):
@@ -186,15 +186,15 @@ def test_a_put_without_a_response_adds_the_job_once(proxy, remote, queue):
     proxy.intercept(b"delayed", delayed.append)
     remote.put("stored")
     remote.put("delayed")
-    assert drain(queue) == [b"stored", b"delayed"]
+    assert take_all(queue) == [b"stored", b"delayed"]
     delayed[0]()
-    proxy.intercept(b"completed", lambda send: (send(), completed.extend(drain(queue))))
+    proxy.intercept(b"completed", lambda send: (send(), completed.extend(take_all(queue))))
     remote.put("completed")
     assert (completed, queue.count()) == ([b"completed"], 0)
 
 
 def test_a_put_says_so_if_the_evidence_is_compacted(client, keys, proxy, remote, queue):
-    proxy.intercept(b"gone", lambda send: (send(), drain(queue), client.admin.compact(keys.put("other", ""))))
+    proxy.intercept(b"gone", lambda send: (send(), take_all(queue), client.admin.compact(keys.put("other", ""))))
     with pytest.raises(OutcomeUnknown, match="may have been added"):
         remote.put("gone")
     assert queue.count() == 0
@@ -231,7 +231,7 @@ def test_a_completion_without_a_response_takes_no_credit_for_another_worker(
 ):
     queue.put("a")
     job = remote.claim(ttl=LONG)
-    proxy.intercept(b"q/done/", lambda _: (keys.revoke_lease(job.lease.id), finished and drain(queue)))
+    proxy.intercept(b"q/done/", lambda _: (keys.revoke_lease(job.lease.id), finished and take_all(queue)))
     with pytest.raises(error):
         job.complete(then=[Put("result", "1")])
     assert keys.get("result") is None

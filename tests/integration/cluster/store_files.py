@@ -30,7 +30,9 @@ def segments(member: MemberProcess) -> list[Path]:
 
 def leftovers(member: MemberProcess) -> set[Path]:
     """Return the files that belong neither to the store nor to the log. A flush in progress has some."""
-    others = {path for path in (member.data / "member").iterdir() if path.name not in ("heard", "lock", "store", "wal")}
+    others = {
+        path for path in (member.data / "member").iterdir() if path.name not in ("known-peers", "lock", "store", "wal")
+    }
     return others | set(store_of(member).iterdir()) - {store_of(member) / MANIFEST, *segments(member)}
 
 

@@ -76,7 +76,7 @@ def test_a_member_elects_and_follows_one_that_was_added_while_it_was_down(three:
     added, added_id = add(three, removed, learner=True)
     with stopped.client() as client:
         until_accepted(lambda: client.admin.promote_member(added_id), "the learner is promoted")
-        until_accepted(lambda: client.admin.remove_member(removed.member_id), "a founder is removed")
+        until_accepted(lambda: client.admin.remove_member(removed.member_id), "an initial member is removed")
     added.wait_ready()
     stopped.kill()
     outdated.start()

@@ -128,7 +128,7 @@ def test_no_acknowledged_write_is_lost_if_the_disk_becomes_completely_full_durin
         check(client, written)
         # A backup needs no space on the member.
         assert client.admin.save_snapshot(tmp_path / "s.db").size > 50 * len(VALUE)
-        assert sorted(os.listdir(member.data / "member")) == ["heard", "lock", "store", "wal"]
+        assert sorted(os.listdir(member.data / "member")) == ["known-peers", "lock", "store", "wal"]
         (disk / "ballast").unlink()
         wait_cleared(client)
         written["c"] = client.put("c", VALUE)

@@ -1,4 +1,4 @@
-"""A member that is cut off or has a stalled disk sends its clients away: what clients of that one member see."""
+"""A member that is cut off or has a stalled disk sends its clients draining: what clients of that one member see."""
 
 import contextlib
 import http.client
@@ -22,7 +22,7 @@ from tests.support.watching import SECONDS, Stream
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 REFUSED = pb.PutRequest(key=b"refused")
 WITH_LEADER = (("hasleader", "true"),)
-SENDS_AWAY = "sending clients to the other members, because this member"
+DRAIN_LOG_LINE = "draining clients to the other members, because this member"
 USE_ANOTHER = "raftkv: use another member, because this member"
 
 
@@ -44,8 +44,8 @@ def page(member: MemberProcess, path: str, body: dict[str, object] | None = None
         return response.status, response.read().decode()
 
 
-def wait_until_away(member: MemberProcess, away: bool = True) -> None:
-    line = f"\nraftkv_sending_clients_away {away:d}"
+def wait_until_draining(member: MemberProcess, draining: bool = True) -> None:
+    line = f"\nraftkv_draining_clients {draining:d}"
     until(lambda: line in page(member, "/metrics")[1], f"the metrics of {member} have {line}")
 
 
@@ -100,8 +100,8 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
             watch.create(key=b"key")
             assert watch.next().created
         with cluster.isolate(member):
-            wait_until_away(member)
-            assert f"{SENDS_AWAY} is cut off" in member.log()
+            wait_until_draining(member)
+            assert f"{DRAIN_LOG_LINE} is cut off" in member.log()
             assert {end_of(watch) for watch in watches} == {(grpc.StatusCode.UNAVAILABLE, errors.LeaderChanged.TEXT)}
             with Stream(member.endpoint, metadata=WITH_LEADER) as late:
                 late.create(key=b"key")
@@ -113,7 +113,7 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
                 channel.unary_unary(PUT)(put(b"refused"), timeout=SECONDS)
             assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
             assert f"{USE_ANOTHER} is cut off" in caught.value.details()
-            assert "\nraftkv_calls_sent_away_total 2" in page(member, "/metrics")[1]
+            assert "\nraftkv_drained_calls_total 2" in page(member, "/metrics")[1]
             assert watch_after_put(member) == {3: errors.NoLeader.TEXT.encode()}
             with member.client() as client, pytest.raises(errors.NoLeader):
                 client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
@@ -124,7 +124,7 @@ def test_a_member_that_is_cut_off(cluster: Cluster) -> None:
 
             assert page(member, "/health")[0] == 503
             assert page(member, "/v3/kv/range", {"key": "a2V5"})[0] == 503
-        wait_until_away(member, False)
+        wait_until_draining(member, False)
         assert "serving all clients again" in member.log()
         channel.unary_unary(PUT)(put(b"back"), timeout=SECONDS, wait_for_ready=True)
     assert cluster.client().get("refused") is None
@@ -137,7 +137,7 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
         assert watch.next().created
         cluster.slow_disk(member, 600.0)
         forwarded = channel.unary_unary(PUT).future(put(b"forwarded"), timeout=SECONDS)
-        wait_until_away(member)
+        wait_until_draining(member)
         assert end_of(watch) == (grpc.StatusCode.UNAVAILABLE, errors.LeaderChanged.TEXT)
         with member.client() as client, pytest.raises(Refused, match=f"{USE_ANOTHER}'s disk is stalled"):
             client.call(rpcs.PUT, REFUSED, timeout=SECONDS, endpoint=member.endpoint)
@@ -154,19 +154,19 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
         assert [client.get(key) is not None for key in ("forwarded", "refused")] == [True, False]
 
 
-def test_a_write_that_was_accepted_before_is_not_sent_away(cluster: Cluster) -> None:
+def test_a_write_that_was_accepted_before_is_not_drained(cluster: Cluster) -> None:
     """It succeeds when the member returns, or ends with the member's timeout if it was lost on its way."""
     member = cluster.followers()[0]
     with grpc.insecure_channel(member.endpoint) as channel:
         grpc.channel_ready_future(channel).result(SECONDS)
         with cluster.isolate(member):
             queued = channel.unary_unary(PUT).future(put(b"queued"), timeout=SECONDS)
-            wait_until_away(member)
+            wait_until_draining(member)
         assert queued.exception() is None or queued.details().startswith(errors.Timeout.TEXT)
-    assert "\nraftkv_calls_sent_away_total 0" in page(member, "/metrics")[1]
+    assert "\nraftkv_drained_calls_total 0" in page(member, "/metrics")[1]
 
 
-def test_an_election_sends_nobody_away(cluster: Cluster) -> None:
+def test_an_election_drains_no_client(cluster: Cluster) -> None:
     leader = cluster.leader()
     with contextlib.ExitStack() as stack:
         watches = [stack.enter_context(Stream(one.endpoint, metadata=WITH_LEADER)) for one in cluster.others(leader)]
@@ -174,8 +174,8 @@ def test_an_election_sends_nobody_away(cluster: Cluster) -> None:
             watch.create(key=b"key")
             assert watch.next().created
         cluster.isolate(leader)
-        wait_until_away(leader)
+        wait_until_draining(leader)
         with cluster.leader().client() as client:
             client.put("key", "after")
         assert [watch.next().events[0].kv.value for watch in watches] == [b"after"] * 2
-    assert not any(SENDS_AWAY in member.log() for member in cluster.others(leader))
+    assert not any(DRAIN_LOG_LINE in member.log() for member in cluster.others(leader))

@@ -23,7 +23,7 @@ from raftkv.server.config.flags import parse
 from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import bootstrap
 from raftkv.server.datadir.identity import first_members
-from raftkv.server.datadir.known_peers import KnownPeers, note_heard
+from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers
 from raftkv.server.recovery.rejoin_check import check_rejoin, may_found, may_join, may_start
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store
@@ -82,7 +82,7 @@ def test_a_member_that_lost_its_data_does_not_start(three: Cluster) -> None:
 
 def test_a_refused_member_does_not_found_a_new_cluster_at_its_next_start(new_three: Cluster) -> None:
     """The only member that knows it is down by then, and the third one has never started."""
-    knowing, wiped, blank = new_three.members
+    knowing, wiped, empty = new_three.members
     knowing.start()
     wiped.start()
     new_three.wait_ready(knowing, wiped)
@@ -91,14 +91,14 @@ def test_a_refused_member_does_not_found_a_new_cluster_at_its_next_start(new_thr
     wiped.start()
     assert wiped.wait() == 1
     knowing.kill()
-    blank.start()
+    empty.start()
     wiped.start()
     assert wiped.wait() == 1
     assert f"If that cluster is gone for good, delete {wiped.data}/member" in wiped.log().splitlines()[-1]
 
     shutil.rmtree(wiped.data / "member")
     wiped.start()
-    new_three.wait_ready(wiped, blank)
+    new_three.wait_ready(wiped, empty)
 
 
 def put_on_the_leader_and_one_follower(running: Cluster) -> tuple[Process, Process, Process]:
@@ -151,7 +151,7 @@ def create_initial_data(member: Process) -> None:
     directory.close()
 
 
-BLANK, STRANGER = Acquaintance(blank=True), Acquaintance()
+EMPTY, STRANGER = Acquaintance(empty=True), Acquaintance()
 
 
 @pytest.mark.parametrize(
@@ -161,18 +161,18 @@ BLANK, STRANGER = Acquaintance(blank=True), Acquaintance()
         (2, [], False),
         (2, [STRANGER], True),
         (3, [], False),
-        (3, [BLANK], True),
+        (3, [EMPTY], True),
         (3, [STRANGER], False),
-        (3, [BLANK, STRANGER], True),
+        (3, [EMPTY, STRANGER], True),
         (3, [STRANGER, STRANGER], True),
-        (4, [BLANK], False),
-        (4, [BLANK, STRANGER], True),
-        (5, [BLANK], False),
-        (5, [BLANK, BLANK], True),
-        (5, [BLANK, STRANGER], False),
-        (5, [BLANK, STRANGER, STRANGER], True),
-        (5, [Acquaintance(blank=True, took_part=True), STRANGER, STRANGER], False),
-        (5, [Acquaintance(blank=True, took_part=True), BLANK], True),
+        (4, [EMPTY], False),
+        (4, [EMPTY, STRANGER], True),
+        (5, [EMPTY], False),
+        (5, [EMPTY, EMPTY], True),
+        (5, [EMPTY, STRANGER], False),
+        (5, [EMPTY, STRANGER, STRANGER], True),
+        (5, [Acquaintance(empty=True, took_part=True), STRANGER, STRANGER], False),
+        (5, [Acquaintance(empty=True, took_part=True), EMPTY], True),
     ],
 )
 def test_a_member_starts_after_enough_answers(voters: int, answers: list[Acquaintance], allowed: bool) -> None:
@@ -184,19 +184,19 @@ def test_a_member_starts_after_enough_answers(voters: int, answers: list[Acquain
     [
         (1, [], True),
         (2, [], False),
-        (2, [BLANK], True),
+        (2, [EMPTY], True),
         (2, [STRANGER], True),
-        (3, [BLANK], False),
-        (3, [BLANK, BLANK], True),
-        (3, [BLANK, STRANGER], False),
+        (3, [EMPTY], False),
+        (3, [EMPTY, EMPTY], True),
+        (3, [EMPTY, STRANGER], False),
         (3, [STRANGER, STRANGER], True),
-        (5, [BLANK] * 3, False),
-        (5, [BLANK] * 4, True),
-        (5, [BLANK, BLANK, STRANGER, STRANGER], False),
+        (5, [EMPTY] * 3, False),
+        (5, [EMPTY] * 4, True),
+        (5, [EMPTY, EMPTY, STRANGER, STRANGER], False),
         (5, [STRANGER] * 3, True),
     ],
 )
-def test_with_auto_rejoin_blank_answers_count_only_if_all_members_are_blank(
+def test_with_auto_rejoin_empty_answers_count_only_if_all_members_are_empty(
     voters: int, answers: list[Acquaintance], allowed: bool
 ) -> None:
     assert may_found(voters, answers) is allowed
@@ -206,13 +206,13 @@ def test_with_auto_rejoin_blank_answers_count_only_if_all_members_are_blank(
 def test_a_member_that_is_unsure_does_not_count(enough: Callable[[int, list[Acquaintance]], bool]) -> None:
     unsure = Acquaintance(unsure=True)
     assert not enough(3, [unsure, STRANGER])
-    assert not enough(3, [unsure, BLANK])
+    assert not enough(3, [unsure, EMPTY])
     assert enough(5, [unsure, *[STRANGER] * 3])
 
 
-def test_blank_members_do_not_let_each_other_into_an_existing_cluster() -> None:
+def test_empty_members_do_not_let_each_other_into_an_existing_cluster() -> None:
     """Both may have lost their data before they could publish their names."""
-    answers = {"http://b:1": iter([BLANK, BLANK, STRANGER]), "http://c:1": iter([None, STRANGER, STRANGER])}
+    answers = {"http://b:1": iter([EMPTY, EMPTY, STRANGER]), "http://c:1": iter([None, STRANGER, STRANGER])}
 
     async def call(url: str, *arguments: object, timeout: float) -> bytes:
         if (answer := next(answers[url])) is None:
@@ -225,17 +225,17 @@ def test_blank_members_do_not_let_each_other_into_an_existing_cluster() -> None:
     assert not any(list(left) for left in answers.values())
 
 
-def test_a_quick_blank_answer_does_not_overtake_a_slow_one_that_knows_the_member(
+def test_a_quick_empty_answer_does_not_overtake_a_slow_one_that_knows_the_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def call(pool: ConnectionPool, url: str, *arguments: object, timeout: float) -> bytes:
-        if url == "http://blank:1":
-            return BLANK.SerializeToString()
+        if url == "http://empty:1":
+            return EMPTY.SerializeToString()
         await asyncio.sleep(0.9 * timeout)
         return Acquaintance(took_part=True).SerializeToString()
 
     monkeypatch.setattr(ConnectionPool, "call", call)
-    config = parse(["--initial-cluster=default=http://localhost:2380,b=http://blank:1,c=http://slow:1"], {})
+    config = parse(["--initial-cluster=default=http://localhost:2380,b=http://empty:1,c=http://slow:1"], {})
     with pytest.raises(StartError, match="it took part in this cluster"):
         virtual.run(check_rejoin(config, *first_members(config), ConnectionPool(Dialer()).call))
 
@@ -255,30 +255,30 @@ def test_known_peers_are_remembered_after_a_restart(tmp_path: Path) -> None:
 
 
 def test_lost_known_peers_are_replaced_by_all_members(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    path = tmp_path / "heard"
+    path = tmp_path / "known-peers"
     membership = Membership(Store(Backend()))
     # It has joined, and has not applied the addition of member 4 yet.
     membership.bootstrap([rpc_pb2.Member(ID=3)], [rpc_pb2.Member(ID=3), rpc_pb2.Member(ID=4)])
     added = log_pb2.ConfChange(add=rpc_pb2.Member(ID=5)).SerializeToString()
     contents = WalContents(b"", (1, 0, 0), [(1, 1, EntryKind.CONF_CHANGE, added)])
 
-    def heard(contents: WalContents | None) -> list[int]:
-        KnownPeers(OsDisk(), str(tmp_path)).mend(membership, contents)
+    def known_peers(contents: WalContents | None) -> list[int]:
+        KnownPeers(OsDisk(), str(tmp_path)).repair(membership, contents)
         peers = KnownPeers(OsDisk(), str(tmp_path))
         return [member for member in range(9) if member in peers]
 
-    assert heard(None) == heard(contents) == [], "the first start did not create the file"
-    note_heard(OsDisk(), str(tmp_path), [3, 4])
-    assert heard(contents) == [3, 4]
+    assert known_peers(None) == known_peers(contents) == [], "the first start did not create the file"
+    write_known_peers(OsDisk(), str(tmp_path), [3, 4])
+    assert known_peers(contents) == [3, 4]
     intact = path.read_bytes()
     for damaged in (b"nonsense\n", b"", intact[:17], intact[17:], intact.replace(b"3\n", b"2\n", 1)):
         path.write_bytes(damaged)
-        assert heard(contents) == [3, 4, 5]
+        assert known_peers(contents) == [3, 4, 5]
     path.unlink()
-    assert heard(contents) == [3, 4, 5]
+    assert known_peers(contents) == [3, 4, 5]
     assert f"{path} is missing" in caplog.text
     path.write_bytes(b"nonsense")
-    assert heard(WalContents(b"", (0, 0, 0), [])) == [3, 4], "a member without a term may have been a witness"
+    assert known_peers(WalContents(b"", (0, 0, 0), [])) == [3, 4], "a member without a term may have been a witness"
 
 
 def test_a_member_that_an_older_copy_of_the_known_peers_lacks_is_recorded_again(three: Cluster) -> None:
@@ -286,7 +286,7 @@ def test_a_member_that_an_older_copy_of_the_known_peers_lacks_is_recorded_again(
     leader_id, member = leader.member_id, three.serving_members(leader)[0]
     member.kill()
     directory = str(member.data / "member")
-    note_heard(OsDisk(), directory, [])
+    write_known_peers(OsDisk(), directory, [])
     member.start()
     until(lambda: leader_id in KnownPeers(OsDisk(), directory), "the leader is recorded again")
 

@@ -171,7 +171,7 @@ def test_every_state_answers_as_documented(tmp_path: Path) -> None:
     assert found == documented()
 
 
-def test_a_founder_that_starts_late_serves_no_empty_store(tmp_path: Path) -> None:
+def test_an_initial_member_that_starts_late_serves_no_empty_store(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, *SMALL_LOG) as three:
         *early, late = three.members
         Failpoints(late).set("snapshot-receiving=delay(600)")
@@ -187,7 +187,9 @@ def test_a_founder_that_starts_late_serves_no_empty_store(tmp_path: Path) -> Non
         assert answers(late) == documented()[State.JOINING]
 
 
-def test_a_founder_that_loses_its_cluster_before_the_first_election_serves_no_empty_store(tmp_path: Path) -> None:
+def test_an_initial_member_that_loses_its_cluster_before_the_first_election_serves_no_empty_store(
+    tmp_path: Path,
+) -> None:
     """The others may go on without it."""
     with Cluster(tmp_path, 3, *STABLE_LEADER) as three:
         # Only the member with the lowest ID would campaign before the election timeout.

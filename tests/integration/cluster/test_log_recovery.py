@@ -257,11 +257,11 @@ def test_a_follower_whose_store_is_ahead_of_its_log_recovers_from_the_same_leade
         client.admin.defragment()
     cluster.kill(follower)
     zero_from(follower, VALUE)
-    (follower.data / "member/heard").unlink()
+    (follower.data / "member/known-peers").unlink()
     cluster.restart(follower)
     wait_recovered(follower)
     assert "the log continues from the store" in follower.log()
-    assert f"{leader.id:016x}" in (follower.data / "member/heard").read_text()
+    assert f"{leader.id:016x}" in (follower.data / "member/known-peers").read_text()
     cluster.restart(follower)
     assert get(follower) == VALUE
 

@@ -290,8 +290,8 @@ def test_a_new_member_gets_a_snapshot_if_the_log_is_compacted(tmp_path: Path) ->
 
 def test_a_new_member_does_not_start_if_it_was_not_added_or_lost_its_data(three: Cluster, tmp_path: Path) -> None:
     not_added = three.new_member("m3")
-    founders = ",".join(f"{member.name}={member.peer_url}" for member in three.members[:3])
-    not_added.set_flag("--initial-cluster", f"{founders},m3={not_added.peer_url}")
+    initial_members = ",".join(f"{member.name}={member.peer_url}" for member in three.members[:3])
+    not_added.set_flag("--initial-cluster", f"{initial_members},m3={not_added.peer_url}")
     not_added.start()
     with three.client(not_added) as client:
         assert not_added.wait() == 1

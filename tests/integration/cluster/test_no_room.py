@@ -94,7 +94,7 @@ def test_a_snapshot_that_does_not_fit_is_refused_until_the_advised_space_is_free
         until(lambda: "no room for a snapshot" in get(small, "/readyz?verbose")[1], "/readyz has the reason")
         advised(three.endpoints, "no-room", Remedy.FREE_MISSING)
         # Otherwise every third call of a client with all endpoints would time out.
-        assert "raftkv_sending_clients_away 1" in get(small, "/metrics")[1]
+        assert "raftkv_draining_clients 1" in get(small, "/metrics")[1]
         os.truncate(disk / "ballast", (disk / "ballast").stat().st_size - advised_mib(three) * MIB)
         until(lambda: has_all_keys(small), "the member catches up")
         assert accepts_puts(client)
@@ -120,7 +120,7 @@ def test_a_rejoining_member_deletes_its_old_files_to_make_room(three: Cluster, d
     assert [path.name for path in (small.data / "member/kept/0001-lost").iterdir()] == ["reason.txt"]
 
 
-def test_a_member_without_room_gives_no_backup_and_sends_json_clients_away(
+def test_a_member_without_room_gives_no_backup_and_drains_json_clients(
     three: Cluster, disk: Path, tmp_path: Path
 ) -> None:
     """With less than its reserve, it would answer a put with "database space exceeded", which clients take as final."""

@@ -222,7 +222,7 @@ def test_the_data_of_a_replaced_member_is_replaced_when_it_returns(three: Cluste
     check_rejoined(three, member, members)
 
 
-def test_a_member_that_an_operator_removed_stays_out(three: Cluster) -> None:
+def test_a_member_that_an_operator_removed_is_refused(three: Cluster) -> None:
     leader = three.leader()
     member = three.serving_members(leader)[0]
     with leader.client() as client:
@@ -242,9 +242,9 @@ def test_a_second_process_with_the_name_of_a_live_member_exits(three: Cluster) -
     live = three.leader()
     before = listed(live)
     elsewhere, same = three.new_member("elsewhere"), three.new_member("same")
-    founders = live.flag("--initial-cluster")
-    elsewhere.set_flag("--initial-cluster", founders.replace(live.peer_url, elsewhere.peer_url))
-    same.set_flag("--initial-cluster", founders)
+    initial_members = live.flag("--initial-cluster")
+    elsewhere.set_flag("--initial-cluster", initial_members.replace(live.peer_url, elsewhere.peer_url))
+    same.set_flag("--initial-cluster", initial_members)
     same.set_flag("--initial-advertise-peer-urls", live.peer_url)
     for second in (elsewhere, same):
         second.set_flag("--name", live.name)
@@ -288,17 +288,17 @@ def test_two_members_without_data_do_not_found_a_new_cluster(three: Cluster) -> 
         assert set(files(member)) == {Path("member/lock"), Path("member/took-part")}
 
 
-def test_a_founder_whose_flags_name_only_itself_finds_the_cluster_that_has_grown(tmp_path: Path) -> None:
+def test_an_initial_member_whose_flags_name_only_itself_finds_the_cluster_that_has_grown(tmp_path: Path) -> None:
     """It would otherwise found a second cluster with the same IDs."""
     with cluster(tmp_path, 1, *FLAGS) as grown:
-        founder = grown.members[0]
+        initial_member = grown.members[0]
         put(grown, KEYS)
         grown.add_member()
         grown.add_member()
-        before = listed(founder)
-        wipe(founder)
-        founder.start()
-        check_rejoined(grown, founder, before)
+        before = listed(initial_member)
+        wipe(initial_member)
+        initial_member.start()
+        check_rejoined(grown, initial_member, before)
 
 
 def test_without_the_flag_the_refusal_mentions_it(tmp_path: Path) -> None:

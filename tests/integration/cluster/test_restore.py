@@ -279,7 +279,7 @@ def test_a_directory_that_was_restored_is_not_overwritten(saved: Saved, tmp_path
     assert raftctl(*arguments).returncode == 0
     again = raftctl(*arguments)
     assert b"exists and is not empty" in again.stderr
-    assert sorted(path.name for path in (tmp_path / "d/member").iterdir()) == ["heard", "lock", "store", "wal"]
+    assert sorted(path.name for path in (tmp_path / "d/member").iterdir()) == ["known-peers", "lock", "store", "wal"]
 
 
 def test_a_backup_without_a_hash_is_restored_with_skip_hash_check(files: Path, saved: Saved) -> None:

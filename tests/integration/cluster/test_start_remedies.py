@@ -207,18 +207,20 @@ def test_a_joining_member_reaches_its_cluster(stopped: Cluster, remedy: str) -> 
     first, member = stopped.members[0], stopped.new_member("new")
     # A learner leaves the first member its quorum.
     added = run(stopped, f"raftctl member add new --learner --peer-urls {member.peer_url}").split()[1]
-    founders = member.flag("--initial-cluster")
+    initial_members = member.flag("--initial-cluster")
     if remedy == "start a member there":
         first.stop()
     else:
-        member.set_flag("--initial-cluster", founders.replace(first.peer_url, f"http://127.0.0.1:{free_ports(1)[0]}"))
+        member.set_flag(
+            "--initial-cluster", initial_members.replace(first.peer_url, f"http://127.0.0.1:{free_ports(1)[0]}")
+        )
     line = refusal(member)
     assert ("cannot fetch cluster info" in line, remedy in line) == (True, True)
     if remedy == "start a member there":
         first.start()
         stopped.wait_ready(first)
     else:
-        member.set_flag("--initial-cluster", founders)
+        member.set_flag("--initial-cluster", initial_members)
     member.start()
     wait_log(member, "ready to serve")
     run(stopped, f"raftctl member promote {added} --endpoints {first.endpoint}")

@@ -176,7 +176,7 @@ def test_streams_that_require_a_leader_end_when_there_is_none(three: Cluster) ->
     """Watches end so that clients resume them elsewhere. New streams that require a leader are rejected."""
     with_leader = (("hasleader", "true"),)
     survivor = next(member for member in three.members if member is not three.leader())
-    # The leader dies last. Otherwise a new term could begin, which delays the sending away of clients.
+    # The leader dies last. Otherwise a new term could begin, which delays the drain.
     others = sorted(three.serving_members(survivor), key=[three.leader()].count)
     with Stream(survivor.endpoint, metadata=with_leader) as strict, Stream(survivor.endpoint) as patient:
         for stream in (strict, patient):
@@ -217,9 +217,9 @@ def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one
     first.start()
     first.wait_listening()
     timed_out = (grpc.StatusCode.UNAVAILABLE, "etcdserver: request timed out")
-    sent_away = (grpc.StatusCode.UNAVAILABLE, "etcdserver: leader changed")
+    drained = (grpc.StatusCode.UNAVAILABLE, "etcdserver: leader changed")
     with watching(first) as alone:
-        assert error_of(alone) in (timed_out, sent_away)
+        assert error_of(alone) in (timed_out, drained)
     for member in others:
         member.start()
     while True:
@@ -228,7 +228,7 @@ def test_a_restarted_member_serves_streams_that_require_a_leader_once_it_has_one
                 assert stream.next().created
                 return
             except grpc.RpcError as error:
-                assert (error.code(), error.details()) in (timed_out, sent_away)
+                assert (error.code(), error.details()) in (timed_out, drained)
 
 
 def watching(member: Process) -> Stream:

@@ -35,7 +35,7 @@ SIGNS = {
     "rejoined": "will rejoin its cluster",
     "repaired": "repaired the store",
     "recovered": "has recovered its log",
-    "mended": "rewrit",
+    "rewritten": "rewrit",
 }
 """What a member logs for each outcome, the most drastic one first. Without any of these, the fault was harmless."""
 OUTCOMES = ("harmless", *reversed(SIGNS))

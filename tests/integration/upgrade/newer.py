@@ -1,6 +1,6 @@
 """A future version of raftkv: `python -m tests.integration.upgrade.newer FLAGS`, in plain Python.
 
-It supports the next protocol level, with the log operation `append`. A put of the key `appended` uses it, and adds to
+It supports the next cluster version, with the log operation `append`. A put of the key `appended` uses it, and adds to
 the value instead of replacing it. It also publishes an attribute that this version does not know.
 """
 
@@ -38,8 +38,8 @@ _POOL = descriptors.POOL
 def main() -> int:
     """Change raftkv while it is imported, and run it."""
     raftkv.__version__ = VERSION
-    cluster_version.SUPPORTED_LEVEL += 1
-    cluster_version.OPERATION_LEVELS["append"] = cluster_version.SUPPORTED_LEVEL
+    cluster_version.SUPPORTED_VERSION += 1
+    cluster_version.OPERATION_VERSIONS["append"] = cluster_version.SUPPORTED_VERSION
     with patch.object(descriptors, "POOL", Mock(AddSerializedFile=_add_log_file)):
         from raftkv.pb import log_pb2
 

@@ -14,7 +14,7 @@ from raftkv import __version__
 from raftkv.client import Client, ClientError
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.raft import EntryKind
-from raftkv.store.cluster_version import SUPPORTED_LEVEL as OLD
+from raftkv.store.cluster_version import SUPPORTED_VERSION as OLD
 from raftkv.testing import Program, until
 from raftkv.testing.program import RAFTKV
 from raftkv.tools.doctor.pages import Metrics
@@ -29,7 +29,7 @@ from tests.support.remedies import advised, wait_gone
 NEWER = Program.python("tests.integration.upgrade.newer", PYTHONPATH=str(ROOT))
 NEW = OLD + 1
 READY = "ready to serve client requests"
-TOO_NEW = f"has protocol level {NEW}, but this version of raftkv supports only levels up to {OLD}"
+TOO_NEW = f"has cluster version {NEW}, but this release of raftkv supports only cluster versions up to {OLD}"
 
 
 @contextlib.contextmanager
@@ -59,12 +59,12 @@ def metrics(member: Process) -> Metrics:
     return Metrics(get(member, "/metrics")[1])
 
 
-def level(member: Process) -> float:
-    return metrics(member).total("raftkv_protocol_level")
+def cluster_version(member: Process) -> float:
+    return metrics(member).total("raftkv_cluster_version")
 
 
 def versions(member: Process) -> list[str]:
-    return sorted(labels["version"] for labels, _ in metrics(member).samples("raftkv_member_protocol_level"))
+    return sorted(labels["version"] for labels, _ in metrics(member).samples("raftkv_member_cluster_version"))
 
 
 def run(member: Process, program: Program) -> None:
@@ -78,7 +78,7 @@ def run(member: Process, program: Program) -> None:
 
 
 def check_refused(member: Process) -> None:
-    with member.client() as client, pytest.raises(ClientError, match=f"append needs protocol level {NEW}"):
+    with member.client() as client, pytest.raises(ClientError, match=f"append needs cluster version {NEW}"):
         client.put(KEY, "too early")
 
 
@@ -109,11 +109,16 @@ def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> Non
             assert f"m0 runs raftkv {VERSION}" in doctor
             assert f"m2 runs raftkv {__version__}" in doctor
 
-            # The last member is upgraded while the first is down for its rollback, so all have published the new level.
+            # The last member is upgraded while the first is down for its rollback, so all have published the new
+            # cluster version.
             first.stop()
             step(third, NEWER)
             applied = "etcd_server_apply_duration_seconds_count"
-            until(lambda: metrics(third).total(applied, op="LevelConfirmation") >= 2, "two confirm", START_SECONDS)
+            until(
+                lambda: metrics(third).total(applied, op="ClusterVersionConfirmation") >= 2,
+                "two confirm",
+                START_SECONDS,
+            )
             assert versions(third) == [VERSION] * 3
             check_refused(third)
             step(first, RAFTKV)
@@ -122,7 +127,11 @@ def test_a_rolling_upgrade_with_a_rollback_loses_no_write(tmp_path: Path) -> Non
 
             step(first, NEWER)
             for member in running.members:
-                until(lambda member=member: level(member) == NEW, f"{member} has the new level", START_SECONDS)
+                until(
+                    lambda member=member: cluster_version(member) == NEW,
+                    f"{member} has the new cluster version",
+                    START_SECONDS,
+                )
                 with member.client() as client:
                     client.put(KEY, member.name)
             wait_gone(running.endpoints, "versions")
@@ -144,7 +153,11 @@ def files(member: Process) -> dict[Path, bytes]:
 def test_an_older_version_refuses_the_data_and_the_cluster_and_destroys_nothing(tmp_path: Path) -> None:
     with cluster(tmp_path, 3, "--auto-rejoin", program=NEWER) as running:
         member, other, _ = running.members
-        until(lambda: level(member) == level(other) == NEW, "the new level is in force", START_SECONDS)
+        until(
+            lambda: cluster_version(member) == cluster_version(other) == NEW,
+            "the new cluster version is in force",
+            START_SECONDS,
+        )
         with other.client() as client:
             ids = [one.id for one in client.admin.members()]
             member.stop()

@@ -21,8 +21,8 @@
 
 /* Bounds */
 
-#ifndef FOUNDERS
-#define FOUNDERS 1  /* The lowest number of voters at the start. Each number from this one to four is tried. */
+#ifndef INITIAL_VOTERS
+#define INITIAL_VOTERS 1  /* The lowest number of voters at the start. Each number from this one to four is tried. */
 #endif
 #ifndef ENTRIES
 #define ENTRIES 4   /* Entries that all leaders together append, at most 7. Each election takes one. */
@@ -300,7 +300,7 @@ inline found_cluster() {
 #define STEP(action) skip; d_step { action(); sort_members(); m = 0; e = 0 }
 
 active proctype cluster() {
-    atomic { select (m : FOUNDERS - 1 .. 3); STEP(found_cluster) }
+    atomic { select (m : INITIAL_VOTERS - 1 .. 3); STEP(found_cluster) }
     do
     :: atomic {
         !excused ->

@@ -56,7 +56,7 @@ def test_several_lost_tails_lose_no_entry_while_its_voters_keep_a_copy(
 
 def test_two_voters_elect_a_leader_without_a_write_if_they_do_not_ask_the_third(tmp_path: Path) -> None:
     """tests/integration/cluster/test_log_recovery.py stages this counterexample on real members."""
-    steps = counterexample(tmp_path, optimize=False, ENTRIES=2, CHANGES=1, FOUNDERS=2, ASKS_ADDED_VOTERS=0)
+    steps = counterexample(tmp_path, optimize=False, ENTRIES=2, CHANGES=1, INITIAL_VOTERS=2, ASKS_ADDED_VOTERS=0)
     assert "entry 1 changes the number of voters from 2 to 3" in steps
     assert "a majority of 3 voters has acknowledged entry 2" in steps
     assert steps.count("loses its tail") == 1
@@ -70,7 +70,7 @@ def test_each_rule_is_needed(tmp_path: Path, rule: str) -> None:
 @pytest.mark.soak
 def test_a_leader_must_leave_the_log_of_a_removed_member_alone(tmp_path: Path) -> None:
     """That log may hold the last copy of the entry by which the removal was committed."""
-    assert counterexample(tmp_path, ENTRIES=5, CHANGES=1, FOUNDERS=3, ASSUMES_A_COPY=0, **{SLOW_TO_REFUTE: 0})
+    assert counterexample(tmp_path, ENTRIES=5, CHANGES=1, INITIAL_VOTERS=3, ASSUMES_A_COPY=0, **{SLOW_TO_REFUTE: 0})
 
 
 def test_the_assumption_is_needed_with_two_lost_tails(tmp_path: Path) -> None:

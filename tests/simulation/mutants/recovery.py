@@ -77,7 +77,7 @@ def rejoins_with_the_old_id(original: Any) -> Any:
     return keep
 
 
-@replaces(markers, "write_mark")
+@replaces(markers, "write_marker")
 def forgets_rollbacks(original: Any) -> Any:
     """A member that has noticed a rollback of its data stops, but writes nothing."""
     return lambda disk, data_dir, error: None
@@ -226,7 +226,7 @@ def repairs_repeated_differences(original: Any) -> Any:
     return lambda self: None
 
 
-@replaces(KnownPeers, "mend")
-def forgets_heard_members(original: Any) -> Any:
-    """A damaged list of the members that were heard is replaced by an empty one."""
+@replaces(KnownPeers, "repair")
+def forgets_known_peers(original: Any) -> Any:
+    """A damaged list of known peers is replaced by an empty one."""
     return lambda self, membership, contents: original(self, membership, None)

@@ -67,7 +67,7 @@ QUICKLY_FOUND = [
     ("every-member-raises-alarms", 20, "small-disk", ("I43",)),
     ("alarms-outlast-their-members", 20, "small-disk", ("I43",)),
     ("never-deletes-kept-files", 20, "small-disk,lost-volume", ("I43",)),
-    ("forgets-heard-members", 20, "heard-damage", ("I37",)),
+    ("forgets-known-peers", 20, "heard-damage", ("I37",)),
     ("flushes-part-of-a-revision", 40, "slow-entry", ("I5",)),
     ("reads-see-part-of-a-revision", 40, "slow-entry", ("I11", "I14")),
     ("commits-old-terms-by-counting", 100, "short-terms", ("I4", "I5")),

@@ -97,8 +97,8 @@ async def test_a_silent_member_does_not_delay_the_verdict_of_a_majority(own: byt
 
 def founded(*members: tuple[int, list[str]], introduced: bool = False) -> Store:
     store = Store(Backend())
-    founders = [rpc_pb2.Member(ID=member, peerURLs=urls) for member, urls in members]
-    Membership(store).bootstrap(founders, [*founders, rpc_pb2.Member(ID=9)] if introduced else ())
+    initial_members = [rpc_pb2.Member(ID=member, peerURLs=urls) for member, urls in members]
+    Membership(store).bootstrap(initial_members, [*initial_members, rpc_pb2.Member(ID=9)] if introduced else ())
     return store
 
 

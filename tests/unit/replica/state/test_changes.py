@@ -69,7 +69,7 @@ def hashed(store: Store, index: int) -> StateHash:
 
 
 def replayed(changes: list[EntryChanges]) -> Store:
-    """Return the store of the founders after these changes."""
+    """Return the store of the initial members after these changes."""
     backend = new_state(Backend()).store.backend
     importer = Importer(backend)
     for entry in changes:
@@ -117,10 +117,10 @@ def test_a_subscription_during_an_entry_begins_with_the_next_one() -> None:
 
 
 def test_the_hash_does_not_depend_on_files_restarts_or_the_start_of_the_log(tmp_path: Path) -> None:
-    founder, joined = new_state(Backend()), new_state(open_backend(tmp_path, ColdDisk()), introduced=(1, 2, 3))
+    initial_member, joined = new_state(Backend()), new_state(open_backend(tmp_path, ColdDisk()), introduced=(1, 2, 3))
     histories_differ = False
     for operations in LOG:
-        for state in (founder, joined):
+        for state in (initial_member, joined):
             apply(state, operations)
         joined.store.compaction_step(1)
         joined.store.flush()
@@ -129,8 +129,10 @@ def test_the_hash_does_not_depend_on_files_restarts_or_the_start_of_the_log(tmp_
         store = Store(open_backend(tmp_path, ColdDisk()))
         joined = ReplicatedState(store, Membership(store))
         joined.membership.compact(joined.index)
-        assert hashed(founder.store, founder.index) == hashed(store, joined.index)
-        histories_differ |= store.get_meta(b"member_history") != founder.store.backend.get(META, b"member_history")
+        assert hashed(initial_member.store, initial_member.index) == hashed(store, joined.index)
+        histories_differ |= store.get_meta(b"member_history") != initial_member.store.backend.get(
+            META, b"member_history"
+        )
     assert histories_differ
     joined.store.backend.close()
 

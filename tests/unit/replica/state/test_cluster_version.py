@@ -1,4 +1,4 @@
-"""When the protocol level rises, and what a version refuses that does not support it."""
+"""When the cluster version rises, and what a version refuses that does not support it."""
 
 import asyncio
 from contextlib import closing
@@ -24,16 +24,16 @@ from tests.support.replica.alone import in_virtual_time
 from tests.support.store_steps import open_backend
 from tests.unit.backup.archive.world import World
 
-TOO_NEW = "has protocol level 2, but this version of raftkv supports only levels up to 1"
+TOO_NEW = "has cluster version 2, but this release of raftkv supports only cluster versions up to 1"
 
 
 @pytest.fixture(autouse=True)
 def _newer_version(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster_version, "SUPPORTED_LEVEL", 2)
+    monkeypatch.setattr(cluster_version, "SUPPORTED_VERSION", 2)
 
 
 def roll_back() -> None:
-    cluster_version.SUPPORTED_LEVEL = 1
+    cluster_version.SUPPORTED_VERSION = 1
 
 
 class Log:
@@ -48,8 +48,8 @@ class Log:
         return ReplicatedState(self.store, Membership(self.store))
 
     @property
-    def level(self) -> int:
-        return Membership(self.store).versions.level
+    def cluster_version(self) -> int:
+        return Membership(self.store).versions.in_force
 
     def apply(self, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> None:
         state = self.state
@@ -61,53 +61,53 @@ class Log:
     def change(self, **change: Any) -> None:
         self.apply(log_pb2.ConfChange(**change).SerializeToString(), EntryKind.CONF_CHANGE)
 
-    def publish(self, *members: int, level: int = 2) -> None:
+    def publish(self, *members: int, number: int = 2) -> None:
         for member in members:
-            self.propose(member_attributes={"member_id": member, "version": f"v{level}", "level": level})
+            self.propose(member_attributes={"member_id": member, "version": f"v{number}", "cluster_version": number})
 
-    def confirm(self, *members: int, level: int = 2) -> None:
+    def confirm(self, *members: int, number: int = 2) -> None:
         for member in members:
-            self.propose(level_confirmation={"member_id": member, "level": level})
+            self.propose(cluster_version_confirmation={"member_id": member, "cluster_version": number})
 
 
 @pytest.fixture
 def log() -> Log:
-    """All members have published level 2, and all but member 3 have confirmed it."""
+    """All members have published cluster version 2, and all but member 3 have confirmed it."""
     log = Log()
     log.publish(1, 2, 3)
     log.confirm(1, 2)
     return log
 
 
-def test_every_operation_has_a_level() -> None:
+def test_every_operation_has_a_cluster_version() -> None:
     kinds = log_pb2.Proposal.DESCRIPTOR.oneofs[0], log_pb2.ConfChange.DESCRIPTOR.oneofs[0]
-    assert sorted(cluster_version.OPERATION_LEVELS) == sorted(field.name for kind in kinds for field in kind.fields)
+    assert sorted(cluster_version.OPERATION_VERSIONS) == sorted(field.name for kind in kinds for field in kind.fields)
 
 
-def test_the_last_confirmation_raises_the_level_for_good(log: Log) -> None:
+def test_the_last_confirmation_raises_the_cluster_version_for_good(log: Log) -> None:
     log.confirm(1, 2, 9)
-    assert log.level == 1
+    assert log.cluster_version == 1
     assert [Membership(log.store).versions.awaits(member, 1) for member in (1, 2, 3)] == [False, False, True]
     log.confirm(3)
-    assert log.level == 2
-    log.publish(1, 2, 3, level=1)
-    log.confirm(1, 2, 3, level=1)
+    assert log.cluster_version == 2
+    log.publish(1, 2, 3, number=1)
+    log.confirm(1, 2, 3, number=1)
     log.change(add={"ID": 4})
-    assert log.level == 2
+    assert log.cluster_version == 2
 
 
-def test_the_level_rises_to_that_of_the_oldest_member(log: Log) -> None:
-    log.publish(1, 2, level=3)
-    log.confirm(1, 2, 3, level=3)
-    assert log.level == 1
+def test_the_cluster_version_rises_to_that_of_the_oldest_member(log: Log) -> None:
+    log.publish(1, 2, number=3)
+    log.confirm(1, 2, 3, number=3)
+    assert log.cluster_version == 1
     log.confirm(1, 2, 3)
-    assert log.level == 2
+    assert log.cluster_version == 2
 
 
 def test_a_late_confirmation_does_not_undo_a_rollback(log: Log) -> None:
-    log.publish(3, level=1)
+    log.publish(3, number=1)
     log.confirm(1, 2, 3)
-    assert log.level == 1
+    assert log.cluster_version == 1
 
 
 @pytest.mark.parametrize("event", ["restart", "election", "membership change"])
@@ -121,31 +121,31 @@ def test_all_members_confirm_again(log: Log, event: str) -> None:
         log.change(update={"ID": 1, "peerURLs": ["http://moved:2380"]})
     assert Membership(log.store).versions.awaits(1, log.term)
     log.confirm(3)
-    assert log.level == 1
+    assert log.cluster_version == 1
     log.confirm(1, 2)
-    assert log.level == 2
+    assert log.cluster_version == 2
 
 
 @pytest.mark.parametrize(
     "change", [{"add": {"ID": 4, "isLearner": True}}, {"replace": {"old": 3, "new": 4}}], ids=["added", "rejoined"]
 )
-def test_a_learner_holds_the_level_back_until_it_is_removed(log: Log, change: dict[str, Any]) -> None:
+def test_a_learner_holds_the_cluster_version_back_until_it_is_removed(log: Log, change: dict[str, Any]) -> None:
     log.change(**change)
     log.confirm(1, 2, 3, 4)
-    assert log.level == 1
+    assert log.cluster_version == 1
     log.change(remove=4)
     log.confirm(1, 2, 3)
-    assert log.level == 2
+    assert log.cluster_version == 2
 
 
-def test_a_restored_store_keeps_its_level_and_forgets_the_versions(log: Log) -> None:
+def test_a_restored_store_keeps_its_cluster_version_and_forgets_the_versions(log: Log) -> None:
     log.confirm(3)
     Membership(log.store).bootstrap([rpc_pb2.Member(ID=1)])
-    assert (log.level, Membership(log.store).versions.published) == (2, {1: ("", 1)})
+    assert (log.cluster_version, Membership(log.store).versions.published) == (2, {1: ("", 1)})
 
 
 def test_unknown_attributes_do_not_change_the_hash() -> None:
-    attributes = log_pb2.MemberAttributes(member_id=1, version="v2", level=2).SerializeToString()
+    attributes = log_pb2.MemberAttributes(member_id=1, version="v2", cluster_version=2).SerializeToString()
     hashes = set()
     for unknown in (b"", b"\x78\x01"):
         log = Log()
@@ -154,32 +154,32 @@ def test_unknown_attributes_do_not_change_the_hash() -> None:
     assert len(hashes) == 1
 
 
-def test_a_member_that_is_rolled_back_too_late_stops_before_the_level(log: Log) -> None:
+def test_a_member_that_is_rolled_back_too_late_stops_before_the_cluster_version(log: Log) -> None:
     roll_back()
     with pytest.raises(UnknownEntry) as stopped:
         log.confirm(3)
-    assert "a protocol level (2) that this version of raftkv does not know" in str(explain(stopped.value, 1))
-    assert log.level == 1
+    assert "a cluster version (2) that this version of raftkv does not know" in str(explain(stopped.value, 1))
+    assert log.cluster_version == 1
 
 
-async def raise_level(world: World) -> None:
-    await world.entry({"member_attributes": {"member_id": 1, "level": 2}})
-    await world.entry({"level_confirmation": {"member_id": 1, "level": 2}})
+async def raise_cluster_version(world: World) -> None:
+    await world.entry({"member_attributes": {"member_id": 1, "cluster_version": 2}})
+    await world.entry({"cluster_version_confirmation": {"member_id": 1, "cluster_version": 2}})
 
 
 @in_virtual_time
 async def test_newer_operations_and_changes_are_not_proposed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(cluster_version.OPERATION_LEVELS, "put", 2)
-    monkeypatch.setitem(cluster_version.OPERATION_LEVELS, "add", 2)
+    monkeypatch.setitem(cluster_version.OPERATION_VERSIONS, "put", 2)
+    monkeypatch.setitem(cluster_version.OPERATION_VERSIONS, "add", 2)
     add = peer_pb2.MemberChange(add={"peerURLs": ["http://new:2380"], "isLearner": True})
     async with World(tmp_path) as world:
         last = world.replica.node.log.last_index
-        with pytest.raises(StatusError, match="put needs protocol level 2, but the cluster is at level 1"):
+        with pytest.raises(StatusError, match="put needs cluster version 2, but the cluster is at version 1"):
             await world.write(1)
-        with pytest.raises(StatusError, match="add needs protocol level 2"):
+        with pytest.raises(StatusError, match="add needs cluster version 2"):
             await world.replica.api.member_changes.change(add)
         assert world.replica.node.log.last_index == last
-        await raise_level(world)
+        await raise_cluster_version(world)
         await world.write(1)
         await world.replica.api.member_changes.change(add)
 
@@ -187,7 +187,7 @@ async def test_newer_operations_and_changes_are_not_proposed(tmp_path: Path, mon
 @in_virtual_time
 async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) -> None:
     async with World(tmp_path) as newer:
-        await raise_level(newer)
+        await raise_cluster_version(newer)
         await asyncio.sleep(5)
         with closing(StoreCopy(newer.store.backend)) as copy:
             message, data = InstallSnapshot(2, 1, 9, copy.metadata()), copy.read(0, copy.size_bytes)
@@ -205,10 +205,10 @@ async def test_a_store_or_snapshot_that_is_too_new_is_refused(tmp_path: Path) ->
 
 
 @in_virtual_time
-async def test_an_archive_is_restored_only_up_to_a_level_that_is_too_new(tmp_path: Path) -> None:
+async def test_an_archive_is_restored_only_up_to_a_cluster_version_that_is_too_new(tmp_path: Path) -> None:
     async with World(tmp_path) as world:
         await world.write(2)
-        await raise_level(world)
+        await raise_cluster_version(world)
         await world.write(2)
         await asyncio.sleep(1)
         world.check_restores()
@@ -216,7 +216,7 @@ async def test_an_archive_is_restored_only_up_to_a_level_that_is_too_new(tmp_pat
         with pytest.raises(ArchiveError, match=rf"of the archive {TOO_NEW}.*\(--rev 3\)"):
             world.check_restores()
         world.check_restores(3)
-        cluster_version.SUPPORTED_LEVEL = 2
+        cluster_version.SUPPORTED_VERSION = 2
         world.bucket.objects.clear()
         await asyncio.sleep(120)
         world.check_restores()

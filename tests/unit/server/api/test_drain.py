@@ -1,4 +1,4 @@
-"""The calls that a member serves while it sends its clients away."""
+"""The calls that a member serves while it drains its clients."""
 
 import pytest
 from google.protobuf.message import Message

@@ -37,12 +37,12 @@ def test_the_lowest_voter_campaigns_once_a_quorum_is_connected() -> None:
     assert group.nodes[1].role is Role.LEADER
 
 
-@pytest.mark.parametrize("node", [2, 4], ids=["another founder", "a joining member"])
+@pytest.mark.parametrize("node", [2, 4], ids=["another initial member", "a joining member"])
 def test_no_other_member_campaigns(node: int) -> None:
     assert start(Group(3, spare=1), node) == 0
 
 
-def test_a_founder_that_starts_late_does_not_disturb_the_leader() -> None:
+def test_an_initial_member_that_starts_late_does_not_disturb_the_leader() -> None:
     group = Group(3)
     group.nodes[2].campaign()
     group.take(2)

@@ -12,15 +12,15 @@ from raftkv.server.datadir.data_dir import DataDir
 from raftkv.server.datadir.first_start import open_log
 from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.quarantine import DIFFERED, LIMIT, LOST, Kept
-from raftkv.server.recovery.markers import write_mark
+from raftkv.server.recovery.markers import write_marker
 from raftkv.server.recovery.rejoin import check_not_interrupted, start_anew
 from raftkv.store.engine import MANIFEST
 from raftkv.store.wal import format as wal_format
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
 
 DATA = DataDir("/data")
-KNOWN = peer_pb2.KnownMembers(founders=[rpc_pb2.Member(ID=1)])
-HEALTHY = peer_pb2.KnownMembers(founders=KNOWN.founders, healthy_majority=True)
+KNOWN = peer_pb2.KnownMembers(initial_members=[rpc_pb2.Member(ID=1)])
+HEALTHY = peer_pb2.KnownMembers(initial_members=KNOWN.initial_members, healthy_majority=True)
 SEGMENT = f"{DATA.store}/00000001-000000000001.seg"
 
 
@@ -52,7 +52,7 @@ def test_only_the_newest_old_files_are_kept() -> None:
 def test_a_store_that_differed_outlasts_any_number_of_rejoins() -> None:
     disk = FaultyDisk()
     rejoin_as(disk, 1)
-    write_mark(disk, DATA, StateDiffers("a test"))
+    write_marker(disk, DATA, StateDiffers("a test"))
     for member in range(2, LIMIT + 4):
         rejoin_as(disk, member)
     (directory,) = Kept(disk, DATA.path).directories(DIFFERED)
@@ -108,7 +108,7 @@ def test_old_files_make_room_on_a_full_disk_only_if_a_majority_is_healthy(failed
 def test_a_store_that_differed_is_not_deleted_on_a_full_disk() -> None:
     disk = full_disk()
     disk.size_bytes = None
-    write_mark(disk, DATA, StateDiffers("a test"))
+    write_marker(disk, DATA, StateDiffers("a test"))
     disk.leave_free(0)
     with contextlib.suppress(OSError, StartError):
         rejoin_as(disk, 2, HEALTHY)

@@ -76,7 +76,7 @@ def test_progress_is_bookmarkable(world: World) -> None:
     client.stream.periodic_progress()
     client.stream.periodic_progress()
     client.stream.request_progress()
-    client.drain()
+    client.read_all()
     kinds = [(response.watch_id, response.header.revision, len(response.events)) for response in client.responses]
     assert kinds == [(0, 1, 0), (0, 2, 1), (0, 2, 0), (-1, 2, 0)]
 
@@ -121,7 +121,7 @@ def test_invalid_requests_are_refused(world: World, request_: pb.WatchCreateRequ
     client = world.client()
     client.create(watching(b"x", watch_id=3))
     client.create(request_)
-    client.drain()
+    client.read_all()
     answer = client.responses[-1]
     assert (answer.watch_id, answer.created, answer.canceled, answer.cancel_reason) == (-1, True, True, reason)
     assert answer.compact_revision == 0
@@ -134,7 +134,7 @@ def test_watch_ids_are_the_next_free_ones(world: World) -> None:
         client.create(watching(b"k", watch_id=watch_id))
     client.stream.cancel(0)
     client.create(watching(b"k"))
-    client.drain()
+    client.read_all()
     assert [response.watch_id for response in client.responses if response.created] == [0, 1, 2, 7, 3, 4]
 
 
@@ -258,7 +258,7 @@ def test_a_snapshot_neither_loses_nor_repeats_events(world: World, tmp_path: Pat
     for start in (0, 5, 15, 21, 30):
         client.create(watching(b"k", start=start))
     if not unsynced:
-        client.drain()
+        client.read_all()
         world.catch_up()
     late.create(watching(b"k", start=2))
     other.compact(5)
@@ -300,7 +300,7 @@ def test_a_distant_watcher_does_not_delay_a_close_one(world: World, monkeypatch:
     near.create(watching(b"k", start=200))
     for _ in range(2):
         world.catch_up()
-    near.drain()
+    near.read_all()
     assert flat(near) == [200, 201]
     assert far.stream.unsynced
     world.settle()
@@ -314,7 +314,7 @@ def test_the_queue_of_a_paused_reader_is_bounded(world: World) -> None:
     for _ in range(100):
         world.put(b"k", bytes(10_000))
         world.catch_up()
-        quick.drain()
+        quick.read_all()
         assert client.stream.queue.size < watch_queue.QUEUE_BYTES + 20_000
     assert not quick.stream.unsynced
     assert len(client.stream.unsynced) == 10
@@ -326,7 +326,7 @@ def test_the_memory_of_all_watchers_is_bounded(tmp_path: Path) -> None:
     clients = [world.client() for _ in range(4)]
     many = [client.create(watching(b"k%d" % number)) for client in clients for number in range(20)]
     for client in clients:
-        client.drain()
+        client.read_all()
     refused = [watcher for watcher in many if watcher.canceled]
     assert len(refused) == 70
     assert world.hub.memory.watcher_bytes < 11 * watch_hub.WATCHER_BYTES
@@ -336,7 +336,7 @@ def test_the_memory_of_all_watchers_is_bounded(tmp_path: Path) -> None:
     clients.pop(0).stream.close()
     world.clients.pop(0)
     again = clients[0].create(watching(b"again"))
-    clients[0].drain()
+    clients[0].read_all()
     assert not again.canceled
     world.put(b"again")
     world.settle()
@@ -346,7 +346,7 @@ def test_the_memory_of_all_watchers_is_bounded(tmp_path: Path) -> None:
     # All bytes of a long key count.
     long = world.client()
     created = [long.create(watching(bytes(3 * watch_hub.WATCHER_BYTES) + b"%d" % number)) for number in range(5)]
-    long.drain()
+    long.read_all()
     assert [watcher.canceled for watcher in created] == [False, False, True, True, True]
     world.close()
 
@@ -358,7 +358,7 @@ def test_the_memory_of_all_queues_is_bounded_without_losing_events(tmp_path: Pat
     clients = [world.client() for _ in range(20)]
     for number, client in enumerate(clients):
         client.create(watching(b"%d" % number))
-        client.drain()
+        client.read_all()
     for number in range(800):
         world.put(b"%d" % (number % 20), bytes(5_000))
         world.catch_up()
@@ -377,7 +377,7 @@ def test_a_value_in_many_queues_counts_once(tmp_path: Path) -> None:
     clients = [world.client() for _ in range(50)]
     for number, client in enumerate(clients):
         client.create(watching(b"k", bytes((ord("l") + number % 5,))))
-        client.drain()
+        client.read_all()
     for _ in range(2):
         world.put(b"k", bytes(50_000))
     assert 100_000 <= world.hub.memory.queued_bytes < 120_000
@@ -397,15 +397,15 @@ def test_the_limits_of_queues_and_watchers_are_independent(tmp_path: Path) -> No
     world = World(tmp_path / "both", max_bytes=50 * watch_hub.WATCHER_BYTES)
     slow, other = world.client(), world.client()
     slow.create(watching(b"k"))
-    slow.drain()
+    slow.read_all()
     world.put(b"k", bytes(51 * watch_hub.WATCHER_BYTES))
     late = other.create(watching(b"other"))
-    other.drain()
+    other.read_all()
     assert late.created
     assert not late.canceled
-    slow.drain()
+    slow.read_all()
     more = [other.create(watching(b"more")) for _ in range(50)]
-    other.drain()
+    other.read_all()
     assert more[-1].canceled
     for _ in range(5):
         world.put(b"k", bytes(1000))

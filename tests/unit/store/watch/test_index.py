@@ -132,7 +132,7 @@ def test_queues_share_one_encoded_event(world: World, prev_kv: bool) -> None:
     clients = [world.client() for _ in range(500)]
     for number, client in enumerate(clients):
         client.create(pb.WatchCreateRequest(key=b"a%03d" % number, range_end=b"l", prev_kv=prev_kv))
-        client.drain()
+        client.read_all()
     tracemalloc.start()
     before = tracemalloc.get_traced_memory()[0]
     world.put(b"k", bytes(100_000))

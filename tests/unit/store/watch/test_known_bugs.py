@@ -14,7 +14,7 @@ from tests.unit.store.watch.world import Client, World, flat, overflow, watching
 
 def progress(client: Client) -> list[int]:
     """Return the revisions of all responses to progress requests."""
-    client.drain()
+    client.read_all()
     return client.progress
 
 
@@ -25,7 +25,7 @@ def test_requested_progress_does_not_overtake_queued_events(world: World) -> Non
     for _ in range(5):
         world.put(b"k")
         client.stream.request_progress()
-    client.drain()
+    client.read_all()
     received = [(response.watch_id, response.header.revision) for response in client.responses[1:]]
     assert received == [(watch_id, revision) for revision in range(2, 7) for watch_id in (0, -1)]
 
@@ -55,7 +55,7 @@ def test_periodic_progress_does_not_overtake_queued_events(world: World) -> None
     assert all(response.events or response.created for response in client.responses)
     client.stream.periodic_progress()
     client.stream.periodic_progress()
-    client.drain()
+    client.read_all()
     assert client.responses[-1].header.revision == world.store.revision
 
 
@@ -67,14 +67,14 @@ def test_periodic_progress_waits_for_unsynced_watchers(world: World) -> None:
     client.create(watching(b"k", start=2, progress_notify=True))
     client.stream.periodic_progress()
     client.stream.periodic_progress()
-    client.drain()
+    client.read_all()
     assert all(response.created for response in client.responses)
     world.settle()
     assert flat(client) == [2, 3, 4, 5, 6]
     assert all(response.events for response in client.responses[1:])
     client.stream.periodic_progress()
     client.stream.periodic_progress()
-    client.drain()
+    client.read_all()
     assert client.responses[-1].header.revision == 6
 
 
@@ -108,7 +108,7 @@ def test_progress_of_a_future_watcher_never_goes_back(world: World) -> None:
     world.put(b"elsewhere")
     assert progress(client) == [4]
     client.stream.periodic_progress()
-    client.drain()
+    client.read_all()
     assert [response.header.revision for response in client.responses] == [1, 4, 4]
 
 

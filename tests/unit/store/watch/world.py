@@ -91,7 +91,7 @@ class Client:
     def __init__(self, world: "World", *, prompt: bool = False) -> None:
         """A `prompt` client reads while the hub fills its queue."""
         self.world = world
-        self.stream = world.hub.open(lambda: None, self.drain if prompt else None)
+        self.stream = world.hub.open(lambda: None, self.read_all if prompt else None)
         self.watchers: dict[int, ClientWatcher] = {}
         self.progress: list[int] = []
         self.responses: list[pb.WatchResponse] = []
@@ -113,7 +113,7 @@ class Client:
             self._check(response)
         return bool(data)
 
-    def drain(self) -> None:
+    def read_all(self) -> None:
         while self.take():
             pass
 

@@ -220,16 +220,16 @@ def test_the_watch_checker_finds(batches: list[list[int]], reached: int, guarant
     watched.segments.append(WatchSegment(1, reached, [events(*batch) for batch in batches]))
     run.history.watches.append(watched)
     if not guarantee:
-        guarantees.check_watches(run.history, run.model, drained=True)
+        guarantees.check_watches(run.history, run.model, caught_up=True)
         return
     with pytest.raises(Violation, match=guarantee):
-        guarantees.check_watches(run.history, run.model, drained=True)
+        guarantees.check_watches(run.history, run.model, caught_up=True)
 
 
 def watch(run: Run, watched: WatchRecord, start: int, *batches: list[kv_pb2.Event]) -> str:
     """Return the verdict on a watcher that has received these responses, up to the last revision."""
     watched.segments = [WatchSegment(start, run.model.revision, list(batches))]
-    return verdict_of(lambda: guarantees.check_watches(History(watches=[watched]), run.model, drained=True))
+    return verdict_of(lambda: guarantees.check_watches(History(watches=[watched]), run.model, caught_up=True))
 
 
 def test_a_watcher_receives_previous_values_and_filtered_events_only_as_requested() -> None:

@@ -136,9 +136,9 @@ def test_a_learner_is_no_problem_and_no_voter() -> None:
 
 
 def test_mixed_versions_of_raftkv(world: World) -> None:
-    def publish(n: int, version: str, level: int) -> None:
-        world.metric(n, f'raftkv_member_protocol_level{{member_id="{n:x}",version="{version}"}}', level)
-        world.metric(n, "raftkv_protocol_level", 1)
+    def publish(n: int, version: str, number: int) -> None:
+        world.metric(n, f'raftkv_member_cluster_version{{member_id="{n:x}",version="{version}"}}', number)
+        world.metric(n, "raftkv_cluster_version", 1)
 
     publish(1, "1.0.0", 1)
     publish(2, "1.0.0", 1)
@@ -149,8 +149,8 @@ def test_mixed_versions_of_raftkv(world: World) -> None:
     publish(3, "1.1.0", 2)
     assert world.found() == ["note versions"]
     assert list(world.findings()[0].evidence[2:]) == [
-        "m3 runs raftkv 1.1.0, which supports protocol level 2.",
-        "Protocol level 1 is in force.",
+        "m3 runs raftkv 1.1.0, which supports cluster version 2.",
+        "Cluster version 1 is in force.",
     ]
 
 
@@ -290,10 +290,10 @@ def test_a_slow_leader_should_transfer_leadership_and_its_links_are_not_blamed(w
 
 def test_a_stalled_disk(world: World) -> None:
     world.metric(2, "raftkv_disk_stalled", 0, 1)
-    world.metric(2, "raftkv_sending_clients_away", 0, 1)
+    world.metric(2, "raftkv_draining_clients", 0, 1)
     world.seen[2].reads = [Read(0, "raftkv: this member sends its clients to the others")] * 7
     assert world.found() == ["warning stalled-disk m2"]
-    assert "It sends its clients to the other members." in world.findings()[0].evidence
+    assert "It drains its clients to the other members." in world.findings()[0].evidence
     assert judge(world.facts()).tolerated_failures == 0
 
 

@@ -16,7 +16,7 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.raft import Entry, EntryKind, LostEntries
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.server.datadir.data_dir import DataDir
-from raftkv.server.recovery.markers import write_mark
+from raftkv.server.recovery.markers import write_marker
 from raftkv.server.recovery.repair import keep_differing_store
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
@@ -328,16 +328,16 @@ def test_a_missing_log_is_refused_unless_the_loss_is_accepted(source: Source) ->
 
 def test_data_that_its_member_has_marked_as_wrong_is_not_reported_as_complete(source: Source) -> None:
     source.close()
-    write_mark(OsDisk(), DataDir(str(source.root)), LostEntries())
+    write_marker(OsDisk(), DataDir(str(source.root)), LostEntries())
     refuses(source, "older than what this member has acknowledged.*--accept-loss")
-    write_mark(OsDisk(), DataDir(str(source.root)), StateDiffers())
+    write_marker(OsDisk(), DataDir(str(source.root)), StateDiffers())
     assert len(saved(source, accept_loss=True)[0].lost) == 2
 
 
 def test_a_store_that_differed_is_salvaged_until_a_repair_has_replaced_it(source: Source) -> None:
     source.close()
     data_dir = DataDir(str(source.root))
-    write_mark(OsDisk(), data_dir, StateDiffers())
+    write_marker(OsDisk(), data_dir, StateDiffers())
     keep_differing_store(OsDisk(), data_dir, "a test")
     (problem,) = saved(source)[0].lost
     assert "has differed" in problem

@@ -1,4 +1,4 @@
-"""A server that sends its clients away, frame by frame."""
+"""A server that drains its clients, frame by frame."""
 
 import asyncio
 import contextlib
@@ -14,9 +14,9 @@ from h2.settings import SettingCodes
 from raftkv.protocol.drain import FAILOVER_HEADER_BYTES
 from raftkv.protocol.status import Code, StatusError
 from raftkv.transport.grpc import App
-from raftkv.transport.grpc.drain import CallScreen, Headers, refuse
+from raftkv.transport.grpc.drain import GrpcDrainPolicy, Headers, refuse
 from raftkv.transport.http import HttpServer, connection, listen
-from raftkv.transport.http.drain import MAX_UNDECIDED, Away
+from raftkv.transport.http.drain import MAX_UNDECIDED, DrainPolicy
 from tests.unit.transport.grpc.service import Service
 from tests.unit.transport.grpc.wire import WAIT_SECONDS, Wire, connect, message
 from tests.unit.transport.grpc.wire_calls import ECHO, TALK, talking
@@ -44,28 +44,28 @@ class Site:
     service: Service
     app: App
     server: HttpServer
-    turned_away: int = 0
+    drained_calls: int = 0
 
-    def send_away(self) -> None:
+    def drain(self) -> None:
         def count() -> None:
-            self.turned_away += 1
+            self.drained_calls += 1
 
-        screen = CallScreen(serves, lambda: StatusError(Code.UNAVAILABLE, "go"), count)
-        self.server.send_away(Away("why", screen, partial(refuse, refuses)))
+        screen = GrpcDrainPolicy(serves, lambda: StatusError(Code.UNAVAILABLE, "go"), count)
+        self.server.set_drain_policy(DrainPolicy("why", screen, partial(refuse, refuses)))
 
 
 @contextlib.asynccontextmanager
-async def site(settings: dict[SettingCodes, int] | None = None, *, away: bool) -> AsyncIterator[tuple[Site, Wire]]:
-    """Run the test service, and connect to it: after it has begun to send clients away, or while it serves them."""
+async def site(settings: dict[SettingCodes, int] | None = None, *, draining: bool) -> AsyncIterator[tuple[Site, Wire]]:
+    """Run the test service, and connect to it: after it has begun to drain clients, or while it serves them."""
     service = Service()
     app = service.app()
     one = Site(service, app, HttpServer(app, listen("127.0.0.1", 0), grace_seconds=1.0))
     await one.server.start()
     try:
-        if away:
-            one.send_away()
+        if draining:
+            one.drain()
         async with connect(one.server.address, settings) as wire:
-            if not away:
+            if not draining:
                 await wire.ping()
             yield one, wire
     finally:
@@ -87,10 +87,10 @@ async def has_been_read(one: Site) -> None:
 
 def test_a_call_that_has_started_is_covered_by_the_goaway_and_answered() -> None:
     async def scenario() -> None:
-        async with site(away=False) as (one, wire):
+        async with site(draining=False) as (one, wire):
             started = await wire.open(ECHO, body=message(b"wait"), end=True)
             await one.service.entered.wait()
-            one.send_away()
+            one.drain()
             crossing = await wire.open(ECHO, body=message(b"write"), end=True)
             assert await last_stream(wire) == started
             await wire.ping()
@@ -104,13 +104,13 @@ def test_a_call_that_has_started_is_covered_by_the_goaway_and_answered() -> None
 
 def test_the_client_may_close_first_but_not_stay_forever(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
-        async with site(away=False) as (one, wire):
-            one.send_away()
+        async with site(draining=False) as (one, wire):
+            one.drain()
             assert await last_stream(wire) == 0
             await wire.ping()
         monkeypatch.setattr(connection, "CLOSE_SECONDS", 0.0)
-        async with site(away=False) as (one, wire):
-            one.send_away()
+        async with site(draining=False) as (one, wire):
+            one.drain()
             await wire.until(lambda: wire.closed)
 
     asyncio.run(scenario())
@@ -118,11 +118,11 @@ def test_the_client_may_close_first_but_not_stay_forever(monkeypatch: pytest.Mon
 
 def test_settings_are_delayed_until_the_server_serves_again() -> None:
     async def scenario() -> None:
-        async with site(away=True) as (one, wire):
+        async with site(draining=True) as (one, wire):
             reading = asyncio.create_task(wire.read())
             await has_been_read(one)
             assert not reading.done()
-            one.server.send_away(None)
+            one.server.set_drain_policy(None)
             await reading
             assert (await wire.call(ECHO, message(b"write"))).messages == [b"write"]
             assert not wire.goaways
@@ -134,7 +134,7 @@ def test_the_delay_of_settings_ends_by_itself(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(connection, "SETTINGS_DELAY_SECONDS", 0.01)
 
     async def scenario() -> None:
-        async with site(away=True) as (_, wire):
+        async with site(draining=True) as (_, wire):
             await wire.ping()
 
     asyncio.run(scenario())
@@ -142,7 +142,7 @@ def test_the_delay_of_settings_ends_by_itself(monkeypatch: pytest.MonkeyPatch) -
 
 def test_a_request_that_is_not_grpc_is_served_without_delay() -> None:
     async def scenario() -> None:
-        async with site(away=True) as (_, wire):
+        async with site(draining=True) as (_, wire):
             answer = await wire.end_of(await wire.open("/livez", end=True, method="GET", content_type=None))
             assert (answer.headers[":status"], wire.goaways) == ("404", [])
 
@@ -150,10 +150,10 @@ def test_a_request_that_is_not_grpc_is_served_without_delay() -> None:
 
 
 def test_goaway_excludes_the_first_call_that_is_not_served_and_all_later_ones() -> None:
-    """The verdict on the first two needs their messages, which arrive last and in the wrong order."""
+    """The decision on the first two needs their messages, which arrive last and in the wrong order."""
 
     async def scenario() -> None:
-        async with site(away=True) as (one, wire):
+        async with site(draining=True) as (one, wire):
             local, write = await wire.open(ECHO), await wire.open(ECHO)
             later = await wire.open(ECHO, body=message(b"local"), end=True)
             await wire.data(write, message(b"write"), end=True)
@@ -164,14 +164,14 @@ def test_goaway_excludes_the_first_call_that_is_not_served_and_all_later_ones() 
             assert (await wire.end_of(local)).messages == [b"local"]
             await wire.ping()
             assert [wire.answers[stream].header_blocks for stream in (write, later)] == [0, 0]
-            assert (one.service.calls, one.turned_away) == (1, 1)
+            assert (one.service.calls, one.drained_calls) == (1, 1)
 
     asyncio.run(scenario())
 
 
 def test_a_call_after_the_excluded_one_can_get_a_status_before_the_goaway() -> None:
     async def scenario() -> None:
-        async with site(away=True) as (one, wire):
+        async with site(draining=True) as (one, wire):
             write, stream = await wire.open(ECHO), await wire.open(TALK)
             await wire.data(write, message(b"write"), end=True)
             assert await last_stream(wire) == 0
@@ -181,18 +181,18 @@ def test_a_call_after_the_excluded_one_can_get_a_status_before_the_goaway() -> N
     asyncio.run(scenario())
 
 
-def test_a_compressed_message_is_screened_too() -> None:
+def test_a_compressed_message_is_inspected_too() -> None:
     async def scenario() -> None:
-        async with site(away=True) as (_, wire):
+        async with site(draining=True) as (_, wire):
             answer = await wire.call(ECHO, message(gzip.compress(b"local"), 1), [("grpc-encoding", "gzip")])
             assert answer.messages == [b"local"]
 
     asyncio.run(scenario())
 
 
-def test_only_a_few_requests_wait_for_a_verdict() -> None:
+def test_only_a_few_requests_wait_for_a_decision() -> None:
     async def scenario() -> None:
-        async with site(away=True) as (_, wire):
+        async with site(draining=True) as (_, wire):
             for _ in range(MAX_UNDECIDED + 1):
                 await wire.open(ECHO)
             assert await last_stream(wire) == 0
@@ -200,13 +200,13 @@ def test_only_a_few_requests_wait_for_a_verdict() -> None:
     asyncio.run(scenario())
 
 
-def test_a_request_that_waits_for_a_verdict_starts_when_the_server_serves_again() -> None:
+def test_a_request_that_waits_for_a_decision_starts_when_the_server_serves_again() -> None:
     async def scenario() -> None:
-        async with site(away=True) as (one, wire):
+        async with site(draining=True) as (one, wire):
             await wire.open(ECHO)
             behind = await wire.open(ECHO, body=message(b"write"), end=True)
             await wire.ping()
-            one.server.send_away(None)
+            one.server.set_drain_policy(None)
             assert (await wire.end_of(behind)).messages == [b"write"]
 
     asyncio.run(scenario())
@@ -215,8 +215,8 @@ def test_a_request_that_waits_for_a_verdict_starts_when_the_server_serves_again(
 @pytest.mark.parametrize("new", [False, True])
 def test_a_client_that_fails_over_gets_a_status_and_keeps_its_connection(new: bool) -> None:
     async def scenario() -> None:
-        async with site(OWN_CLIENT, away=new) as (one, wire):
-            one.send_away()
+        async with site(OWN_CLIENT, draining=new) as (one, wire):
+            one.drain()
             await wire.ping()
             assert (await wire.call(ECHO, message(b"write"))).status == (Code.UNAVAILABLE, "go")
             assert (await wire.call(ECHO, message(b"local"))).messages == [b"local"]
@@ -227,7 +227,7 @@ def test_a_client_that_fails_over_gets_a_status_and_keeps_its_connection(new: bo
 
 def test_streams_of_the_given_methods_end() -> None:
     async def scenario() -> None:
-        async with site(away=False) as (one, wire):
+        async with site(draining=False) as (one, wire):
             stream = await talking(wire)
             one.app.end_streams([], lambda: StatusError(Code.UNAVAILABLE, "others"))
             await wire.ping()

@@ -516,7 +516,7 @@ def test_requests_after_goaway_are_ignored() -> None:
         client = Client(app)
         client.send(client.headers(1, GET))
         await run_iterations()
-        client.connection.drain()
+        client.connection.shutdown()
         await run_iterations()
         assert client.goaway() == (1, 0)
         client.send(
@@ -533,14 +533,14 @@ def test_requests_after_goaway_are_ignored() -> None:
     run(scenario)
 
 
-def test_a_draining_connection_closes_after_its_last_response() -> None:
+def test_a_connection_that_shuts_down_closes_after_its_last_response() -> None:
     """Even if the application finished long ago, and only the client's window delayed the response."""
 
     async def scenario() -> None:
         client = Client(App(large), settings=[(frames.INITIAL_WINDOW_SIZE, 10)])
         client.send(client.headers(1, GET), client.headers(3, GET))
         await run_iterations()
-        client.connection.drain()
+        client.connection.shutdown()
         await run_iterations()
         assert not client.transport.ended
         client.send(frames.number_frame(frames.WINDOW_UPDATE, 1, 5000), frames.number_frame(frames.RST_STREAM, 3, 8))

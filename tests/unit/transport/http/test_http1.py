@@ -286,7 +286,7 @@ def test_a_client_that_disconnects_cancels_its_request() -> None:
     run(scenario)
 
 
-def test_a_draining_connection_responds_before_it_closes() -> None:
+def test_a_connection_that_shuts_down_responds_before_it_closes() -> None:
     async def scenario() -> None:
         release = asyncio.Event()
 
@@ -297,8 +297,8 @@ def test_a_draining_connection_responds_before_it_closes() -> None:
         client, idle = Client(App(late)), Client(App(plain(b"ok")))
         await idle.ask(GET)
         await client.ask(GET + GET)
-        client.connection.drain()
-        idle.connection.drain()
+        client.connection.shutdown()
+        idle.connection.shutdown()
         assert (client.transport.ended, idle.transport.ended) == (False, True)
         release.set()
         assert (await client.ask(b"")).count(b"HTTP/1.1 200") == 1

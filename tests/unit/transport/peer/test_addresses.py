@@ -69,6 +69,6 @@ def test_a_voter_that_an_unapplied_entry_adds_can_be_asked_for_its_vote(learner:
     assert (added_voter(data), book.urls.get(3)) == ((0, None) if learner else (3, (C,)))
 
 
-def test_a_new_member_prefers_the_addresses_it_was_given_to_those_of_the_founders() -> None:
+def test_a_new_member_prefers_the_addresses_it_was_given_to_those_of_the_initial_members() -> None:
     given = rpc_pb2.Member(ID=1, peerURLs=[MOVED]), rpc_pb2.Member(ID=3, peerURLs=[C])
     assert founded(Store(Backend()), *given).address_book(3, ()).urls[1] == (MOVED,)
