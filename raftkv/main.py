@@ -31,7 +31,7 @@ from raftkv.system.build_info import VERSION
 from raftkv.system.stdio import run_command
 
 if TYPE_CHECKING:
-    from raftkv.server.member import Member
+    from raftkv.server.member import MemberServer
 
 logger = logging.getLogger("raftkv")
 
@@ -180,10 +180,10 @@ COMMANDS = {
 
 
 async def _run(config: Config) -> int:
-    from raftkv.server.member import Member
+    from raftkv.server.member import MemberServer
 
     asked = _stop_event()
-    member = Member(config, collect_garbage=_collect_garbage)
+    member = MemberServer(config, collect_garbage=_collect_garbage)
     starting = asyncio.ensure_future(member.start())
     await _first(starting, asked)
     if not starting.done():
@@ -215,7 +215,7 @@ async def _run(config: Config) -> int:
         announcing.cancel()
 
 
-async def _announce_ready(member: "Member") -> None:
+async def _announce_ready(member: "MemberServer") -> None:
     """As in etcd, a member is ready once it has a quorum: a rolling restart may then go on to the next one."""
     await member.wait_ready()
     await asyncio.to_thread(systemd.notify_ready)
@@ -251,7 +251,7 @@ def _set_aside(phase: str, info: dict[str, int]) -> None:
         gc.freeze()
 
 
-async def _until_stopped(member: "Member", asked: "asyncio.Future[None]") -> int:
+async def _until_stopped(member: "MemberServer", asked: "asyncio.Future[None]") -> int:
     died = asyncio.ensure_future(member.wait_failed())
     removed = asyncio.ensure_future(member.wait_removed())
     await _first(died, asked, removed)
@@ -294,7 +294,7 @@ async def _first(*futures: "asyncio.Future[None] | asyncio.Future[BaseException]
     await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
 
 
-def _die(member: "Member", reason: BaseException) -> NoReturn:
+def _die(member: "MemberServer", reason: BaseException) -> NoReturn:
     """End the process immediately: memory may be ahead of the disk, so nothing more may be sent or written."""
     from raftkv.replica.runtime.failures import explain
 

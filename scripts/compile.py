@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parent.parent
 MODULES = (
     "protocol/chunked protocol/wire",
     "raft/config raft/configuration raft/leader raft/log raft/messages raft/node raft/progress raft/read_only",
-    "raft/succession",
+    "raft/ready raft/succession",
     "replica/driver/applier replica/driver/conf_changes replica/driver/consensus replica/driver/headers",
     "replica/driver/inbox replica/driver/leadership replica/driver/log_writer replica/driver/proposals",
     "replica/driver/reads replica/driver/ready_loop replica/driver/responder replica/driver/ticker",

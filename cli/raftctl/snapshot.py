@@ -19,7 +19,7 @@ from raftkv.backup.snapshot import EtcdFile, OfflineError, Summary, examine, ran
 from raftkv.system.progress_bars import progress_bars
 
 if TYPE_CHECKING:
-    from raftkv.tools.salvage import Report
+    from raftkv.tools.salvage import SalvageReport
 
 snapshot = CommandGroup(
     "snapshot",
@@ -230,7 +230,7 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
     print(f"Salvaged {saved}. Nothing is missing.", file=sys.stderr)
 
 
-def _findings(report: "Report") -> Iterator[tuple[str, str, str]]:
+def _findings(report: "SalvageReport") -> Iterator[tuple[str, str, str]]:
     for key, revision in report.recovered:
         yield "recovered value", golang.quote(key), f"the log had an intact copy of revision {revision}"
     for problem in report.lost:
@@ -244,7 +244,7 @@ def _findings(report: "Report") -> Iterator[tuple[str, str, str]]:
         yield f"undecided {one.operation}", f"entry {one.entry}", one.reason + keys
 
 
-def _salvage_record(report: "Report") -> dict[str, object]:
+def _salvage_record(report: "SalvageReport") -> dict[str, object]:
     return {
         "complete": report.complete,
         "totalKey": report.keys,

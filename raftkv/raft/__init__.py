@@ -6,7 +6,7 @@ Example:
 
     >>> from random import Random
     >>> members = ConfState(voters=(1, 2, 3))
-    >>> nodes = {id: RaftNode(Config(id=id, random=Random(id)), members, HardState(), []) for id in members.voters}
+    >>> nodes = {id: RaftNode(RaftConfig(id=id, random=Random(id)), members, HardState(), []) for id in members.voters}
     >>> def run() -> None:
     ...     while node := next((node for node in nodes.values() if node.has_ready()), None):
     ...         ready = node.ready()
@@ -26,7 +26,7 @@ Example:
     node 3 applies b'x=1' at index 2
 """
 
-from .config import Config, DiskStatus, ReadState, Ready, Role
+from .config import DiskStatus, RaftConfig, Role
 from .configuration import NOBODY, ChangeRefused, ConfState, NodeId
 from .messages import (
     AppendEntries,
@@ -52,6 +52,7 @@ from .messages import (
 )
 from .node import RaftNode
 from .progress import Progress, ProgressState
+from .ready import ReadState, Ready
 
 __all__ = [
     "NOBODY",
@@ -59,7 +60,6 @@ __all__ = [
     "AppendEntriesResponse",
     "ChangeRefused",
     "ConfState",
-    "Config",
     "ConflictingHistories",
     "DiskStatus",
     "Entry",
@@ -76,6 +76,7 @@ __all__ = [
     "ProgressState",
     "ProposalDropped",
     "Propose",
+    "RaftConfig",
     "RaftNode",
     "ReadIndex",
     "ReadIndexResponse",

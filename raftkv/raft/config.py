@@ -1,12 +1,10 @@
-"""Settings of a node, and the values it returns."""
+"""The settings of a node, its role, and the condition of its disk."""
 
 import random
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum
 
 from .configuration import NOBODY, NodeId
-from .messages import Entry, HardState, Message, SnapshotMetadata
 
 
 class Role(Enum):
@@ -19,7 +17,7 @@ class Role(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Config:
+class RaftConfig:
     """Settings of one node. Times are in ticks, sizes in bytes of entry data.
 
     Raises:
@@ -57,44 +55,3 @@ class DiskStatus:
     """Whether the disk is nearly full. A learner then gets no entries."""
     damaged: bool = False
     """Whether a file of the state machine is known to be damaged."""
-
-
-@dataclass(frozen=True, slots=True)
-class ReadState:
-    """The read with this context is linearizable once `index` has been applied."""
-
-    context: bytes
-    index: int
-
-
-@dataclass(slots=True, kw_only=True)
-class Ready:
-    """Work that has accumulated since the last Ready."""
-
-    hard_state: HardState | None
-    """To make durable, like `entries` and `snapshot`; None: unchanged."""
-    entries: Sequence[Entry]
-    snapshot: SnapshotMetadata | None
-    messages: Sequence[Message]
-    """May be sent immediately."""
-    messages_after_persist: Sequence[Message]
-    """May be sent once this Ready and all earlier ones are durable."""
-    committed: Sequence[Entry]
-    """Entries to apply."""
-    read_states: Sequence[ReadState]
-    leader: NodeId | None
-    """The new leader, `NOBODY` if there is none any more; None: unchanged."""
-
-    @property
-    def must_sync(self) -> bool:
-        """Whether there is anything to make durable."""
-        return bool(self.entries) or self.hard_state is not None or self.snapshot is not None
-
-
-@dataclass(slots=True)
-class Outbox:
-    """Output collected for the next Ready."""
-
-    messages: list[Message] = field(default_factory=list)
-    messages_after_persist: list[Message] = field(default_factory=list)
-    read_states: list[ReadState] = field(default_factory=list)

@@ -8,7 +8,7 @@ before they are durable on its own disk, and counts its own copy when `persisted
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from .config import Config, Outbox, ReadState
+from .config import RaftConfig
 from .configuration import NOBODY, ConfigurationHistory, NodeId
 from .log import RaftLog
 from .messages import (
@@ -30,6 +30,7 @@ from .messages import (
 )
 from .progress import Progress, ProgressState
 from .read_only import Read, ReadRounds
+from .ready import Outbox, ReadState
 
 
 class Leader:
@@ -42,7 +43,7 @@ class Leader:
     4. No entry after a configuration change is committed before that change has been applied.
     """
 
-    def __init__(self, config: Config, term: int, log: RaftLog, members: ConfigurationHistory, out: Outbox) -> None:
+    def __init__(self, config: RaftConfig, term: int, log: RaftLog, members: ConfigurationHistory, out: Outbox) -> None:
         self._config = config
         self._id = config.id
         self._term = term

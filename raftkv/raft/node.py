@@ -24,7 +24,7 @@ from collections.abc import Callable, Sequence
 from functools import wraps
 from typing import Any, TypeVar, cast
 
-from .config import Config, DiskStatus, Outbox, ReadState, Ready, Role
+from .config import DiskStatus, RaftConfig, Role
 from .configuration import NOBODY, ConfigurationHistory, ConfState, NodeId
 from .leader import Leader
 from .log import RaftLog
@@ -51,6 +51,7 @@ from .messages import (
     TimeoutNow,
 )
 from .progress import Progress
+from .ready import Outbox, ReadState, Ready
 from .succession import Succession
 
 Method = TypeVar("Method", bound=Callable[..., Any])
@@ -93,7 +94,7 @@ class RaftNode:
 
     def __init__(
         self,
-        config: Config,
+        config: RaftConfig,
         conf_state: ConfState,
         hard_state: HardState,
         entries: Sequence[Entry],

@@ -16,7 +16,7 @@ from raftkv.raft import Entry, EntryKind, HardState, RaftNode, Role
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import Environment, ReplicaOptions
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.replacement import Refused, has_healthy_majority
+from raftkv.replica.requests.replacement import has_healthy_majority
 from raftkv.replica.state.membership import Membership, added_voter
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.api.messages import decode

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from raftkv import system
 from raftkv.server.config.flags import parse
-from raftkv.server.member import Member
+from raftkv.server.member import MemberServer
 from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.loop_thread import LoopThread
@@ -33,7 +33,7 @@ class EmbeddedMember(Endpoints):
             ports = self._exit.enter_context(reserved_ports())
             self.port: int = ports.client
             arguments = ["--data-dir", data, *Address(ports).flags(), *flags]
-            member = Member(parse(arguments, {"RAFTKV_CONFIG_FILE": os.devnull}), clock=system.real_monotonic)
+            member = MemberServer(parse(arguments, {"RAFTKV_CONFIG_FILE": os.devnull}), clock=system.real_monotonic)
             thread = LoopThread()
             self._exit.callback(thread.stop, member.stop)
             thread.run(_start(member))
@@ -46,7 +46,7 @@ class EmbeddedMember(Endpoints):
         return f"{self.host}:{self.port}"
 
 
-async def _start(member: Member) -> None:
+async def _start(member: MemberServer) -> None:
     async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
         await member.start()
         # Some clients replace their endpoints with those of the member list, so these must have been published.

@@ -14,7 +14,7 @@ from raftkv.client._core.tls import ClientTls
 from raftkv.system import real_monotonic
 from raftkv.testing.addresses import Address
 from raftkv.testing.endpoints import Endpoints
-from raftkv.testing.links import Loopback, Network
+from raftkv.testing.links import Loopback, NetworkLayout
 from raftkv.testing.process import MemberProcess, reported_leader
 from raftkv.testing.program import RAFTKV, Program
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS, until
@@ -36,7 +36,7 @@ class MemberGroup(Endpoints):
         flags: Sequence[str] = (),
         program: Program = RAFTKV,
         directory: Path | str | None = None,
-        network: Network | None = None,
+        network: NetworkLayout | None = None,
         tls: ClientTls | None = None,
         peer_tls: bool = False,
         start: bool = True,

@@ -20,7 +20,7 @@ Undo = Callable[[], None]
 MemberFactory = Callable[[Address], MemberProcess]
 
 
-class Network(Protocol):
+class NetworkLayout(Protocol):
     """Gives members their addresses."""
 
     def attach(self, name: str, create: MemberFactory) -> MemberProcess:
@@ -30,7 +30,7 @@ class Network(Protocol):
         """Remove the network, in any state. The members must have exited."""
 
 
-class Links(Network, Protocol):
+class Links(NetworkLayout, Protocol):
     """A network with faults. Faults may overlap, and each returns a function that ends only that fault."""
 
     def cut(self, links: Collection[Link]) -> Undo:
@@ -41,7 +41,8 @@ class Links(Network, Protocol):
 
 
 class Loopback:
-    """A `Network` in which members connect directly. The first members get the given `ports`, the others free ones."""
+    """A `NetworkLayout` in which members connect directly. The first members get the given `ports`, the others free
+    ones."""
 
     def __init__(self, ports: Iterable[Ports] = ()) -> None:
         self._given = iter(ports)

@@ -30,7 +30,7 @@ from raftkv.store.engine import MANIFEST, META
 from raftkv.store.wal import Wal
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk, Outage
+from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
 from raftkv.tools.simulation.liveness import BeyondRepair, excuse
 from raftkv.tools.simulation.machine import THREADS, Machine, Process
 from raftkv.tools.simulation.options import REJOINS, REPAIRS, Options
@@ -143,7 +143,7 @@ def test_a_late_store_for_a_repair_is_not_taken_for_a_snapshot_of_a_leader(quiet
 
 
 def fail_reads(machine: Machine, *, passing: bool) -> None:
-    machine.disk.outage = Outage(machine.data_dir.store, ("read",), errno.EIO, 1.0, passing)
+    machine.disk.outage = DiskOutage(machine.data_dir.store, ("read",), errno.EIO, 1.0, passing)
 
 
 @pytest.mark.parametrize("needs_value", ["an entry", "a response", "a range"])
@@ -292,7 +292,9 @@ def test_a_new_voter_starts_while_a_repair_needs_it(quiet: SimulatedCluster, unr
     quiet.run_for(3.0)
     machine = quiet.machines[0]
     if unreadable_seconds:
-        machine.disk.outage = Outage(f"{machine.data_dir.path}/known-peers", ("read",), errno.EIO, 1.0, passing=True)
+        machine.disk.outage = DiskOutage(
+            f"{machine.data_dir.path}/known-peers", ("read",), errno.EIO, 1.0, passing=True
+        )
     restart_damaged(quiet)
     quiet.run_for(unreadable_seconds)
     machine.disk.outage = None
@@ -338,7 +340,7 @@ def test_a_member_in_repair_does_not_guess_who_took_part_while_its_list_is_unrea
     own, other = running(machine).identity, running(quiet.machines[1]).identity
     quiet.kill(1, power=False)
     quiet.kill(2, power=False)
-    machine.disk.outage = Outage(f"{machine.data_dir.path}/known-peers", ("read",), errno.EIO, 1.0, passing=True)
+    machine.disk.outage = DiskOutage(f"{machine.data_dir.path}/known-peers", ("read",), errno.EIO, 1.0, passing=True)
     restart_damaged(quiet)
     quiet.run_for(1.0)
     assert quiet.repairing(0)
@@ -724,7 +726,7 @@ def test_a_member_in_repair_votes_once_its_unreadable_list_is_deleted(
     path = f"{machine.data_dir.path}/known-peers"
     tear_log(cluster, only_on_member_0=False)
     cluster.kill(0, power=False)
-    machine.disk.outage = Outage(path, ("read",), errno.EIO, 1.0, passing=False)
+    machine.disk.outage = DiskOutage(path, ("read",), errno.EIO, 1.0, passing=False)
     cluster.start(0)
     assert not cluster.run_until(lambda: cluster.leader() is not None, 10.0)
     assert f"{path} cannot be read. If the error persists, delete the file" in caplog.text
@@ -774,7 +776,7 @@ def test_a_list_that_was_briefly_unreadable_does_not_forget_a_candidate() -> Non
     disk = FaultyDisk()
     disk.make_directory("/member")
     write_known_peers(disk, "/member", [1])
-    disk.outage = Outage("/member", ("read",), errno.EIO, 1.0, passing=True)
+    disk.outage = DiskOutage("/member", ("read",), errno.EIO, 1.0, passing=True)
     known_peers = KnownPeers(disk, "/member")
     assert not known_peers.remember_now(3)
     disk.outage = None

@@ -11,7 +11,7 @@ from raftkv.store.engine import Backend, StoreDamaged
 from raftkv.store.mvcc.index import KeyIndex
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import FaultyDisk, Outage
+from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
 from raftkv.tools.simulation.options import Options
 from raftkv.tools.simulation.run import run
 from tests.simulation.calls import get, put
@@ -66,7 +66,7 @@ def test_syncing_a_directory_does_not_sync_another() -> None:
 
 def test_a_full_store_neither_stops_a_member_nor_justifies_a_stop(cluster: SimulatedCluster) -> None:
     machine = cluster.machines[0]
-    machine.disk.outage = Outage(machine.data_dir.store, ("write",), errno.ENOSPC, 1.0)
+    machine.disk.outage = DiskOutage(machine.data_dir.store, ("write",), errno.ENOSPC, 1.0)
     cluster.run_for(5.0)
     assert machine.disk.failed
     assert get(cluster, 0, b"a") == b"1"

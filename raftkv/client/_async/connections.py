@@ -9,7 +9,7 @@ from typing import TypeVar
 from raftkv.client import rpcs
 from raftkv.client._async.login import LOGIN_RETRIES, AsyncLogin
 from raftkv.client._async.runtime import Background, Signal, run_blocking, sleep
-from raftkv.client._async.transport import Stream, Transport
+from raftkv.client._async.transport import BidiStream, Transport
 from raftkv.client._core import causes, endpoints
 from raftkv.client._core.channels import ChannelSettings
 from raftkv.client._core.failover import Attempts, Rotation
@@ -124,8 +124,8 @@ class AsyncConnections:
         return await self._prepare(self._attempts(True, timeout, None))
 
     def open(
-        self, target: str, rpc: Rpc[Q, A], token: str, deliver: Callable[[Stream[Q, A], A | StatusError], None]
-    ) -> Stream[Q, A]:
+        self, target: str, rpc: Rpc[Q, A], token: str, deliver: Callable[[BidiStream[Q, A], A | StatusError], None]
+    ) -> BidiStream[Q, A]:
         """Open a bidirectional stream to an endpoint that `connect` has returned.
 
         Raises:

@@ -15,7 +15,7 @@ from raftkv.client import rpcs
 from raftkv.client._async.connections import AsyncConnections
 from raftkv.client._async.runtime import Signal
 from raftkv.client._async.shared_stream import AsyncSharedStream
-from raftkv.client._async.transport import Stream
+from raftkv.client._async.transport import BidiStream
 from raftkv.client.errors import ClientError, Unavailable
 from raftkv.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from raftkv.protocol.status import Code
@@ -135,7 +135,7 @@ class AsyncLeaseStream(AsyncSharedStream[LeaseKeepAliveRequest, LeaseKeepAliveRe
         rounds = self._timeouts // len(self.connections.rotation.targets)
         return max(self._unanswered[0][1], self._answered_at) + self._renewal_timeout * (1 + min(rounds, MAX_ROUNDS))
 
-    async def _work(self, stream: Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
+    async def _work(self, stream: BidiStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
         now = time.monotonic()
         if now >= self._give_up_at():
             self._timeouts += 1

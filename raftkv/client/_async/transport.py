@@ -37,7 +37,7 @@ def _keep(task: asyncio.Task[None]) -> asyncio.Task[None]:
     return task
 
 
-class Stream(Generic[Q, A]):
+class BidiStream(Generic[Q, A]):
     """A bidirectional stream. It passes each response to `deliver`, and then the status that it ended with."""
 
     def __init__(
@@ -45,7 +45,7 @@ class Stream(Generic[Q, A]):
         channel: "_Channel",
         rpc: Rpc[Q, A],
         metadata: Metadata,
-        deliver: Callable[["Stream[Q, A]", A | StatusError], None],
+        deliver: Callable[["BidiStream[Q, A]", A | StatusError], None],
     ) -> None:
         self._channel = channel
         self._thread = threading.get_ident()
@@ -82,7 +82,7 @@ class Stream(Generic[Q, A]):
             while True:
                 await self._call.write(await self._requests.get())
 
-    async def _read(self, rpc: Rpc[Q, A], deliver: Callable[["Stream[Q, A]", A | StatusError], None]) -> None:
+    async def _read(self, rpc: Rpc[Q, A], deliver: Callable[["BidiStream[Q, A]", A | StatusError], None]) -> None:
         end = stream_ended()
         try:
             async for response in self._call:
@@ -140,7 +140,7 @@ class Transport:
     def __init__(self) -> None:
         self._settings: dict[str, ChannelSettings] = {}
         self._channels: dict[str, _Channel] = {}
-        self._streams: set[Stream[Any, Any]] = set()
+        self._streams: set[BidiStream[Any, Any]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._closed = False
 
@@ -213,14 +213,18 @@ class Transport:
             forks.ASYNC.calls.pop(entry, None)
 
     def open(
-        self, target: str, rpc: Rpc[Q, A], metadata: Metadata, deliver: Callable[[Stream[Q, A], A | StatusError], None]
-    ) -> Stream[Q, A]:
+        self,
+        target: str,
+        rpc: Rpc[Q, A],
+        metadata: Metadata,
+        deliver: Callable[[BidiStream[Q, A], A | StatusError], None],
+    ) -> BidiStream[Q, A]:
         """Open a bidirectional stream."""
         call = object()
         try:
             if not forks.ASYNC.admits(call):
                 raise closed_for_fork()
-            stream = Stream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
+            stream = BidiStream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
         except BaseException:
             forks.ASYNC.calls.pop(call, None)
             raise

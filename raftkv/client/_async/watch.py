@@ -8,7 +8,7 @@ from typing import Generic, Self, TypeVar
 
 from raftkv.client._async.runtime import current_owner
 from raftkv.client._async.session import AsyncSession
-from raftkv.client._async.watch_stream import Watcher
+from raftkv.client._async.watch_stream import Subscription
 from raftkv.client._core.deadline import Deadline
 from raftkv.client._core.scope import Scope
 from raftkv.client._results import Batch, Event, Header
@@ -33,7 +33,7 @@ class AsyncWatch(Generic[V]):
         self._session = session
         self._stream = session.watches
         self._scope = scope
-        self._watcher = Watcher(request)
+        self._watcher = Subscription(request)
         self._events: deque[kv_pb2.Event] = deque()
         """The unread events of the response that `_header` belongs to."""
         self._header = rpc_pb2.ResponseHeader()

@@ -19,7 +19,7 @@ from raftkv.client import rpcs
 from raftkv.client._async.connections import AsyncConnections
 from raftkv.client._async.runtime import Signal
 from raftkv.client._async.shared_stream import BROKEN, AsyncSharedStream
-from raftkv.client._async.transport import Stream
+from raftkv.client._async.transport import BidiStream
 from raftkv.client._core import causes
 from raftkv.client._core.resume import ResumePoint
 from raftkv.client.errors import ClientError, Refused, Unavailable, is_transient, rejects_token
@@ -47,7 +47,7 @@ ALL_WATCHERS = -1
 """Watch ID of the response to a request for progress."""
 
 
-class Watcher:
+class Subscription:
     """What the stream and one watch share. The stream appends to the buffer, and the watch takes from it."""
 
     def __init__(self, request: WatchCreateRequest) -> None:
@@ -100,7 +100,7 @@ class Watcher:
 class _Registration:
     """A watcher on the current stream."""
 
-    watcher: Watcher
+    watcher: Subscription
     id: int
     progress_requests: int
     """Number of requests for progress that were sent before it."""
@@ -138,10 +138,10 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
 
     def __init__(self, connections: AsyncConnections) -> None:
         super().__init__(connections, rpcs.WATCH, "raftkv-watches")
-        self._watchers: dict[Watcher, _Registration | None] = {}
-        self._unsent: deque[Watcher] = deque()
+        self._watchers: dict[Subscription, _Registration | None] = {}
+        self._unsent: deque[Subscription] = deque()
         self._current = _StreamState()
-        self._wanting_progress: set[Watcher] = set()
+        self._wanting_progress: set[Subscription] = set()
         self._exhausted: set[str] = set()
         """Endpoints that have refused a watcher for lack of memory, or for damage, since all were last created."""
         self._ids = itertools.count(FIRST_ID)
@@ -154,20 +154,20 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
         """Why events do not arrive; None: the stream works, as far as is known."""
         return self.problem or self._current.frozen
 
-    def add(self, watcher: Watcher) -> None:
+    def add(self, watcher: Subscription) -> None:
         """Create a watcher, and keep it alive across streams."""
         self.post(lambda: self._add(watcher))
         self._start()
 
-    def remove(self, watcher: Watcher) -> None:
+    def remove(self, watcher: Subscription) -> None:
         """Cancel a watcher. A finalizer may call this."""
         self.post(lambda: self._remove(watcher))
 
-    def resume(self, watcher: Watcher) -> None:
+    def resume(self, watcher: Subscription) -> None:
         """Create a paused watcher again."""
         self.post(lambda: self._resume(watcher))
 
-    def request_progress(self, watcher: Watcher) -> None:
+    def request_progress(self, watcher: Subscription) -> None:
         """Ask for progress, and deliver the next report to this watcher."""
         self.post(lambda: self._want_progress(watcher))
 
@@ -175,11 +175,11 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
         """Return whether a caller is waiting for the creation of a watcher."""
         return not all(watcher.created for watcher in tuple(self._watchers))
 
-    def _add(self, watcher: Watcher) -> None:
+    def _add(self, watcher: Subscription) -> None:
         self._watchers[watcher] = None
         self._unsent.append(watcher)
 
-    def _remove(self, watcher: Watcher) -> None:
+    def _remove(self, watcher: Subscription) -> None:
         if watcher in self._watchers:
             self._cancel(self._watchers.pop(watcher))
             self._wanting_progress.discard(watcher)
@@ -188,12 +188,12 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
             self._exhausted.clear()
             self._isolating = False
 
-    def _resume(self, watcher: Watcher) -> None:
+    def _resume(self, watcher: Subscription) -> None:
         if watcher.paused and watcher in self._watchers:
             watcher.resume()
             self._unsent.append(watcher)
 
-    def _want_progress(self, watcher: Watcher) -> None:
+    def _want_progress(self, watcher: Subscription) -> None:
         if watcher in self._watchers:
             self._wanting_progress.add(watcher)
             self._current.wants_progress = True
@@ -219,7 +219,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
             return 0.0
         return min(self._current.heartbeat_at, self._current.replace_at)
 
-    async def _work(self, stream: Stream[WatchRequest, WatchResponse]) -> None:
+    async def _work(self, stream: BidiStream[WatchRequest, WatchResponse]) -> None:
         current = self._current
         if time.monotonic() >= current.replace_at:
             self._close()
@@ -338,7 +338,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
                 self._cancel(registration)
         return delivery is not None
 
-    def _canceled(self, watcher: Watcher, error: Refused) -> None:
+    def _canceled(self, watcher: Subscription, error: Refused) -> None:
         """End a watcher that the server has cancelled, unless a new token or another member may help."""
         current = self._current
         if current.replace_at < math.inf and rejects_token(error):
@@ -352,7 +352,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
         else:
             self._fail(watcher, error)
 
-    def _another_member_may_help(self, watcher: Watcher, error: ClientError) -> bool:
+    def _another_member_may_help(self, watcher: Subscription, error: ClientError) -> bool:
         if error.code not in (Code.RESOURCE_EXHAUSTED, Code.DATA_LOSS) or self._target in self._exhausted:
             return False
         self._exhausted.add(self._target)
@@ -360,7 +360,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
         # A watcher that was moved because of a new one goes back to the member that had room for it.
         return not self._exhausted.issuperset(targets) or (watcher.created and len(targets) > 1)
 
-    def _fail(self, watcher: Watcher, error: ClientError) -> None:
+    def _fail(self, watcher: Subscription, error: ClientError) -> None:
         self._remove(watcher)
         watcher.fail(error)
 
@@ -395,7 +395,7 @@ class AsyncWatchStream(AsyncSharedStream[WatchRequest, WatchResponse]):
             watcher.changed.notify()
 
 
-def _cautious(report: WatchResponse, watcher: Watcher) -> WatchResponse:
+def _cautious(report: WatchResponse, watcher: Subscription) -> WatchResponse:
     """Return a report that may have overtaken events, limited to the revision that the watcher has received."""
     limited = WatchResponse(header=report.header, watch_id=report.watch_id)
     limited.header.revision = watcher.place.next_revision - 1

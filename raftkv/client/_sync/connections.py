@@ -16,7 +16,7 @@ from raftkv.client._core.tls import ClientTls
 from raftkv.client._process import forks
 from raftkv.client._sync.login import LOGIN_RETRIES, Login
 from raftkv.client._sync.runtime import Background, Signal, run_blocking, sleep
-from raftkv.client._sync.transport import Stream, Transport
+from raftkv.client._sync.transport import BidiStream, Transport
 from raftkv.client.errors import ClientError, Closed, OutcomeUnknown, classify
 from raftkv.client.rpcs import A, Metadata, Q, Rpc
 from raftkv.pb import rpc_pb2
@@ -125,8 +125,8 @@ class Connections:
         return self._prepare(self._attempts(True, timeout, None))
 
     def open(
-        self, target: str, rpc: Rpc[Q, A], token: str, deliver: Callable[[Stream[Q, A], A | StatusError], None]
-    ) -> Stream[Q, A]:
+        self, target: str, rpc: Rpc[Q, A], token: str, deliver: Callable[[BidiStream[Q, A], A | StatusError], None]
+    ) -> BidiStream[Q, A]:
         """Open a bidirectional stream to an endpoint that `connect` has returned.
 
         Raises:

@@ -16,7 +16,7 @@ from raftkv.client import rpcs
 from raftkv.client._sync.connections import Connections
 from raftkv.client._sync.runtime import Signal
 from raftkv.client._sync.shared_stream import SharedStream
-from raftkv.client._sync.transport import Stream
+from raftkv.client._sync.transport import BidiStream
 from raftkv.client.errors import ClientError, Unavailable
 from raftkv.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from raftkv.protocol.status import Code
@@ -136,7 +136,7 @@ class LeaseStream(SharedStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]):
         rounds = self._timeouts // len(self.connections.rotation.targets)
         return max(self._unanswered[0][1], self._answered_at) + self._renewal_timeout * (1 + min(rounds, MAX_ROUNDS))
 
-    def _work(self, stream: Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
+    def _work(self, stream: BidiStream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]) -> None:
         now = time.monotonic()
         if now >= self._give_up_at():
             self._timeouts += 1

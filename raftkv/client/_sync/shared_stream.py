@@ -18,7 +18,7 @@ from raftkv.client._core.failover import PAUSE_SECONDS
 from raftkv.client._sync.connections import Connections
 from raftkv.client._sync.login import LOGIN_RETRIES
 from raftkv.client._sync.runtime import Background, Signal
-from raftkv.client._sync.transport import Stream
+from raftkv.client._sync.transport import BidiStream
 from raftkv.client.errors import ClientError, classify, is_transient
 from raftkv.client.rpcs import A, Q, Rpc
 from raftkv.protocol.status import Code, StatusError
@@ -40,7 +40,7 @@ class SharedStream(ABC, Generic[Q, A]):
         self._inbox: deque[Callable[[], None]] = deque()
         self._posted = Signal()
         self._task = Background(name)
-        self._stream: Stream[Q, A] | None = None
+        self._stream: BidiStream[Q, A] | None = None
         self._target = self._token = ""
         self._reopen_at = 0.0
         self._logins = 0
@@ -72,7 +72,7 @@ class SharedStream(ABC, Generic[Q, A]):
         """Return the time on the monotonic clock at which `_work` must run next."""
 
     @abstractmethod
-    def _work(self, stream: Stream[Q, A]) -> None:
+    def _work(self, stream: BidiStream[Q, A]) -> None:
         """Send what is due, and check that the member responds."""
 
     @abstractmethod
@@ -130,12 +130,12 @@ class SharedStream(ABC, Generic[Q, A]):
         except StatusError as status:
             self._failed(classify(status.code, status.message, repeatable=True))
 
-    def _deliver(self, stream: Stream[Q, A], message: A | StatusError) -> None:
+    def _deliver(self, stream: BidiStream[Q, A], message: A | StatusError) -> None:
         # After the end, nothing would take the stream out of the inbox. It would keep grpcio running.
         if not self.connections.ended:
             self.post(lambda: self._handle(stream, message))
 
-    def _handle(self, stream: Stream[Q, A], message: A | StatusError) -> None:
+    def _handle(self, stream: BidiStream[Q, A], message: A | StatusError) -> None:
         if stream is not self._stream:
             return
         if isinstance(message, StatusError) and message.message == FORKING:

@@ -89,7 +89,7 @@ class _Channel:
         self.grpc.close()
 
 
-class Stream(Generic[Q, A]):
+class BidiStream(Generic[Q, A]):
     """A bidirectional stream. It passes each response to `deliver`, and then the status that it ended with."""
 
     def __init__(
@@ -97,7 +97,7 @@ class Stream(Generic[Q, A]):
         channel: _Channel,
         rpc: Rpc[Q, A],
         metadata: Metadata,
-        deliver: Callable[["Stream[Q, A]", A | StatusError], None],
+        deliver: Callable[["BidiStream[Q, A]", A | StatusError], None],
     ) -> None:
         self._channel = channel
         self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
@@ -115,7 +115,7 @@ class Stream(Generic[Q, A]):
             # grpcio waits for the next request in a thread of its own.
             self._requests.put(None)
 
-    def _read(self, rpc: Rpc[Q, A], deliver: Callable[["Stream[Q, A]", A | StatusError], None]) -> None:
+    def _read(self, rpc: Rpc[Q, A], deliver: Callable[["BidiStream[Q, A]", A | StatusError], None]) -> None:
         end = stream_ended()
         try:
             for response in self._call:
@@ -247,13 +247,17 @@ class Transport:
             responses.close()
 
     def open(
-        self, target: str, rpc: Rpc[Q, A], metadata: Metadata, deliver: Callable[[Stream[Q, A], A | StatusError], None]
-    ) -> Stream[Q, A]:
+        self,
+        target: str,
+        rpc: Rpc[Q, A],
+        metadata: Metadata,
+        deliver: Callable[[BidiStream[Q, A], A | StatusError], None],
+    ) -> BidiStream[Q, A]:
         """Open a bidirectional stream. The main thread must not call this."""
         call = object()
         try:
             _enter(forks.READS, call)
-            return Stream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
+            return BidiStream(self._channels.get(target) or self._open_channel(target), rpc, metadata, deliver)
         except ValueError as error:
             raise _as_status(error) or error from None
         finally:

@@ -12,7 +12,7 @@ from raftkv.client._core.scope import Scope
 from raftkv.client._results import Batch, Event, Header
 from raftkv.client._sync.runtime import current_owner
 from raftkv.client._sync.session import Session
-from raftkv.client._sync.watch_stream import Watcher
+from raftkv.client._sync.watch_stream import Subscription
 from raftkv.client.errors import ClientError, Closed, DecodeError, Unavailable
 from raftkv.pb import kv_pb2, rpc_pb2
 from raftkv.protocol.status import Code
@@ -34,7 +34,7 @@ class Watch(Generic[V]):
         self._session = session
         self._stream = session.watches
         self._scope = scope
-        self._watcher = Watcher(request)
+        self._watcher = Subscription(request)
         self._events: deque[kv_pb2.Event] = deque()
         """The unread events of the response that `_header` belongs to."""
         self._header = rpc_pb2.ResponseHeader()

@@ -22,7 +22,7 @@ from raftkv.client._core.resume import ResumePoint
 from raftkv.client._sync.connections import Connections
 from raftkv.client._sync.runtime import Signal
 from raftkv.client._sync.shared_stream import BROKEN, SharedStream
-from raftkv.client._sync.transport import Stream
+from raftkv.client._sync.transport import BidiStream
 from raftkv.client.errors import ClientError, Refused, Unavailable, is_transient, rejects_token
 from raftkv.pb.rpc_pb2 import (
     StatusRequest,
@@ -48,7 +48,7 @@ ALL_WATCHERS = -1
 """Watch ID of the response to a request for progress."""
 
 
-class Watcher:
+class Subscription:
     """What the stream and one watch share. The stream appends to the buffer, and the watch takes from it."""
 
     def __init__(self, request: WatchCreateRequest) -> None:
@@ -101,7 +101,7 @@ class Watcher:
 class _Registration:
     """A watcher on the current stream."""
 
-    watcher: Watcher
+    watcher: Subscription
     id: int
     progress_requests: int
     """Number of requests for progress that were sent before it."""
@@ -139,10 +139,10 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
 
     def __init__(self, connections: Connections) -> None:
         super().__init__(connections, rpcs.WATCH, "raftkv-watches")
-        self._watchers: dict[Watcher, _Registration | None] = {}
-        self._unsent: deque[Watcher] = deque()
+        self._watchers: dict[Subscription, _Registration | None] = {}
+        self._unsent: deque[Subscription] = deque()
         self._current = _StreamState()
-        self._wanting_progress: set[Watcher] = set()
+        self._wanting_progress: set[Subscription] = set()
         self._exhausted: set[str] = set()
         """Endpoints that have refused a watcher for lack of memory, or for damage, since all were last created."""
         self._ids = itertools.count(FIRST_ID)
@@ -155,20 +155,20 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         """Why events do not arrive; None: the stream works, as far as is known."""
         return self.problem or self._current.frozen
 
-    def add(self, watcher: Watcher) -> None:
+    def add(self, watcher: Subscription) -> None:
         """Create a watcher, and keep it alive across streams."""
         self.post(lambda: self._add(watcher))
         self._start()
 
-    def remove(self, watcher: Watcher) -> None:
+    def remove(self, watcher: Subscription) -> None:
         """Cancel a watcher. A finalizer may call this."""
         self.post(lambda: self._remove(watcher))
 
-    def resume(self, watcher: Watcher) -> None:
+    def resume(self, watcher: Subscription) -> None:
         """Create a paused watcher again."""
         self.post(lambda: self._resume(watcher))
 
-    def request_progress(self, watcher: Watcher) -> None:
+    def request_progress(self, watcher: Subscription) -> None:
         """Ask for progress, and deliver the next report to this watcher."""
         self.post(lambda: self._want_progress(watcher))
 
@@ -176,11 +176,11 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         """Return whether a caller is waiting for the creation of a watcher."""
         return not all(watcher.created for watcher in tuple(self._watchers))
 
-    def _add(self, watcher: Watcher) -> None:
+    def _add(self, watcher: Subscription) -> None:
         self._watchers[watcher] = None
         self._unsent.append(watcher)
 
-    def _remove(self, watcher: Watcher) -> None:
+    def _remove(self, watcher: Subscription) -> None:
         if watcher in self._watchers:
             self._cancel(self._watchers.pop(watcher))
             self._wanting_progress.discard(watcher)
@@ -189,12 +189,12 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
             self._exhausted.clear()
             self._isolating = False
 
-    def _resume(self, watcher: Watcher) -> None:
+    def _resume(self, watcher: Subscription) -> None:
         if watcher.paused and watcher in self._watchers:
             watcher.resume()
             self._unsent.append(watcher)
 
-    def _want_progress(self, watcher: Watcher) -> None:
+    def _want_progress(self, watcher: Subscription) -> None:
         if watcher in self._watchers:
             self._wanting_progress.add(watcher)
             self._current.wants_progress = True
@@ -220,7 +220,7 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
             return 0.0
         return min(self._current.heartbeat_at, self._current.replace_at)
 
-    def _work(self, stream: Stream[WatchRequest, WatchResponse]) -> None:
+    def _work(self, stream: BidiStream[WatchRequest, WatchResponse]) -> None:
         current = self._current
         if time.monotonic() >= current.replace_at:
             self._close()
@@ -339,7 +339,7 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
                 self._cancel(registration)
         return delivery is not None
 
-    def _canceled(self, watcher: Watcher, error: Refused) -> None:
+    def _canceled(self, watcher: Subscription, error: Refused) -> None:
         """End a watcher that the server has cancelled, unless a new token or another member may help."""
         current = self._current
         if current.replace_at < math.inf and rejects_token(error):
@@ -353,7 +353,7 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         else:
             self._fail(watcher, error)
 
-    def _another_member_may_help(self, watcher: Watcher, error: ClientError) -> bool:
+    def _another_member_may_help(self, watcher: Subscription, error: ClientError) -> bool:
         if error.code not in (Code.RESOURCE_EXHAUSTED, Code.DATA_LOSS) or self._target in self._exhausted:
             return False
         self._exhausted.add(self._target)
@@ -361,7 +361,7 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
         # A watcher that was moved because of a new one goes back to the member that had room for it.
         return not self._exhausted.issuperset(targets) or (watcher.created and len(targets) > 1)
 
-    def _fail(self, watcher: Watcher, error: ClientError) -> None:
+    def _fail(self, watcher: Subscription, error: ClientError) -> None:
         self._remove(watcher)
         watcher.fail(error)
 
@@ -396,7 +396,7 @@ class WatchStream(SharedStream[WatchRequest, WatchResponse]):
             watcher.changed.notify()
 
 
-def _cautious(report: WatchResponse, watcher: Watcher) -> WatchResponse:
+def _cautious(report: WatchResponse, watcher: Subscription) -> WatchResponse:
     """Return a report that may have overtaken events, limited to the revision that the watcher has received."""
     limited = WatchResponse(header=report.header, watch_id=report.watch_id)
     limited.header.revision = watcher.place.next_revision - 1

@@ -18,7 +18,7 @@ from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.auth import Caller
 from raftkv.store.auth.permissions import NOBODY
 from raftkv.store.cooperative import Task
-from raftkv.store.mvcc import Txn
+from raftkv.store.mvcc import TxnExecutor
 from raftkv.store.mvcc.validate import is_plain_get
 from raftkv.transport.grpc import Deferred, Response
 
@@ -121,7 +121,7 @@ class KeyReader:
                 yield from self._store.read_range(request, response)
             else:
                 permitted = None if user is None else self._authorizer.check_txn(user, request)
-                yield from Txn(self._store).read(request, response, permitted)
+                yield from TxnExecutor(self._store).read(request, response, permitted)
             ok = True
         finally:
             self._record(request, requested, started, response if ok else None)

@@ -19,7 +19,7 @@ PROMPT_ATTEMPTS = 3
 MAX_DOUBLINGS = 8
 
 
-class Refused(Exception):
+class ReplacementRefused(Exception):
     """The member is not replaced now. The message is the reason, and `outcome` tells the caller how to go on."""
 
     def __init__(self, outcome: "RejoinResponse.Outcome", reason: str) -> None:
@@ -55,25 +55,27 @@ def _place(membership: Membership, request: RejoinRequest) -> NodeId:
         found = listed_at(membership.members, request.peer_urls)
         missing = f"the cluster has no member {request.name} at {','.join(request.peer_urls)}"
     if found is None:
-        raise Refused(RejoinResponse.NOT_A_MEMBER, missing)
+        raise ReplacementRefused(RejoinResponse.NOT_A_MEMBER, missing)
     # A member may lose its data before it has published its name.
     if found.name not in ("", request.name):
-        raise Refused(RejoinResponse.NOT_A_MEMBER, f"member {found.ID:x} is named {found.name}, not {request.name}")
+        raise ReplacementRefused(
+            RejoinResponse.NOT_A_MEMBER, f"member {found.ID:x} is named {found.name}, not {request.name}"
+        )
     # The learner's messages would go to the listed address, so a copy of the data elsewhere must not take the place.
     if request.peer_urls and not listed_at([found], request.peer_urls):
-        raise Refused(RejoinResponse.NOT_A_MEMBER, f"member {found.ID:x} is at {','.join(found.peerURLs)}")
+        raise ReplacementRefused(RejoinResponse.NOT_A_MEMBER, f"member {found.ID:x} is at {','.join(found.peerURLs)}")
     return found.ID
 
 
 def _check_silent(node: RaftNode, old: NodeId, attempts: int) -> None:
     if _responds(node, old):
-        raise Refused(RejoinResponse.ALIVE, f"member {old:x} still responds to the leader")
+        raise ReplacementRefused(RejoinResponse.ALIVE, f"member {old:x} still responds to the leader")
     elections = SILENT_ELECTIONS << min(max(0, attempts + 1 - PROMPT_ATTEMPTS), MAX_DOUBLINGS)
     if node.followers()[old].observed_silence < elections * node.config.election_ticks:
         reason = f"member {old:x} must be silent for {elections} election timeouts"
         if attempts >= PROMPT_ATTEMPTS:
             reason += f", because it was replaced {attempts} times without becoming a voter: check its disk"
-        raise Refused(RejoinResponse.WAIT, reason)
+        raise ReplacementRefused(RejoinResponse.WAIT, reason)
 
 
 def _check_majority(node: RaftNode, old: NodeId) -> None:
@@ -82,14 +84,16 @@ def _check_majority(node: RaftNode, old: NodeId) -> None:
     voters = node.conf_state.voters
     healthy = [voter for voter in voters if voter != old and _healthy(node, voter)]
     if not node.conf_state.has_quorum(healthy):
-        raise Refused(RejoinResponse.NO_MAJORITY, f"only {len(healthy)} of {len(voters)} voters are healthy")
+        raise ReplacementRefused(RejoinResponse.NO_MAJORITY, f"only {len(healthy)} of {len(voters)} voters are healthy")
 
 
 def _check_no_other(node: RaftNode, membership: Membership, old: NodeId) -> None:
     """Let one member rejoin at a time. A learner that has gone silent must not block the others for ever."""
     for learner in node.conf_state.learners:
         if learner != old and membership.lineage(learner).promote and _responds(node, learner):
-            raise Refused(RejoinResponse.WAIT, f"member {learner:x} is rejoining, and must be promoted first")
+            raise ReplacementRefused(
+                RejoinResponse.WAIT, f"member {learner:x} is rejoining, and must be promoted first"
+            )
 
 
 def has_healthy_majority(node: RaftNode) -> bool:

@@ -77,7 +77,7 @@ def apply_login(store: AuthStore, tokens: SimpleTokens | None, request: log_pb2.
     return token
 
 
-class Snapshot(NamedTuple):
+class StateSnapshot(NamedTuple):
     """The state as of one applied entry, frozen so that a thread can write it while later entries are applied."""
 
     applied_index: int
@@ -198,13 +198,13 @@ class ReplicatedState:
         else:
             self._after_entry.append(then)
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> StateSnapshot:
         """Freeze the state. This is only possible `between_entries`, and only one snapshot may be in progress.
 
         Once it is written, the log is no longer needed up to its index, and the backend can be sent to another member.
         """
         assert self._applying is None, "an entry is incomplete"
-        return Snapshot(self.index, self.store.backend, self.store.begin_flush())
+        return StateSnapshot(self.index, self.store.backend, self.store.begin_flush())
 
     def restore(self, store: Store, leases: LeaseStore) -> None:
         """Take over a newer state, loaded from another member's snapshot.

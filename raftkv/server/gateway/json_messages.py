@@ -25,7 +25,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from raftkv.pb.descriptors import is_repeated
 from raftkv.protocol.wire import LENGTH_DELIMITED, split_tag
-from raftkv.server.gateway.json_text import InvalidJson, Number, dumps, parse_first_value
+from raftkv.server.gateway.json_text import InvalidJson, JsonNumber, dumps, parse_first_value
 
 M = TypeVar("M", bound=Message)
 
@@ -194,4 +194,4 @@ def _token(value: Any) -> str:
     """Return the first token of a value, for errors. etcd also gives its position."""
     if type(value) in (tuple, list):
         return "{" if type(value) is tuple else "["
-    return value if type(value) is Number else dumps(value).decode()
+    return value if type(value) is JsonNumber else dumps(value).decode()

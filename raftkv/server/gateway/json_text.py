@@ -23,13 +23,15 @@ def _no_constant(name: str) -> NoReturn:
     raise InvalidJson(f"invalid JSON: {name} is not a value")
 
 
-class Number(str):
+class JsonNumber(str):
     """The text of a JSON number."""
 
     __slots__ = ()
 
 
-_decoder = json.JSONDecoder(object_pairs_hook=tuple, parse_int=Number, parse_float=Number, parse_constant=_no_constant)
+_decoder = json.JSONDecoder(
+    object_pairs_hook=tuple, parse_int=JsonNumber, parse_float=JsonNumber, parse_constant=_no_constant
+)
 
 
 def dumps(value: object) -> bytes:

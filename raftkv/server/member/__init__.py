@@ -1,6 +1,6 @@
 """One member of a cluster: its data directory, its identity, how it starts, and how its parts are assembled.
 
-member                  `Member`: a real member, with its ports and its lock
+member                  `MemberServer`: a real member, with its ports and its lock
 lifecycle, states       the state machine that real members and the simulation run
 host                    what it needs from its machine; `system_host` and `peer_network` provide that for a real member
 run                     what is closed together when a replica, a repair or a rejoin ends
@@ -14,6 +14,6 @@ backup                  runs the continuous backup beside each replica
 restore, offline        commands for the data of a stopped member
 """
 
-from raftkv.server.member.member import Member
+from raftkv.server.member.member import MemberServer
 
-__all__ = ["Member"]
+__all__ = ["MemberServer"]

@@ -31,7 +31,7 @@ from raftkv.server.recovery.repair_status import RepairStatus
 logger = logging.getLogger(__name__)
 
 
-class Member:
+class MemberServer:
     """One running member: `start`, then `stop`; `wait_failed` returns when it failed by itself."""
 
     def __init__(

@@ -17,13 +17,13 @@ from google.protobuf.message import DecodeError
 from raftkv.protocol.status import StatusError
 from raftkv.raft import (
     AppendEntries,
-    Config,
     ConfState,
     Entry,
     EntryKind,
     HardState,
     Message,
     NodeId,
+    RaftConfig,
     RaftNode,
     RequestVote,
 )
@@ -145,7 +145,7 @@ class LogVoter:
         # on the last one alone. Without any, the term of the previous record is the best lower bound.
         start_term = 0 if found.entries and start > found.snapshot[0] else found.snapshot[1]
         return RaftNode(
-            Config(id=self._identity.member_id, random=Random(0)),
+            RaftConfig(id=self._identity.member_id, random=Random(0)),
             # Only a candidate needs the configuration, which is in the store.
             ConfState(voters=()),
             HardState(term=term, voted_for=voted_for, commit=commit, losses=found.losses, recovering=found.recovering),

@@ -15,7 +15,7 @@ It does not know etcd's semantics or the event loop. Blocking work is returned t
 
 from raftkv.store.engine.backend import Backend, Flush, Journal, Rewrite
 from raftkv.store.engine.files import MANIFEST, RECEIVED, StoreDamaged
-from raftkv.store.engine.history import History
+from raftkv.store.engine.history import RecordHistory
 from raftkv.store.engine.manifest import UnsupportedFormat, read_tables
 from raftkv.store.engine.packing import DamagedValue, Packer, Unpacker, unused_generation
 from raftkv.store.engine.view import AUTH, LEASES, META, Record, Tables, View
@@ -29,10 +29,10 @@ __all__ = [
     "Backend",
     "DamagedValue",
     "Flush",
-    "History",
     "Journal",
     "Packer",
     "Record",
+    "RecordHistory",
     "Rewrite",
     "StoreDamaged",
     "Tables",

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from raftkv.pb import storage_pb2
 from raftkv.store.engine import reclaim
 from raftkv.store.engine.files import MANIFEST, RECEIVED, Files, StoreDamaged
-from raftkv.store.engine.history import History
+from raftkv.store.engine.history import RecordHistory
 from raftkv.store.engine.manifest import decode_manifest, encode_manifest, encode_table, tables_of
 from raftkv.store.engine.segment import Segment
 from raftkv.store.engine.segment_file import (
@@ -182,7 +182,7 @@ class Backend(Tables):
         except BaseException:
             self.files.close()
             raise
-        self.history = History(segments, end=found.end, swept=found.swept)
+        self.history = RecordHistory(segments, end=found.end, swept=found.swept)
         self.durable: tuple[bytes, Sequence[Segment]] = data, segments
         self._journal: Journal | None = None
         self._journal_first = 0

@@ -54,7 +54,7 @@ class ColdRead:
             self.wanted = []
 
 
-class History:
+class RecordHistory:
     """The records of one store.
 
     Invariants:

@@ -17,7 +17,7 @@ from raftkv.store.mvcc.keyspace import RevisionRegression
 from raftkv.store.mvcc.ranges import RangePart, RangeStream
 from raftkv.store.mvcc.records import load_bump, load_revision, stored_compaction
 from raftkv.store.mvcc.store import Body, Store
-from raftkv.store.mvcc.txn import Txn
+from raftkv.store.mvcc.txn import TxnExecutor
 from raftkv.store.mvcc.view import StoreReplacedError
 
 __all__ = [
@@ -31,7 +31,7 @@ __all__ = [
     "RevisionRegression",
     "Store",
     "StoreReplacedError",
-    "Txn",
+    "TxnExecutor",
     "etcd_history",
     "etcd_history_sizes",
     "hash_as_etcd",

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import chain, compress, islice, pairwise
 
-from raftkv.store.engine import History
+from raftkv.store.engine import RecordHistory
 from raftkv.store.engine.segment import Segment
 from raftkv.store.mvcc import index
 from raftkv.store.mvcc.index import KeyIndex, Page
@@ -20,7 +20,7 @@ BUCKET_PAGES = 8
 """Mean number of pages that are sorted at once."""
 
 
-def load_index(history: History) -> KeyIndex:
+def load_index(history: RecordHistory) -> KeyIndex:
     """Return the index of all records that are not dead."""
     every_key = chain.from_iterable(segment.keys for segment in history.segments)
     bounds = sorted(set(islice(every_key, 0, None, BUCKET_PAGES * index.PAGE_KEYS)))
@@ -51,7 +51,7 @@ def _by_key(segment: Segment) -> tuple[list[bytes], "array[int]"]:
     return [keys[row] for row in rows], array("q", [numbers[row] if sizes[row] else -numbers[row] for row in rows])
 
 
-def leased_keys(history: History, keys: KeyIndex) -> Iterator[tuple[int, bytes]]:
+def leased_keys(history: RecordHistory, keys: KeyIndex) -> Iterator[tuple[int, bytes]]:
     """Iterate over the lease and the key of each newest version that names a lease."""
     for segment in history.segments:
         for lease, key, number in compress(

@@ -13,7 +13,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.wire import field_tag, int_field, true_field
 from raftkv.store.cooperative import BYTES_PER_UNIT, OPERATION_COST, SORT_COST, Ranking, Task
-from raftkv.store.engine import History
+from raftkv.store.engine import RecordHistory
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.interval import Interval, interval
 from raftkv.store.mvcc.keyspace import Keyspace
@@ -197,7 +197,7 @@ def _tail(count: int, *, more: bool) -> bytes:
     return (_RANGE_HAS_MORE if more else b"") + int_field(_RANGE_COUNT, count)
 
 
-def _filter(history: History, numbers: list[int], request: rpc_pb2.RangeRequest) -> list[int]:
+def _filter(history: RecordHistory, numbers: list[int], request: rpc_pb2.RangeRequest) -> list[int]:
     """Return the versions that pass the revision filters."""
     min_mod, max_mod = request.min_mod_revision, request.max_mod_revision or _NO_MAXIMUM
     min_create, max_create = request.min_create_revision, request.max_create_revision or _NO_MAXIMUM

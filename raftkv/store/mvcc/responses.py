@@ -8,7 +8,7 @@ from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import Code, StatusError
 from raftkv.protocol.wire import field_tag, int_field
 from raftkv.store.cooperative import BATCH_ITEMS, BYTES_PER_UNIT, LARGE, Task
-from raftkv.store.engine import History
+from raftkv.store.engine import RecordHistory
 from raftkv.store.mvcc import encoding as enc
 from raftkv.store.mvcc.view import ReadView
 
@@ -64,7 +64,7 @@ def append_versions(
         response.add(some if tag == enc.KV else [tag + encoded_kv[1:] for encoded_kv in some])
 
 
-def without_value(history: History, number: int) -> bytes:
+def without_value(history: RecordHistory, number: int) -> bytes:
     """Return an encoded version with an empty value. This does not read the disk."""
     segment, row = history.find(number)
     create, mod, version = segment.create_revision[row], segment.mod_revision[row], segment.version[row]

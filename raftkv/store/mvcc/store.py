@@ -16,7 +16,7 @@ from raftkv.store.cooperative import Task, finish, in_order
 from raftkv.store.mvcc import responses
 from raftkv.store.mvcc.keyspace import Keyspace
 from raftkv.store.mvcc.ranges import COUNT_OF_ONE, read_range
-from raftkv.store.mvcc.txn import PUT, RANGE, SUCCEEDED, Txn, op_head
+from raftkv.store.mvcc.txn import PUT, RANGE, SUCCEEDED, TxnExecutor, op_head
 from raftkv.store.mvcc.validate import CompareAndPut, as_compare_and_put, is_plain_get
 from raftkv.store.mvcc.view import ReadView
 from raftkv.store.mvcc.writer import DELETE_COST, Writer
@@ -151,7 +151,7 @@ class Store(Keyspace):
         Raises:
             LeaseNotFound, KeyNotFound, Compacted, FutureRev: in the branch that would run; nothing has changed.
         """
-        txn = Txn(self)
+        txn = TxnExecutor(self)
         yield from txn.write(request)
         return txn.respond
 

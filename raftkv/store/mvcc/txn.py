@@ -51,7 +51,7 @@ Branch = tuple[bool, list[tuple[bytes, Any]]]
 """Whether the compares hold, and the operations that will run: a tag, with the request or the nested branch."""
 
 
-class Txn:
+class TxnExecutor:
     """Runs one transaction: either `read`, or `write` and then optionally `respond`."""
 
     __slots__ = ("_branch", "_done", "_keyspace", "_positions", "_ranges", "_reads", "_revision", "_writes")

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from raftkv import errors
 from raftkv.store.cooperative import OPERATION_COST, Task
-from raftkv.store.engine import History
+from raftkv.store.engine import RecordHistory
 from raftkv.store.mvcc.interval import Interval
 from raftkv.store.mvcc.keyspace import Keyspace
 
@@ -53,7 +53,7 @@ class ReadView:
         return self._keyspace
 
     @property
-    def history(self) -> History:
+    def history(self) -> RecordHistory:
         """Its history, which must also be fetched again."""
         return self.keyspace.history
 

@@ -56,7 +56,7 @@ class Overview:
 
     async def _requests(self, endpoint: str) -> dict[str, int] | None:
         """Return the number of calls by method since the member started; None if it does not serve /metrics."""
-        metrics = pages.Metrics(await pages.get(endpoint, "/metrics", self._tls, PROBE_SECONDS) or "")
+        metrics = pages.MetricsPage(await pages.get(endpoint, "/metrics", self._tls, PROBE_SECONDS) or "")
         counts: Counter[str] = Counter()
         for labels, count in metrics.samples("grpc_server_started_total"):
             counts[labels["grpc_method"]] += int(count)

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from raftkv.client import Member, Status
 from raftkv.client._core.cluster import KeyHash
-from raftkv.tools.doctor.pages import Metrics
+from raftkv.tools.doctor.pages import MetricsPage
 
 MIN_READS = 5
 """Number of reads from which the fastest one says something about a link."""
@@ -26,7 +26,7 @@ class Sample(NamedTuple):
     status: Status
 
 
-class Read(NamedTuple):
+class ReadProbe(NamedTuple):
     """A linearizable read."""
 
     seconds: float
@@ -53,9 +53,9 @@ class Observation:
     error: str = ""
     """Why the last call of Status failed; empty if it succeeded."""
     samples: list[Sample] = field(default_factory=list)
-    reads: list[Read] = field(default_factory=list)
-    before: Metrics = field(default_factory=Metrics)
-    after: Metrics = field(default_factory=Metrics)
+    reads: list[ReadProbe] = field(default_factory=list)
+    before: MetricsPage = field(default_factory=MetricsPage)
+    after: MetricsPage = field(default_factory=MetricsPage)
     """The metrics at the end. Those at the beginning are `before`."""
     unready: list[str] = field(default_factory=list)
     """The reasons that /readyz gives, apart from its linearizable read."""

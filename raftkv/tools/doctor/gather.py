@@ -24,7 +24,7 @@ from raftkv.tools.doctor.facts import (
     Facts,
     MemberFacts,
     Observation,
-    Read,
+    ReadProbe,
     Sample,
 )
 
@@ -136,9 +136,9 @@ class Observer:
         for due in times:
             started = await _sleep_until(due)
             try:
-                seen.reads.append(Read(await self._client.admin.health(url)))
+                seen.reads.append(ReadProbe(await self._client.admin.health(url)))
             except ClientError as error:
-                seen.reads.append(Read(time.monotonic() - started, _cause(error)))
+                seen.reads.append(ReadProbe(time.monotonic() - started, _cause(error)))
             if time.monotonic() > times[-1] and (seen.reads[-1].error or len(seen.reads) >= MIN_READS):
                 return
 
@@ -151,11 +151,11 @@ class Observer:
         first = await pages.get(url, "/metrics", self._tls, self._client.timeout)
         if first is None and time.monotonic() > end:
             return False
-        seen.before = pages.Metrics(first or "")
+        seen.before = pages.MetricsPage(first or "")
         await _sleep_until(end)
         # Without a leader, the excluded check would wait for the server's own timeout.
         metrics, ready = await asyncio.gather(get("/metrics"), get("/readyz?exclude=linearizable_read"))
-        seen.after = pages.Metrics(metrics)
+        seen.after = pages.MetricsPage(metrics)
         reasons = (line.partition(" failed: ")[2] for line in ready.splitlines() if line.startswith("[-]"))
         seen.unready = list(dict.fromkeys(reasons))
         return first is not None or bool(seen.after)

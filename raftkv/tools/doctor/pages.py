@@ -15,7 +15,7 @@ _SAMPLE = re.compile(r"^(\w+)(?:\{(.*)\})? (\S+)$", re.MULTILINE)
 _LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
 
 
-class Metrics:
+class MetricsPage:
     """One response to /metrics. It is empty if the member served none."""
 
     def __init__(self, text: str = "") -> None:

@@ -11,7 +11,7 @@ from raftkv import system
 from raftkv.testing import ActiveFault, Cluster, Damage, Envelope, MemberProcess, Program, until
 from raftkv.tools.console.site import Json
 from raftkv.tools.lab import probe
-from raftkv.tools.lab.journal import Journal
+from raftkv.tools.lab.journal import EventLog
 from raftkv.tools.lab.messages import describe_message
 
 LINK_SECONDS = 0.12
@@ -31,7 +31,7 @@ _NOTICE_SECONDS = 30.0
 class LabCluster(Cluster):
     """Run `record` as a task, and then call `start`."""
 
-    def __init__(self, members: int, journal: Journal) -> None:
+    def __init__(self, members: int, journal: EventLog) -> None:
         super().__init__(members, flags=_FLAGS, program=Program.python(probe.__name__), start=False)
         self.journal = journal
         self._links_of: dict[ActiveFault, list[tuple[str, str]]] = {}

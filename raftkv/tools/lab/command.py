@@ -14,7 +14,7 @@ from raftkv.tools.console.site import Site, bind, run_until_signal, serve
 from raftkv.tools.lab.cluster import LabCluster
 from raftkv.tools.lab.controls import MAX_MEMBERS, MIN_MEMBERS, Controls, in_background
 from raftkv.tools.lab.export import standalone_page
-from raftkv.tools.lab.journal import Journal
+from raftkv.tools.lab.journal import EventLog
 from raftkv.tools.lab.tour import SCENES
 from raftkv.tools.lab.traffic import Traffic
 
@@ -55,7 +55,7 @@ async def _run(members: int, listener: socket.socket, *, browser: bool) -> None:
     async def export() -> str:
         return standalone_page(site.files, journal.batch())
 
-    journal = Journal()
+    journal = EventLog()
     journal.set("tour", {"scenes": [scene._asdict() | {"script": None} for scene in SCENES]})
     with LabCluster(members, journal) as cluster:
         async with asyncio.TaskGroup() as tasks:

@@ -17,7 +17,7 @@ KEPT_SECONDS = 900
 BATCH_SECONDS = 0.05
 
 
-class Journal:
+class EventLog:
     """The events of the last `KEPT_SECONDS`. Any thread may use it."""
 
     def __init__(self) -> None:

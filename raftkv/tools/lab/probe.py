@@ -17,7 +17,7 @@ from raftkv.protocol.enum_names import enum_name
 from raftkv.raft import EntryKind, RaftNode
 from raftkv.server.config import StartError
 from raftkv.server.config.flags import parse
-from raftkv.server.member import Member
+from raftkv.server.member import MemberServer
 from raftkv.server.member.states import State
 from raftkv.system.logs import set_up
 
@@ -37,7 +37,7 @@ def _role(node: RaftNode) -> str:
     return "learner" if node.id in node.conf_state.learners else "non-member"
 
 
-def _state(member: Member) -> dict[str, object]:
+def _state(member: MemberServer) -> dict[str, object]:
     if member.state in _WITHOUT_REPLICA:
         return {"pid": os.getpid(), "role": "repairing", "damaged": True}
     node = member.replica.node
@@ -64,7 +64,7 @@ def _state(member: Member) -> dict[str, object]:
 async def _run() -> None:
     config = parse(sys.argv[1:], os.environ)
     set_up(config.log_level, config.log_format)
-    member = Member(config)
+    member = MemberServer(config)
     started = False
 
     async def run() -> BaseException:

@@ -11,7 +11,7 @@ one. docs/guides/backup.md describes what each kind of damage costs.
     report  what was saved, and what was not
 """
 
-from raftkv.tools.salvage.report import Report, Undecided, Version
+from raftkv.tools.salvage.report import SalvageReport, Undecided, Version
 from raftkv.tools.salvage.run import salvage
 
-__all__ = ["Report", "Undecided", "Version", "salvage"]
+__all__ = ["SalvageReport", "Undecided", "Version", "salvage"]

@@ -37,7 +37,7 @@ _READ_BY: dict[int, Doubt] = {rpc_pb2.Compare.VALUE: Doubt.VALUE, rpc_pb2.Compar
 
 
 @dataclass(slots=True)
-class Plan:
+class WriteEffects:
     """What a put, a deletion or a transaction does."""
 
     writes: list[Write] = field(default_factory=list)
@@ -99,13 +99,13 @@ class Doubts:
             return part in self.of(key)
         return self._lacks_keys or any(part in self._keys[one] for one in self.keys_in(interval(key, range_end)))
 
-    def plan(self, request: Write | rpc_pb2.TxnRequest) -> Plan:
+    def plan(self, request: Write | rpc_pb2.TxnRequest) -> WriteEffects:
         """Return what a request does, if permissions and alarms allow it. Nothing changes."""
-        plan = Plan()
+        plan = WriteEffects()
         self._add(request, plan)
         return plan
 
-    def _add(self, request: Write | rpc_pb2.TxnRequest | rpc_pb2.RangeRequest, plan: Plan) -> None:
+    def _add(self, request: Write | rpc_pb2.TxnRequest | rpc_pb2.RangeRequest, plan: WriteEffects) -> None:
         reason = ""
         if isinstance(request, rpc_pb2.TxnRequest):
             for op in self._possible_operations(request, plan):
@@ -123,7 +123,7 @@ class Doubts:
                 reason = f"it fails unless {quoted(request.key)} exists"
         plan.undecided = plan.undecided or reason
 
-    def _possible_operations(self, request: rpc_pb2.TxnRequest, plan: Plan) -> list[rpc_pb2.RequestOp]:
+    def _possible_operations(self, request: rpc_pb2.TxnRequest, plan: WriteEffects) -> list[rpc_pb2.RequestOp]:
         known: list[rpc_pb2.Compare] = []
         unknown: list[rpc_pb2.Compare] = []
         for compare in request.compare:

@@ -21,18 +21,18 @@ from raftkv.store.auth import Caller
 from raftkv.store.cooperative import finish
 from raftkv.store.engine import AUTH, LEASES, Journal
 from raftkv.store.mvcc.interval import interval
-from raftkv.tools.salvage.doubts import Doubt, Doubts, Plan, Write, all_puts
-from raftkv.tools.salvage.report import Report, Undecided
+from raftkv.tools.salvage.doubts import Doubt, Doubts, Write, WriteEffects, all_puts
+from raftkv.tools.salvage.report import SalvageReport, Undecided
 
 _KEY_OPERATIONS = ("put", "delete_range", "txn")
 _ENDS_LEASES = ("lease_revoke", "lease_expiry")
 _UNCOMMITTED = "this member does not know whether the entry was committed"
 
 
-class Replay:
+class SalvageReplay:
     """The state of one salvage while entries are applied."""
 
-    def __init__(self, doubts: Doubts, report: Report, *, member: NodeId, commit: int) -> None:
+    def __init__(self, doubts: Doubts, report: SalvageReport, *, member: NodeId, commit: int) -> None:
         """`member` wrote the log, and knew that the entries up to `commit` were committed."""
         self._doubts = doubts
         self._store = store = doubts.store
@@ -136,7 +136,7 @@ class Replay:
         if may_find_more:
             self._lose_count(before + 1)
 
-    def _doubts_after(self, plan: Plan) -> dict[bytes, Doubt]:
+    def _doubts_after(self, plan: WriteEffects) -> dict[bytes, Doubt]:
         """Return the new doubt of each key that the writes of a decided plan affect, if they succeed."""
         doubts = self._doubts
         changes: dict[bytes, Doubt] = {}

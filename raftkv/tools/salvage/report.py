@@ -24,7 +24,7 @@ class Undecided(NamedTuple):
 
 
 @dataclass(slots=True)
-class Report:
+class SalvageReport:
     """What a salvage has saved, and what it has left out. It contains keys, but no values."""
 
     keys: int = 0

@@ -29,9 +29,9 @@ from raftkv.store.wal import UnsupportedLog
 from raftkv.system.disk import OsDisk
 from raftkv.tools.salvage.doubts import Doubts
 from raftkv.tools.salvage.log import ReadableLog, Run
-from raftkv.tools.salvage.replay import Replay
-from raftkv.tools.salvage.report import Report, Version
-from raftkv.tools.salvage.store import DamagedStore
+from raftkv.tools.salvage.replay import SalvageReplay
+from raftkv.tools.salvage.report import SalvageReport, Version
+from raftkv.tools.salvage.store import SalvageableStore
 
 Progress = Callable[[str, int, int], None]
 """Called with the current activity, the bytes that it has processed, and their total."""
@@ -44,7 +44,7 @@ def salvage(
     assume_committed: bool = False,
     accept_loss: bool = False,
     progress: Progress = lambda *_: None,
-) -> Report:
+) -> SalvageReport:
     """Write what is intact in the data directory `source` to a new snapshot file. Blocks.
 
     The directory of `path` needs room for the file and for a temporary copy of the store. With `assume_committed`,
@@ -63,7 +63,7 @@ def salvage(
             stack.callback(data_dir.close)
             scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix=".raftkv-salvage-", dir=parent))
             backend = stack.enter_context(contextlib.closing(Backend(scratch)))
-            report = Report()
+            report = SalvageReport()
             store = _recover(data_dir, backend, report, assume_committed, accept_loss, progress)
             unfinished = os.path.join(scratch, "snapshot")
             write_snapshot(store.view(), unfinished, partial(progress, "writing the snapshot"))
@@ -96,7 +96,12 @@ def _check_paths(data_dir: DataDir, path: str) -> None:
 
 
 def _recover(
-    data_dir: DataDir, backend: Backend, report: Report, assume_committed: bool, accept_loss: bool, progress: Progress
+    data_dir: DataDir,
+    backend: Backend,
+    report: SalvageReport,
+    assume_committed: bool,
+    accept_loss: bool,
+    progress: Progress,
 ) -> Store:
     """Fill an empty backend with what is certain, and return the store on it."""
     log = ReadableLog(data_dir.wal)
@@ -123,7 +128,7 @@ def _recover(
         report.lost.append(problem)
     elif log.damage:
         report.notes.append(f"{log.damage}, but no entry that the store needs is affected")
-    with contextlib.closing(DamagedStore(data_dir.store, manifest, log.batches)) as damaged:
+    with contextlib.closing(SalvageableStore(data_dir.store, manifest, log.batches)) as damaged:
         commit = report.entry if assume_committed else max(index, run.commit)
         if damaged.lost_segments and _is_whole(run):
             report.notes += [f"{problem}, but the log has all its changes" for problem in damaged.lost_segments]
@@ -132,7 +137,7 @@ def _recover(
             doubts = damaged.copy(backend, report, partial(progress, "reading the store"))
     # Without a readable header there are no entries either.
     member = Identity.decode(log.identity).member_id if log.identity else 0
-    replay = Replay(doubts, report, member=member, commit=commit)
+    replay = SalvageReplay(doubts, report, member=member, commit=commit)
     entries = [entry for entry in run.entries if entry.index > index]
     done, total = 0, sum(len(entry.data) for entry in entries)
     for entry in entries:
@@ -188,7 +193,7 @@ def _initial_store(backend: Backend, tables: Tables) -> Store:
     return store
 
 
-def _remove_unknown(doubts: Doubts, report: Report) -> None:
+def _remove_unknown(doubts: Doubts, report: SalvageReport) -> None:
     """Delete the missing keys, and compact until no read or watch sees a placeholder, or an older value instead.
 
     Unless only old values are missing, the file begins at a revision that no client has seen. Watchers then learn that

@@ -24,12 +24,12 @@ from raftkv.store.mvcc import Importer, Store
 from raftkv.store.mvcc.encoding import decode_kv, encode_kv
 from raftkv.system.disk import OsDisk
 from raftkv.tools.salvage.doubts import Doubt, Doubts, all_puts
-from raftkv.tools.salvage.report import Report, Version
+from raftkv.tools.salvage.report import SalvageReport, Version
 
 _PROGRESS_RECORDS = 1000
 
 
-class DamagedStore:
+class SalvageableStore:
     """A store with an intact manifest, and whichever of its segments can be opened. It must be closed."""
 
     def __init__(self, directory: str, manifest: storage_pb2.Manifest, batches: Sequence[bytes]) -> None:
@@ -71,7 +71,7 @@ class DamagedStore:
         segment.file.is_loading = True
         return segment
 
-    def copy(self, target: Backend, report: Report, progress: Progress) -> Doubts:
+    def copy(self, target: Backend, report: SalvageReport, progress: Progress) -> Doubts:
         """Fill an empty backend, and return what is unknown about the store on it. Blocks.
 
         Raises:
@@ -101,7 +101,7 @@ class DamagedStore:
             progress(done, total)
         return self._doubts(Store(target), suspect_before, report)
 
-    def _copy_record(self, segment: Segment, row: int, importer: Importer, report: Report) -> None:
+    def _copy_record(self, segment: Segment, row: int, importer: Importer, report: SalvageReport) -> None:
         key, main, sub = segment.keys[row], segment.mod_revision[row], segment.sub_revision[row]
         if not segment.size[row]:
             importer.deletion(main, sub, key)
@@ -142,7 +142,7 @@ class DamagedStore:
                     values[put.key].add(put.value)
         return values
 
-    def _doubts(self, store: Store, suspect_before: int, report: Report) -> Doubts:
+    def _doubts(self, store: Store, suspect_before: int, report: SalvageReport) -> Doubts:
         """A lost segment may have replaced or deleted the records of the copy before number `suspect_before`."""
         doubts = Doubts(store, lacks_keys=bool(self.lost_segments))
         doubts.placeholders.update(self._placeholders)

@@ -26,7 +26,7 @@ REVISIONS, CUTS, TIMES = 3, 4, 1
 DIRECTORY = "/simulation/restored"
 
 
-class State(NamedTuple):
+class ModelState(NamedTuple):
     """What the model holds besides keys, at some point during or after an entry."""
 
     entry: int
@@ -46,7 +46,7 @@ class ArchiveChecks:
         self._rng = generator(cluster.options.seed, "restores")
         self._kept: list[MemoryBucket] = []
         self._model = Model()
-        self._states: list[State] = []
+        self._states: list[ModelState] = []
 
     def statistics(self) -> dict[str, int]:
         """Return the counts of the backup. `archived_hashes` are those that a replay has matched."""
@@ -157,12 +157,12 @@ class ArchiveChecks:
             raise Violation(f"I38: the restore of {target} has other keys than revision {expected.revision}")
         leases = {lease.id: sorted(lease.keys or ()) for lease in LeaseStore(store).leases.values()}
         roles = sorted(stored_auth(store.backend).roles)
-        found = State(expected.entry, store.revision, store.compacted_revision, leases, roles)
+        found = ModelState(expected.entry, store.revision, store.compacted_revision, leases, roles)
         if found != expected:
             raise Violation(f"I38: the restore of {target} has {found}; the log says {expected}")
 
 
-def _states(cluster: SimulatedCluster, model: Model) -> Iterator[State]:
+def _states(cluster: SimulatedCluster, model: Model) -> Iterator[ModelState]:
     """Apply the committed entries to a new model, and yield its state after each step."""
     roles: set[str] = set()
     for step in replay_steps(cluster, model):
@@ -170,4 +170,4 @@ def _states(cluster: SimulatedCluster, model: Model) -> Iterator[State]:
             roles.add(step.role_add.name)
         roles.discard(step.role_delete.role)
         leases = {lease_id: sorted(lease.keys) for lease_id, lease in model.leases.items()}
-        yield State(model.index, model.revision, model.compacted, leases, sorted(roles))
+        yield ModelState(model.index, model.revision, model.compacted, leases, sorted(roles))

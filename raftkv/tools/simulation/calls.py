@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import unquote
 
 from raftkv.protocol.status import Code, StatusError
-from raftkv.tools.simulation.network import Channel, Network
+from raftkv.tools.simulation.network import Channel, SimulatedNetwork
 from raftkv.tools.simulation.scheduler import ProcessLoop
 from raftkv.transport.grpc.framing import Deframer
 from raftkv.transport.http import ServerLoad
@@ -38,7 +38,7 @@ class Exchange:
 
     def __init__(
         self,
-        caller: "Caller",
+        caller: "SimulatedCaller",
         target: int,
         path: str,
         on_message: OnMessage,
@@ -226,11 +226,11 @@ class Port:
             await asyncio.wait(handlers)
 
 
-class Caller:
+class SimulatedCaller:
     """Makes calls from one endpoint of the network."""
 
     def __init__(
-        self, network: Network, find_server: Callable[[int], Server | None], endpoint: int, loop: ProcessLoop
+        self, network: SimulatedNetwork, find_server: Callable[[int], Server | None], endpoint: int, loop: ProcessLoop
     ) -> None:
         """`find_server` returns the server on the machine with a number, or None if no process runs there."""
         self.network = network

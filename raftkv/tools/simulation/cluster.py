@@ -15,15 +15,15 @@ from raftkv.server.datadir.identity import DataLost, member_id
 from raftkv.server.member.states import State
 from raftkv.testing.checkers.violation import Violation
 from raftkv.tools.simulation.archivers import Archivers
-from raftkv.tools.simulation.calls import Caller, Server
+from raftkv.tools.simulation.calls import Server, SimulatedCaller
 from raftkv.tools.simulation.copies import lost_change
 from raftkv.tools.simulation.invariants import VOTES, Invariants
 from raftkv.tools.simulation.machine import Machine, Process
-from raftkv.tools.simulation.network import Network
+from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.options import BACKUP, REJOINS, Options
 from raftkv.tools.simulation.repair_checks import RepairChecks
 from raftkv.tools.simulation.scheduler import SECOND, ProcessLoop, Scheduler
-from raftkv.tools.simulation.transport import Transport
+from raftkv.tools.simulation.transport import SimulatedTransport
 from raftkv.tools.simulation.trigger import Trigger
 
 CLIENTS = 1000
@@ -40,7 +40,7 @@ class SimulatedCluster:
         self.options = options
         self.scheduler = Scheduler()
         self.violation = ""
-        self.network = Network(self.scheduler, random.Random(f"{options.seed}/network"), options.conditions)
+        self.network = SimulatedNetwork(self.scheduler, random.Random(f"{options.seed}/network"), options.conditions)
         self.invariants = Invariants(self.scheduler)
         self.repair_checks = RepairChecks()
         self.archivers: Archivers | None = None
@@ -170,7 +170,7 @@ class SimulatedCluster:
         """Return the process that runs a replica on a machine."""
         return self.machines[number].process
 
-    def transport(self, number: int) -> Transport | None:
+    def transport(self, number: int) -> SimulatedTransport | None:
         """Return the transport of the process that runs a replica on a machine."""
         process = self.machines[number].process
         return None if process is None else process.transport
@@ -183,9 +183,9 @@ class SimulatedCluster:
         removed = self.invariants.removed
         return [process for process in self.processes() if process.replica.node.id not in removed]
 
-    def caller(self, endpoint: int, loop: ProcessLoop | None = None) -> Caller:
+    def caller(self, endpoint: int, loop: ProcessLoop | None = None) -> SimulatedCaller:
         """Return access to the network for calls from `loop`, by default that of the clients."""
-        return Caller(self.network, self._server, endpoint, loop or self.client_loop)
+        return SimulatedCaller(self.network, self._server, endpoint, loop or self.client_loop)
 
     def _server(self, number: int) -> Server | None:
         process = self.machines[number].running

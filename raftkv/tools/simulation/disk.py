@@ -25,7 +25,7 @@ class PowerCut(Exception):
     """The power failed during a disk operation. Not an `OSError`, because no program can handle it."""
 
 
-class Outage(NamedTuple):
+class DiskOutage(NamedTuple):
     """Operations on the files of one directory that keep failing with an errno, each with a probability."""
 
     directory: str
@@ -138,7 +138,7 @@ class FaultyDisk:
         """Number of power failures, and of changes to files by `flip` and `restore`."""
         self.cold = 0.0
         """Probability that a read would have to wait for the disk."""
-        self.outage: Outage | None = None
+        self.outage: DiskOutage | None = None
         self.size_bytes: int | None = None
         """Capacity, which all files share; None: unlimited."""
         self.failures: list[OSError] = []

@@ -39,7 +39,7 @@ HASH_INTERVAL = 8
 """Number of entries between two hashes of the whole state. Hashing after every entry would be too slow."""
 
 
-class Progress(NamedTuple):
+class CheckedPosition(NamedTuple):
     """What decides whether a member must be checked again."""
 
     term: int = 0
@@ -51,7 +51,7 @@ class Progress(NamedTuple):
     recovering: bool = True
 
 
-_UNKNOWN = Progress()
+_UNKNOWN = CheckedPosition()
 
 
 class Invariants:
@@ -80,7 +80,7 @@ class Invariants:
         """Members whose removal has been applied by any member."""
         self.role_changes: list[tuple[int, int, str, int]] = []
         """Time (ns), machine number, role and term, for the timeline."""
-        self._progress: dict[NodeId, Progress] = {}
+        self._progress: dict[NodeId, CheckedPosition] = {}
         """Progress of each running member at its last check."""
         self._states: dict[int, tuple[object, ...]] = {}
         self._hashes: dict[int, bytes] = {}
@@ -160,7 +160,7 @@ class Invariants:
         before = self._progress.get(node.id, _UNKNOWN)
         # In the middle of an entry, the state belongs to no index.
         applied = before.applied if replica.state.applying else replica.state.index
-        now = Progress(node.term, log.last_index, log.last_term, log.commit, applied, node.role, node.recovering)
+        now = CheckedPosition(node.term, log.last_index, log.last_term, log.commit, applied, node.role, node.recovering)
         failed = replica.fail_stop.failed
         if now == before or (failed.done() and isinstance(failed.result(), InvariantViolation)):
             return

@@ -12,7 +12,7 @@ from raftkv.store.wal import RefusedLog, Wal, WalContents, extent
 from raftkv.store.wal import format as fmt
 from raftkv.store.wal.reader import Reader
 from raftkv.tools.simulation.copies import holds, read_log
-from raftkv.tools.simulation.disk import POWER_CUT, SECTOR_BYTES, FaultyDisk, Outage, PowerCut
+from raftkv.tools.simulation.disk import POWER_CUT, SECTOR_BYTES, DiskOutage, FaultyDisk, PowerCut
 from raftkv.tools.simulation.machine import Machine, Process
 from raftkv.tools.simulation.scheduler import SECOND
 from raftkv.tools.simulation.staged import fault
@@ -173,7 +173,7 @@ class LogFaults(StoreFaults):
         machine = self._cluster.machines[number]
         outage = machine.disk.outage
         if rng.random() < 0.4:
-            machine.disk.outage = Outage(machine.data_dir.wal, ("write", "sync"), POWER_CUT, 0.15)
+            machine.disk.outage = DiskOutage(machine.data_dir.wal, ("write", "sync"), POWER_CUT, 0.15)
         self._cluster.start(number)
         machine.disk.outage = outage
 

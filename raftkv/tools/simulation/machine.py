@@ -59,15 +59,15 @@ from raftkv.store.wal import Wal, WalContents, WalError
 from raftkv.system import failpoints
 from raftkv.system.disk import Disk
 from raftkv.testing.checkers.violation import Violation
-from raftkv.tools.simulation.calls import Caller, Port, Server
+from raftkv.tools.simulation.calls import Port, Server, SimulatedCaller
 from raftkv.tools.simulation.disk import FaultyDisk, PowerCut
-from raftkv.tools.simulation.network import Network
+from raftkv.tools.simulation.network import SimulatedNetwork
 from raftkv.tools.simulation.observed_wal import ObservedWal
 from raftkv.tools.simulation.options import MEMBER_CHANGES, Options
 from raftkv.tools.simulation.rejoin_checks import ReplacementCheck
 from raftkv.tools.simulation.repair_checks import RepairChecks, is_intact
 from raftkv.tools.simulation.scheduler import ITERATION_NS, SECOND, ProcessLoop, ScheduledEvent, Scheduler
-from raftkv.tools.simulation.transport import Peers, Transport
+from raftkv.tools.simulation.transport import Peers, SimulatedTransport
 from raftkv.tools.simulation.trigger import Trigger
 from raftkv.transport.grpc import App
 from raftkv.transport.http.asgi import Receive, Scope, Send
@@ -82,7 +82,7 @@ THREADS = {"wal": 5, "flush": 12, "background": 12, "reclaim": 5, "read": 1, "au
 """The threads of a process, each with the number of disk operations within which a crash may interrupt its job."""
 
 
-class Supervisor(Peers, Protocol):
+class MachineOwner(Peers, Protocol):
     """What a machine needs of its cluster: it finds other members there, and reports what its process does."""
 
     @property
@@ -105,7 +105,7 @@ class Supervisor(Peers, Protocol):
     def flags(self, machine: "Machine") -> Config:
         """Return the settings with which the next process of a machine starts."""
 
-    def caller(self, endpoint: int, loop: ProcessLoop) -> Caller:
+    def caller(self, endpoint: int, loop: ProcessLoop) -> SimulatedCaller:
         """Return access to the network for calls from `loop`."""
 
     def kill_and_restart(self, number: int, seconds: float) -> None:
@@ -182,8 +182,8 @@ class Machine:
         config: Config,
         options: Options,
         scheduler: Scheduler,
-        network: Network,
-        supervisor: Supervisor,
+        network: SimulatedNetwork,
+        supervisor: MachineOwner,
     ) -> None:
         self.number = number
         self.config = config
@@ -279,7 +279,7 @@ class Machine:
             self.needs_repair = not is_intact(self.disk, self.data_dir, self.process.replica.state.store.backend)
         return not self.needs_repair
 
-    def call_url(self, caller: Caller) -> CallUrl:
+    def call_url(self, caller: SimulatedCaller) -> CallUrl:
         """Return the function that calls the peer port at a URL, from `caller`."""
 
         async def call(url: str, path: str, request: bytes, metadata: Metadata = (), *, timeout: float) -> bytes:
@@ -308,7 +308,7 @@ class Machine:
         self._damaged_before |= self.disk.damaged | self.disk.briefly_unreadable
         self.disk, self.unmounted, self.rolled_back = self.unmounted or self.disk, None, 0
 
-    def rejoiner(self, caller: Caller) -> Rejoiner:
+    def rejoiner(self, caller: SimulatedCaller) -> Rejoiner:
         """Return the member's side of a rejoin, with this machine's flags. Its calls come from `caller`."""
         config = replace(self.config, initial_advertise_peer_urls=(self.url,))
         return Rejoiner(config, self.call_url(caller), self.supervisor.urls)
@@ -615,7 +615,7 @@ class Process:
         config, drawn = self._config, self.machine.options
         self.identity = identity
         self.wal = ObservedWal(wal, contents)
-        self.transport = Transport(
+        self.transport = SimulatedTransport(
             self.number,
             identity,
             self._caller,

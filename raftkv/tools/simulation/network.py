@@ -34,7 +34,7 @@ class LinkConditions:
     """Whether messages arrive in the order in which they were sent."""
 
 
-class Network:
+class SimulatedNetwork:
     """All links of a cluster."""
 
     def __init__(self, scheduler: Scheduler, rng: random.Random, conditions: LinkConditions) -> None:
@@ -103,7 +103,7 @@ class Channel:
     Everything sent at the same time arrives at the same time.
     """
 
-    def __init__(self, network: Network, link: Link) -> None:
+    def __init__(self, network: SimulatedNetwork, link: Link) -> None:
         self._network = network
         self._scheduler = network.scheduler
         self._link = link

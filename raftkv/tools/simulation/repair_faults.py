@@ -10,7 +10,7 @@ from functools import partial
 
 from raftkv.server.datadir import known_peers
 from raftkv.store.engine import MANIFEST, META
-from raftkv.tools.simulation.disk import FaultyDisk, Outage
+from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
 from raftkv.tools.simulation.machine import Machine, Process
 from raftkv.tools.simulation.rejoin_faults import RejoinFaults
 from raftkv.tools.simulation.repair_checks import MARK
@@ -102,11 +102,11 @@ class RepairFaults(RejoinFaults):
         def begin(process: Process) -> None:
             disk = process.machine.disk
             if not process.loop.dead and disk.outage is None and not disk.damaged:
-                disk.outage = Outage(process.machine.data_dir.store, ("read",), errno.EIO, 1.0, passing=True)
+                disk.outage = DiskOutage(process.machine.data_dir.store, ("read",), errno.EIO, 1.0, passing=True)
                 cluster.client_loop.call_soon(self._clients.read_everything, process.number)
                 self._later(duration, end, disk, disk.outage, process.number)
 
-        def end(disk: FaultyDisk, outage: Outage, number: int) -> None:
+        def end(disk: FaultyDisk, outage: DiskOutage, number: int) -> None:
             if disk.outage is outage:
                 disk.outage = None
                 cluster.start(number)

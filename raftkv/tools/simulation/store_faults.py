@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from raftkv.tools.simulation.clients import Clients
 from raftkv.tools.simulation.cluster import SimulatedCluster
-from raftkv.tools.simulation.disk import POWER_CUT, SECTOR_BYTES, FaultyDisk, Outage
+from raftkv.tools.simulation.disk import POWER_CUT, SECTOR_BYTES, DiskOutage, FaultyDisk
 from raftkv.tools.simulation.machine import Process
 from raftkv.tools.simulation.staged import StagedFaults, fault
 
@@ -137,7 +137,7 @@ class StoreFaults(StagedFaults):
     def _outage(self, rng: random.Random, seconds: float, operations: tuple[str, ...], error: int) -> int:
         number = self._any(rng)
         machine = self._cluster.machines[number]
-        machine.disk.outage = Outage(
+        machine.disk.outage = DiskOutage(
             machine.data_dir.store, operations, error, 0.4 if error == POWER_CUT else rng.choice((0.3, 1.0))
         )
 

@@ -18,7 +18,7 @@ from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.replica import Replica
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.member.host import Remember
-from raftkv.tools.simulation.calls import Caller
+from raftkv.tools.simulation.calls import SimulatedCaller
 from raftkv.transport.grpc import Context, Requests
 from raftkv.transport.peer import MESSAGES, SNAPSHOT, codec
 from raftkv.transport.peer.addresses import RESPONSES, AddressBook, Announcement
@@ -41,7 +41,7 @@ class Peers(Protocol):
     def listening(self, member: NodeId, urls: Sequence[str]) -> int | None:
         """Return the machine number of a member, if it is at one of these URLs."""
 
-    def transport(self, number: int) -> "Transport | None":
+    def transport(self, number: int) -> "SimulatedTransport | None":
         """Return the transport of the process that runs a replica on a machine."""
 
     def without_replica(self, number: int) -> bool:
@@ -51,14 +51,14 @@ class Peers(Protocol):
         """Check a Raft message."""
 
 
-class Transport:
+class SimulatedTransport:
     """The `Network` of one simulated replica. It can send and receive after `attach`."""
 
     def __init__(
         self,
         number: int,
         identity: Identity,
-        caller: Caller,
+        caller: SimulatedCaller,
         peers: Peers,
         *,
         on_wire: bool,

@@ -13,7 +13,7 @@ from raftkv.backup.snapshot import EtcdFile, range_of_file
 from raftkv.client import ClientError
 from raftkv.pb import rpc_pb2
 from raftkv.testing import until
-from raftkv.tools.doctor.pages import Metrics
+from raftkv.tools.doctor.pages import MetricsPage
 from tests.integration.cluster.http_pages import get
 from tests.support.processes import Cluster, Process
 
@@ -62,7 +62,7 @@ def wait_for_more(writes: list[Write], count: int = 20) -> None:
 
 def metric(member: Process, name: str) -> float:
     """Return the value of `raftkv_backup_NAME`."""
-    ((_, value),) = Metrics(get(member, "/metrics")[1]).samples(f"raftkv_backup_{name}")
+    ((_, value),) = MetricsPage(get(member, "/metrics")[1]).samples(f"raftkv_backup_{name}")
     return value
 
 

@@ -12,7 +12,7 @@ from raftkv.raft import AppendEntries, InvariantViolation
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.replica import Replica
 from raftkv.server.config.flags import parse
-from raftkv.server.member import Member
+from raftkv.server.member import MemberServer
 from raftkv.testing.addresses import Address, Ports
 from tests.support.processes import free_ports
 
@@ -21,7 +21,7 @@ def settings(directory: Path) -> list[str]:
     return ["--data-dir", str(directory / "data"), *Address(Ports(*free_ports(2))).flags()]
 
 
-def replica_of(member: Member) -> Replica:
+def replica_of(member: MemberServer) -> Replica:
     server = member.replica
     assert server is not None
     return server
@@ -29,7 +29,7 @@ def replica_of(member: Member) -> Replica:
 
 def test_a_message_that_breaks_an_invariant_stops_the_member(tmp_path: Path) -> None:
     async def scenario() -> None:
-        member = Member(parse(settings(tmp_path), {}))
+        member = MemberServer(parse(settings(tmp_path), {}))
         await member.start()
         server = replica_of(member)
         await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
@@ -49,7 +49,7 @@ def test_a_message_that_breaks_an_invariant_stops_the_member(tmp_path: Path) -> 
 
 def test_an_entry_that_cannot_be_applied_stops_the_member(tmp_path: Path) -> None:
     async def scenario() -> None:
-        member = Member(parse(settings(tmp_path), {}))
+        member = MemberServer(parse(settings(tmp_path), {}))
         await member.start()
         server = replica_of(member)
         await server.api.leadership.wait()
@@ -70,7 +70,7 @@ def test_a_failed_background_task_stops_the_member(
         raise RuntimeError("broken on purpose")
 
     async def scenario() -> None:
-        member = Member(parse(settings(tmp_path), {}))
+        member = MemberServer(parse(settings(tmp_path), {}))
         await member.start()
         server = replica_of(member)
         await server.api.consensus.propose("put", rpc_pb2.PutRequest(key=b"k").SerializeToString())
@@ -89,7 +89,7 @@ def test_a_failed_background_task_stops_the_member(
 
 def test_a_stopped_member_rejects_requests(tmp_path: Path) -> None:
     async def scenario() -> None:
-        member = Member(parse(settings(tmp_path), {}))
+        member = MemberServer(parse(settings(tmp_path), {}))
         await member.start()
         server = replica_of(member)
         await member.stop()

@@ -17,7 +17,7 @@ from raftkv.pb import rpc_pb2
 from raftkv.replica.runtime.failures import StateDiffers
 from raftkv.server.config import Config
 from raftkv.server.config.flags import parse
-from raftkv.server.member import Member
+from raftkv.server.member import MemberServer
 from raftkv.server.member.states import State
 from raftkv.server.recovery.repair import StoreRepair
 from raftkv.store.engine import MANIFEST, RECEIVED, StoreDamaged
@@ -43,7 +43,7 @@ def config_of(member: Process) -> Config:
     return parse(member.arguments, {})
 
 
-def damage(member: Member) -> None:
+def damage(member: MemberServer) -> None:
     member.replica.fail_stop.fail(StoreDamaged(MANIFEST, "fails its checksum"))
 
 
@@ -57,7 +57,7 @@ def test_nothing_of_a_replica_or_its_repair_stays_in_memory(stopped: Process) ->
     """The program exempts old objects from collections, so only those that it asks for count."""
 
     async def run() -> None:
-        member = Member(config_of(stopped), collect_garbage=gc.collect)
+        member = MemberServer(config_of(stopped), collect_garbage=gc.collect)
         await member.start()
         try:
             await member.wait_ready()
@@ -87,7 +87,7 @@ def test_a_stop_waits_for_a_store_that_has_arrived(stopped: Process, monkeypatch
             released.wait(SECONDS)
 
     async def run() -> None:
-        member = Member(config_of(stopped))
+        member = MemberServer(config_of(stopped))
         await member.start()
         monkeypatch.setattr(failpoints, "on_reached", hold)
         damage(member)
@@ -114,7 +114,7 @@ def test_a_stop_waits_for_a_store_that_is_being_opened(stopped: Process, monkeyp
             released.wait(SECONDS)
 
     async def run() -> None:
-        member = Member(config_of(stopped))
+        member = MemberServer(config_of(stopped))
         await member.start()
         monkeypatch.setattr(failpoints, "on_reached", hold)
         damage(member)
@@ -132,12 +132,12 @@ def test_a_stop_waits_for_a_store_that_is_being_opened(stopped: Process, monkeyp
 
 def test_a_store_that_differs_is_not_served_after_a_stop_at_that_moment(stopped: Process) -> None:
     async def run() -> None:
-        member = Member(config_of(stopped))
+        member = MemberServer(config_of(stopped))
         await member.start()
         member.replica.fail_stop.fail(StateDiffers("it differs"))
         await member.stop()
         assert not list(stopped.data.glob("member/kept/*-differed"))
-        member = Member(config_of(stopped))
+        member = MemberServer(config_of(stopped))
         await member.start()
         await member.stop()
 
@@ -149,7 +149,7 @@ def test_force_new_cluster_does_not_prevent_later_repairs(tmp_path: Path) -> Non
     """If the member exited instead, a restart with the same flags would split it from the members added since."""
 
     async def run(config: Config) -> None:
-        member = Member(replace(config, force_new_cluster=True))
+        member = MemberServer(replace(config, force_new_cluster=True))
         await member.start()
         failed = asyncio.ensure_future(member.wait_failed())
         try:

@@ -17,7 +17,7 @@ from raftkv.raft import EntryKind
 from raftkv.store.cluster_version import SUPPORTED_VERSION as OLD
 from raftkv.testing import Program, until
 from raftkv.testing.program import RAFTKV
-from raftkv.tools.doctor.pages import Metrics
+from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.remedies import Remedy
 from tests.integration.cluster.http_pages import get
 from tests.integration.cluster.store_files import append_to_log
@@ -55,8 +55,8 @@ def load(running: Cluster) -> Iterator[dict[str, int]]:
         writer.result()
 
 
-def metrics(member: Process) -> Metrics:
-    return Metrics(get(member, "/metrics")[1])
+def metrics(member: Process) -> MetricsPage:
+    return MetricsPage(get(member, "/metrics")[1])
 
 
 def cluster_version(member: Process) -> float:

@@ -303,7 +303,7 @@ def test_the_documentation_lists_the_scenes() -> None:
 
 def test_the_journal_drops_old_events_but_not_current_states(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_module, "KEPT_SECONDS", 0)
-    recorded = journal_module.Journal()
+    recorded = journal_module.EventLog()
     for track, term in (("m0", 1), ("m0", 2), ("m1", 3), ("m1", 3)):
         recorded.set(track, {"term": term})
     first, second = recorded.since(-1)

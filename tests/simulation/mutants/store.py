@@ -19,7 +19,7 @@ from raftkv.store.engine.files import Files
 from raftkv.store.engine.segment import Segment
 from raftkv.store.mvcc.keyspace import Keyspace
 from raftkv.store.mvcc.store import Store
-from raftkv.store.mvcc.txn import Txn
+from raftkv.store.mvcc.txn import TxnExecutor
 from raftkv.store.mvcc.view import ReadView
 from raftkv.tools.simulation.disk import FaultyFile
 from tests.simulation.mutants.registry import replaces
@@ -68,7 +68,7 @@ def proposes_twice(original: Any) -> Any:
     return handle
 
 
-@replaces(Txn, "_decide")
+@replaces(TxnExecutor, "_decide")
 def unchecked_txn_ranges(original: Any) -> Any:
     """A transaction writes before it finds that a revision it reads is compacted (etcd #18667)."""
 

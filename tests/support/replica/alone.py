@@ -7,7 +7,7 @@ from functools import wraps
 from typing import Any
 
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import Config, ConfState, Entry, EntryKind, HardState, RaftNode
+from raftkv.raft import ConfState, Entry, EntryKind, HardState, RaftConfig, RaftNode
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.cooperative import finish
@@ -20,7 +20,7 @@ def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
 
 
 def new_node(*voters: int) -> RaftNode:
-    return RaftNode(Config(id=1, random=random.Random(1)), ConfState(voters=voters), HardState(), [])
+    return RaftNode(RaftConfig(id=1, random=random.Random(1)), ConfState(voters=voters), HardState(), [])
 
 
 def new_state(store: Store) -> ReplicatedState:

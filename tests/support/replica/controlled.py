@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from raftkv.pb import log_pb2, rpc_pb2
-from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, Message, Propose, RaftNode
+from raftkv.raft import AppendEntries, Entry, EntryKind, HardState, Message, Propose, RaftConfig, RaftNode
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.persistence.quota import RESERVE_BYTES
@@ -116,7 +116,7 @@ class Follower:
         membership, rng = Membership(self.store), random.Random(1)
         membership.bootstrap([rpc_pb2.Member(ID=1), rpc_pb2.Member(ID=2)])
         self.replica = Replica(
-            node=RaftNode(Config(id=2, random=rng), membership.conf_state, HardState(), []),
+            node=RaftNode(RaftConfig(id=2, random=rng), membership.conf_state, HardState(), []),
             wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
             store=self.store,
             membership=membership,

@@ -8,7 +8,7 @@ from typing import Any
 from unittest.mock import Mock
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Config, HardState, RaftNode
+from raftkv.raft import HardState, RaftConfig, RaftNode
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.driver.proposals import Proposals
 from raftkv.replica.environment import ReplicaOptions
@@ -34,7 +34,7 @@ async def idle_replica(**options: Any) -> Replica:
     membership = Membership(store)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
     return Replica(
-        node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
         wal=Mock(),
         store=store,
         membership=membership,
@@ -54,7 +54,7 @@ async def leading_replica(directory: Path, store: Store, **options: Any) -> Repl
     membership, rng = Membership(store), random.Random(1)
     membership.bootstrap([rpc_pb2.Member(ID=1)])
     replica = Replica(
-        node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
         wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
         store=store,
         membership=membership,

@@ -5,9 +5,9 @@ from pathlib import Path
 
 from raftkv.pb import rpc_pb2
 from raftkv.raft import (
-    Config,
     HardState,
     Message,
+    RaftConfig,
     RaftNode,
 )
 from raftkv.replica.driver.headers import HeaderEncoder
@@ -29,7 +29,7 @@ def member_of_three(directory: Path, sent: list[Message], run_wal: Blocking) -> 
     membership.bootstrap([rpc_pb2.Member(ID=number) for number in (1, 2, 3)])
     rng = random.Random(1)
     return Replica(
-        node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+        node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
         wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
         store=store,
         membership=membership,

@@ -9,7 +9,6 @@ from raftkv.raft import (
     AppendEntries,
     AppendEntriesResponse,
     ChangeRefused,
-    Config,
     ConfState,
     Entry,
     EntryKind,
@@ -19,6 +18,7 @@ from raftkv.raft import (
     InstallSnapshot,
     Message,
     ProposalDropped,
+    RaftConfig,
     RaftNode,
     ReadState,
     Ready,
@@ -90,7 +90,7 @@ class Group:
 
     def _start(self, node: int) -> RaftNode:
         disk = self.disks[node]
-        config = Config(id=node, random=random.Random(self.random.random()), **self.settings)
+        config = RaftConfig(id=node, random=random.Random(self.random.random()), **self.settings)
         index = disk.snapshot_index
         return RaftNode(
             config,

@@ -7,7 +7,6 @@ import pytest
 from raftkv.raft import (
     AppendEntries,
     AppendEntriesResponse,
-    Config,
     ConfState,
     Entry,
     EntryKind,
@@ -17,6 +16,7 @@ from raftkv.raft import (
     InstallSnapshot,
     InvariantViolation,
     ProposalDropped,
+    RaftConfig,
     RaftNode,
     ReadIndex,
     ReadIndexResponse,
@@ -35,7 +35,7 @@ def entry(term: int, index: int, data: bytes = b"x") -> Entry:
 def start(log: list[int], *, commit: int = 0, applied: int = 0, voters: tuple[int, ...] = (1, 2, 3)) -> RaftNode:
     """Return node 1 with log entries of these terms."""
     return RaftNode(
-        Config(id=1, random=random.Random(1), pre_vote=False),
+        RaftConfig(id=1, random=random.Random(1), pre_vote=False),
         ConfState(voters=voters),
         HardState(term=max(log, default=0), commit=commit),
         [entry(term, index) for index, term in enumerate(log, 1)],
@@ -157,7 +157,7 @@ def test_lost_acknowledgements_are_requested_again(window: int) -> None:
 
 
 def test_a_new_member_installs_a_snapshot_from_before_it_was_added() -> None:
-    newcomer = RaftNode(Config(id=4, random=random.Random(1)), ConfState(voters=()), HardState(), [])
+    newcomer = RaftNode(RaftConfig(id=4, random=random.Random(1)), ConfState(voters=()), HardState(), [])
     metadata = SnapshotMetadata(index=8, term=1, conf_state=ConfState(voters=(1, 2, 3)))
     newcomer.step(InstallSnapshot(1, 4, 1, metadata))
     assert newcomer.ready().snapshot == metadata
@@ -328,7 +328,7 @@ def test_replication_continues_after_a_snapshot_is_acknowledged_but_not_reported
 def test_committed_entries_in_several_pages_are_each_delivered_once() -> None:
     """raft 8ecce32: one page was taken for all committed entries."""
     node = RaftNode(
-        Config(id=1, random=random.Random(1), max_apply_bytes=25),
+        RaftConfig(id=1, random=random.Random(1), max_apply_bytes=25),
         ConfState(voters=(1, 2, 3)),
         HardState(term=1, commit=0),
         [entry(1, index, b"x" * 10) for index in range(1, 10)],

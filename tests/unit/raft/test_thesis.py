@@ -7,7 +7,6 @@ import pytest
 from raftkv.raft import (
     AppendEntries,
     AppendEntriesResponse,
-    Config,
     ConfState,
     DiskStatus,
     Entry,
@@ -19,6 +18,7 @@ from raftkv.raft import (
     InvariantViolation,
     ProposalDropped,
     Propose,
+    RaftConfig,
     RaftNode,
     RequestVote,
     RequestVoteResponse,
@@ -38,7 +38,7 @@ def node(
 ) -> RaftNode:
     """Return node 1 with log entries of these terms."""
     return RaftNode(
-        Config(id=1, random=random.Random(1), **config),
+        RaftConfig(id=1, random=random.Random(1), **config),
         ConfState(voters=tuple(range(1, size + 1))),
         HardState(term=term or max(log, default=0), voted_for=voted_for, commit=commit),
         [entry(of_term, index) for index, of_term in enumerate(log, 1)],
@@ -124,7 +124,7 @@ def test_election_timeouts_are_randomized() -> None:
     waits = set()
     for seed in range(30):
         core = RaftNode(
-            Config(id=1, random=random.Random(seed), pre_vote=False), ConfState(voters=(1, 2, 3)), HardState(), []
+            RaftConfig(id=1, random=random.Random(seed), pre_vote=False), ConfState(voters=(1, 2, 3)), HardState(), []
         )
         ticks = 0
         while core.role is Role.FOLLOWER:
@@ -215,7 +215,7 @@ def test_the_logs_of_figure_3_6_become_equal() -> None:
             group.disks[number].entries = [entry(term, index) for index, term in enumerate(terms, 1)]
             group.disks[number].hard_state = HardState(term=7)
             group.nodes[number] = RaftNode(
-                Config(id=number, random=random.Random(number)),
+                RaftConfig(id=number, random=random.Random(number)),
                 group.conf_state,
                 HardState(term=7),
                 group.disks[number].entries,
@@ -232,7 +232,7 @@ def test_hints_skip_whole_terms() -> None:
         entries = [entry(term, index) for index, term in enumerate(terms, 1)]
         group.disks[number].entries = entries
         group.disks[number].hard_state = HardState(term=3)
-        config = Config(id=number, random=random.Random(number))
+        config = RaftConfig(id=number, random=random.Random(number))
         group.nodes[number] = RaftNode(config, group.conf_state, HardState(term=3), entries)
     sent = []
     group.on_send = lambda message: sent.append(message) if isinstance(message, AppendEntries) else None

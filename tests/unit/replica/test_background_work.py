@@ -18,7 +18,7 @@ import pytest
 
 from raftkv.pb import log_pb2
 from raftkv.pb import rpc_pb2 as pb
-from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, RaftNode
+from raftkv.raft import AppendEntries, Entry, EntryKind, HardState, RaftConfig, RaftNode
 from raftkv.replica.driver.applier import OVERLOADED_SECONDS
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import ReplicaOptions
@@ -85,7 +85,7 @@ class Member:
         membership = Membership(self.store)
         membership.bootstrap([pb.Member(ID=number + 1) for number in range(voters)])
         self.replica = Replica(
-            node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
             wal=Wal.create(OsDisk(), str(directory / "wal"), b""),
             store=self.store,
             membership=membership,

@@ -15,7 +15,7 @@ import pytest
 from raftkv import errors
 from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.protocol.status import Code, StatusError
-from raftkv.raft import AppendEntries, Config, Entry, EntryKind, HardState, InstallSnapshot, RaftNode
+from raftkv.raft import AppendEntries, Entry, EntryKind, HardState, InstallSnapshot, RaftConfig, RaftNode
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.persistence.snapshot_files import LoadedStore
@@ -47,7 +47,7 @@ class Follower:
         rng = random.Random(1)
         self.server = Replica(
             node=RaftNode(
-                Config(id=FOLLOWER, random=rng),
+                RaftConfig(id=FOLLOWER, random=rng),
                 membership.conf_state,
                 HardState(term=1, voted_for=0, commit=OLD),
                 [],

@@ -5,8 +5,8 @@ anything is malformed. Only the meta pages have a checksum. Whether keys and val
 with a hash of the whole file.
 """
 
-from raftkv.backup.snapshot.bbolt.database import Bucket, Database
+from raftkv.backup.snapshot.bbolt.database import BoltBucket, Database
 from raftkv.backup.snapshot.bbolt.pages import DamagedFile
 from raftkv.backup.snapshot.bbolt.writer import Buckets, encode, measure
 
-__all__ = ["Bucket", "Buckets", "DamagedFile", "Database", "encode", "measure"]
+__all__ = ["BoltBucket", "Buckets", "DamagedFile", "Database", "encode", "measure"]

@@ -35,7 +35,7 @@ class Database:
         except BaseException:
             os.close(self._fd)
             raise
-        self.root = Bucket(self, self._meta.root, None, "the root bucket")
+        self.root = BoltBucket(self, self._meta.root, None, "the root bucket")
 
     @property
     def size_bytes(self) -> int:
@@ -92,7 +92,7 @@ class Database:
         return b"".join(parts)
 
 
-class Bucket:
+class BoltBucket:
     """Keys with values, and nested buckets, in ascending order."""
 
     def __init__(self, database: Database, root: int, inline: bytes | None, where: str) -> None:
@@ -116,7 +116,7 @@ class Bucket:
         """Iterate over keys and values, as `elements` does."""
         return ((key, value) for is_bucket, key, value in self.elements() if not is_bucket)
 
-    def buckets(self) -> Iterator[tuple[bytes, "Bucket"]]:
+    def buckets(self) -> Iterator[tuple[bytes, "BoltBucket"]]:
         """Iterate over the nested buckets."""
         for is_bucket, name, value in self.elements():
             if is_bucket:
@@ -124,7 +124,7 @@ class Bucket:
                 if len(value) < pages.BUCKET_HEADER.size:
                     raise DamagedFile(f"{where} is truncated")
                 root, _ = pages.BUCKET_HEADER.unpack_from(value)
-                yield name, Bucket(self._database, root, None if root else value[pages.BUCKET_HEADER.size :], where)
+                yield name, BoltBucket(self._database, root, None if root else value[pages.BUCKET_HEADER.size :], where)
 
     def _leaves(self) -> Iterator[tuple[str, bytes, int]]:
         """Iterate over the leaf pages from left to right: name, bytes and number of elements."""

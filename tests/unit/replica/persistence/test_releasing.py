@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.pb import rpc_pb2
-from raftkv.raft import Config, HardState, RaftNode
+from raftkv.raft import HardState, RaftConfig, RaftNode
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import ReplicaOptions
 from raftkv.replica.replica import Replica
@@ -49,7 +49,7 @@ def test_a_defragmentation_closes_the_files_that_it_replaces(tmp_path: Path) -> 
         membership.bootstrap([rpc_pb2.Member(ID=1)])
         wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"")
         components = Replica(
-            node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
             wal=wal,
             store=store,
             membership=membership,
@@ -82,7 +82,7 @@ def test_the_space_of_the_log_is_freed_outside_the_thread_of_its_writes(tmp_path
         wal = Wal.create(OsDisk(), str(tmp_path / "wal"), b"", 4096)
         threads = dict.fromkeys(THREADS, at_once) | {"reclaim_thread": lambda *job: held.append(job)}
         replica = Replica(
-            node=RaftNode(Config(id=1, random=rng), membership.conf_state, HardState(), []),
+            node=RaftNode(RaftConfig(id=1, random=rng), membership.conf_state, HardState(), []),
             wal=wal,
             store=store,
             membership=membership,

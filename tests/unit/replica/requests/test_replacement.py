@@ -10,15 +10,15 @@ from raftkv.pb import log_pb2, rpc_pb2
 from raftkv.pb.peer_pb2 import RejoinRequest, RejoinResponse
 from raftkv.raft import (
     AppendEntriesResponse,
-    Config,
     HardState,
     HeartbeatResponse,
+    RaftConfig,
     RaftNode,
     RequestVoteResponse,
     Role,
 )
 from raftkv.raft.config import DiskStatus
-from raftkv.replica.requests.replacement import Refused, choose
+from raftkv.replica.requests.replacement import ReplacementRefused, choose
 from raftkv.replica.state.membership import Membership
 from raftkv.store.mvcc import Store
 from tests.support.store_steps import open_backend
@@ -38,7 +38,7 @@ class Leading:
         self.membership.bootstrap([rpc_pb2.Member(ID=one, peerURLs=[f"http://m{one}:1"]) for one in numbers])
         for one in numbers:
             self.membership.publish(log_pb2.MemberAttributes(member_id=one, name=f"m{one}"))
-        config = Config(id=1, random=random.Random(1), election_ticks=ELECTION, pre_vote=False, check_quorum=False)
+        config = RaftConfig(id=1, random=random.Random(1), election_ticks=ELECTION, pre_vote=False, check_quorum=False)
         self.node = RaftNode(config, self.membership.conf_state, HardState(), [])
         self.node.campaign()
         self.node.advance(self.node.ready())
@@ -70,7 +70,7 @@ class Leading:
         return choose(self.node, self.membership, request)
 
     def refusal(self, number: int, *, former: int = 0, name: str = "", url: str = "") -> int:
-        with pytest.raises(Refused) as refused:
+        with pytest.raises(ReplacementRefused) as refused:
             self.choose(number, former=former, name=name, url=url)
         return refused.value.outcome
 

@@ -17,7 +17,7 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import LEASES, Backend, StoreDamaged, Unpacker, UnsupportedFormat, manifest
 from raftkv.store.mvcc import Events, Store, hash_as_etcd
 from raftkv.store.wal import WalContents
-from raftkv.tools.simulation.disk import FaultyDisk, Outage
+from raftkv.tools.simulation.disk import DiskOutage, FaultyDisk
 from tests.support.recording_disk import RecordingDisk
 from tests.support.store_steps import compact
 from tests.unit.store.engine import stores
@@ -288,7 +288,7 @@ def test_a_lasting_read_error_at_a_start_is_reported_as_damage(
     if part == "index":
         # Only the manifest is read as a whole.
         monkeypatch.setattr(disk, "read", disk.copy(data_dir.store).read)
-    disk.outage = Outage(data_dir.store, ("read",), errno.EIO, 1.0)
+    disk.outage = DiskOutage(data_dir.store, ("read",), errno.EIO, 1.0)
     with pytest.raises(first_start.DamagedStore, match="cannot be read"):
         first_start.open_store(disk, data_dir, WalContents(b"", (1, 0, 0)))
 

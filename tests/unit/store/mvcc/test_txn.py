@@ -12,7 +12,7 @@ from raftkv.store.cooperative import finish
 from raftkv.store.engine import Backend
 from raftkv.store.mvcc import validate
 from raftkv.store.mvcc.store import Store
-from raftkv.store.mvcc.txn import Txn
+from raftkv.store.mvcc.txn import TxnExecutor
 from tests.unit.store.mvcc.contents import contents
 from tests.unit.store.mvcc.requests import Requests
 
@@ -40,7 +40,7 @@ def checked_cost(request: rpc_pb2.TxnRequest, max_ops: int) -> int:
 
 
 def run_in_general(store: Store, request: rpc_pb2.TxnRequest) -> bytes:
-    txn, response = Txn(store), ChunkedMessage()
+    txn, response = TxnExecutor(store), ChunkedMessage()
     finish(txn.write(request))
     finish(txn.respond(response))
     return b"".join(response)

@@ -12,7 +12,7 @@ from raftkv.protocol.chunked import ChunkedMessage
 from raftkv.protocol.status import StatusError
 from raftkv.store.cooperative import Task, finish
 from raftkv.store.engine import Backend
-from raftkv.store.mvcc import Store, StoreReplacedError, Txn, validate
+from raftkv.store.mvcc import Store, StoreReplacedError, TxnExecutor, validate
 from tests.support.recording_disk import RecordingDisk
 from tests.support.store_steps import open_backend
 from tests.unit.store.mvcc.model import Model, ModelError
@@ -75,7 +75,7 @@ class Pair:
         return pb.RangeResponse.FromString(b"".join(response))
 
     def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
-        response, txn = ChunkedMessage(), Txn(self.store)
+        response, txn = ChunkedMessage(), TxnExecutor(self.store)
         if finish(validate.check_txn(request, 128)).read_only:
             self.interleaved(txn.read(request, response))
         else:

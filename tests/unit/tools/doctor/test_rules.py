@@ -9,8 +9,8 @@ import pytest
 from raftkv.client import Member, Status
 from raftkv.client._core.cluster import KeyHash
 from raftkv.pb import rpc_pb2
-from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observation, Read, Sample
-from raftkv.tools.doctor.pages import Metrics
+from raftkv.tools.doctor.facts import Certificate, Facts, MemberFacts, Observation, ReadProbe, Sample
+from raftkv.tools.doctor.pages import MetricsPage
 from raftkv.tools.doctor.report import Finding
 from raftkv.tools.doctor.rules import judge
 from tests.support.remedies import remedies_in
@@ -29,7 +29,7 @@ class World:
         self.members = {
             n: Member(n, f"m{n}", [f"http://m{n}:2380"], [f"http://m{n}:2379"], False) for n in self.numbers
         }
-        self.seen = {n: Observation(f"m{n}:2379", reads=[Read(0.002)] * 7) for n in self.numbers}
+        self.seen = {n: Observation(f"m{n}:2379", reads=[ReadProbe(0.002)] * 7) for n in self.numbers}
         self.metrics: dict[int, dict[str, tuple[float, float]]] = {n: {} for n in self.numbers}
         self.others: dict[str, Any] = {}
         for n in self.numbers:
@@ -87,12 +87,12 @@ class World:
     def isolate(self, n: int) -> None:
         self.mute(n)
         self.status(n, leader_id=0)
-        self.seen[n].reads = [Read(0.001, "etcdserver: no leader")] * 7
+        self.seen[n].reads = [ReadProbe(0.001, "etcdserver: no leader")] * 7
 
     def facts(self) -> Facts:
         for n, seen in self.seen.items():
             texts = ("".join(f"{name} {pair[i]}\n" for name, pair in self.metrics[n].items()) for i in (0, 1))
-            seen.before, seen.after = map(Metrics, texts)
+            seen.before, seen.after = map(MetricsPage, texts)
         return Facts([MemberFacts(self.members[n], self.seen[n]) for n in self.numbers], 3.0, NOW, **self.others)
 
     def findings(self) -> list[Finding]:
@@ -129,7 +129,7 @@ def test_tolerated_failures(size: int, dead: int, tolerated: int) -> None:
 def test_a_learner_is_no_problem_and_no_voter() -> None:
     world = World(4)
     world.members[4] = replace(world.members[4], is_learner=True)
-    world.seen[4].reads = [Read(0, "etcdserver: rpc not supported for learner")] * 7
+    world.seen[4].reads = [ReadProbe(0, "etcdserver: rpc not supported for learner")] * 7
     assert world.found() == ["note learner m4"]
     report = judge(world.facts())
     assert (report.health, report.voters, report.working_voters) == ("healthy", 3, 3)
@@ -193,7 +193,7 @@ def test_one_endpoint_without_a_member_list_does_not_prove_a_lost_quorum() -> No
 
 def test_a_member_that_dies_during_the_observation_does_not_count(world: World) -> None:
     facts = world.facts()
-    world.seen[3].error, world.seen[3].after = "connection refused", Metrics()
+    world.seen[3].error, world.seen[3].after = "connection refused", MetricsPage()
     report = judge(facts)
     assert ([one.code for one in report.findings], report.tolerated_failures) == (["down"], 0)
 
@@ -246,7 +246,9 @@ def test_only_a_cluster_with_a_quorum_is_told_to_remove_a_member(world: World, c
 
 def test_a_busy_machine_is_no_problem(world: World) -> None:
     for n in world.numbers:
-        world.seen[n].reads = [Read(seconds) for seconds in (2, 0.9, 0.3, 0.06, 1.5, 0.4)] + [Read(5, "no response")]
+        world.seen[n].reads = [ReadProbe(seconds) for seconds in (2, 0.9, 0.3, 0.06, 1.5, 0.4)] + [
+            ReadProbe(5, "no response")
+        ]
         world.syncs(n, [], [0.002] * 5 + [0.9, 0.7, 0.5])
         world.metric(n, CHANGES, 1, 2)
     world.progress(1, [100, 200, 300, 400, 500, 600, 700])
@@ -259,7 +261,7 @@ def test_a_lagging_member(world: World) -> None:
     world.progress(1, [100, 200, 300, 400, 500, 600, 700])
     world.progress(2, [100, 200, 300, 400, 500, 600, 700])
     world.progress(3, [10, 20, 30, 40, 50, 60, 70])
-    world.seen[3].reads = [Read(0.8)] * 7
+    world.seen[3].reads = [ReadProbe(0.8)] * 7
     assert world.found() == ["warning lagging m3"]
 
 
@@ -283,7 +285,7 @@ def test_only_present_syncs_are_a_problem(
 def test_a_slow_leader_should_transfer_leadership_and_its_links_are_not_blamed(world: World) -> None:
     world.syncs(1, [], [0.3] * 9)
     world.syncs(2, [], [0.3] * 9)
-    world.seen[3].reads = [Read(0.3)] * 7
+    world.seen[3].reads = [ReadProbe(0.3)] * 7
     assert world.found() == ["warning slow-disk m1", "warning slow-disk m2"]
     assert world.findings()[0].commands[0] == "raftctl move-leader 3 --endpoints m1:2379"
 
@@ -291,14 +293,14 @@ def test_a_slow_leader_should_transfer_leadership_and_its_links_are_not_blamed(w
 def test_a_stalled_disk(world: World) -> None:
     world.metric(2, "raftkv_disk_stalled", 0, 1)
     world.metric(2, "raftkv_draining_clients", 0, 1)
-    world.seen[2].reads = [Read(0, "raftkv: this member sends its clients to the others")] * 7
+    world.seen[2].reads = [ReadProbe(0, "raftkv: this member sends its clients to the others")] * 7
     assert world.found() == ["warning stalled-disk m2"]
     assert "It drains its clients to the other members." in world.findings()[0].evidence
     assert judge(world.facts()).tolerated_failures == 0
 
 
 def test_a_slow_link_is_told_from_a_busy_leader(world: World) -> None:
-    world.seen[3].reads = [Read(0.25)] * 7
+    world.seen[3].reads = [ReadProbe(0.25)] * 7
     assert world.found() == ["warning slow-link m3"]
     world.seen[1].samples[1:] = [one._replace(seconds=0.1) for one in world.seen[1].samples[1:]]
     assert world.found() == []
@@ -306,7 +308,7 @@ def test_a_slow_link_is_told_from_a_busy_leader(world: World) -> None:
 
 @pytest.mark.parametrize(("seconds", "heartbeat"), [(0.11, 200), (0.6, 800), (4.5, 5000)])
 def test_a_link_is_not_slow_once_the_advised_timers_are_set(world: World, seconds: float, heartbeat: int) -> None:
-    world.seen[3].reads = [Read(seconds)] * 7
+    world.seen[3].reads = [ReadProbe(seconds)] * 7
     (finding,) = world.findings()
     assert re.findall(r"\d+", finding.advice) == [str(10 * heartbeat), str(heartbeat)]
     world.metric(1, "raftkv_heartbeat_interval_seconds", heartbeat / 1000)
@@ -315,7 +317,7 @@ def test_a_link_is_not_slow_once_the_advised_timers_are_set(world: World, second
 
 def test_followers_are_not_blamed_for_the_round_of_the_leader(world: World) -> None:
     for n in world.numbers:
-        world.seen[n].reads = [Read(0.25)] * 7
+        world.seen[n].reads = [ReadProbe(0.25)] * 7
     assert world.found() == ["warning slow-link m1"]
 
 
@@ -407,7 +409,7 @@ def test_another_revision_at_the_same_index_differs(world: World) -> None:
 def test_the_corrupt_alarm_is_no_loss_of_quorum(world: World) -> None:
     for n in world.numbers:
         world.status(n, errors=["memberID:3 alarm:CORRUPT"])
-        world.seen[n].reads = [Read(0, "etcdserver: corrupt cluster")] * 7
+        world.seen[n].reads = [ReadProbe(0, "etcdserver: corrupt cluster")] * 7
     assert world.found() == ["critical differs m3"]
 
 

@@ -23,7 +23,7 @@ from raftkv.store.engine import Backend
 from raftkv.store.mvcc import Store, hash_as_etcd
 from raftkv.store.mvcc.encoding import decode_kv
 from raftkv.testing.damage import FAULTS, damage_file
-from raftkv.tools.salvage import Report, salvage
+from raftkv.tools.salvage import SalvageReport, salvage
 from tests.support.salvaging import Source, fingerprint, keys_at, load, new_state
 
 KEYS = [b"a", b"b", b"c", b"d", b"e", b"f", b"x", b"y"]
@@ -140,7 +140,7 @@ def damage(rng: random.Random, source: Source) -> None:
             damage_file(source.root, file, rng.choice(("flip", "flip", *FAULTS)), rng)
 
 
-def check_keys(saved: Store, report: Report, model: Store) -> None:
+def check_keys(saved: Store, report: SalvageReport, model: Store) -> None:
     found, expected = keys_at(saved), keys_at(model)
     assert found.keys().isdisjoint(report.missing_keys)
     for key, kv in found.items():

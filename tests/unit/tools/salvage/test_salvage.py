@@ -21,7 +21,7 @@ from raftkv.server.recovery.repair import keep_differing_store
 from raftkv.store.mvcc import Store
 from raftkv.store.wal import Wal
 from raftkv.system.disk import OsDisk
-from raftkv.tools.salvage import Report, Version, salvage
+from raftkv.tools.salvage import SalvageReport, Version, salvage
 from tests.support.salvaging import Source, fingerprint, keys_at, load
 
 USER = pb.AuthUserAddRequest(name="mallory", options=auth_pb2.UserAddOptions(no_password=True))
@@ -40,7 +40,7 @@ def filled(source: Source) -> Source:
     return source
 
 
-def saved(source: Source, **options: bool) -> tuple[Report, Store]:
+def saved(source: Source, **options: bool) -> tuple[SalvageReport, Store]:
     file, before = source.root.with_name("salvaged.db"), fingerprint(source.root)
     report = salvage(str(source.root), str(file), **options)
     assert fingerprint(source.root) == before

@@ -1,0 +1,48 @@
+"""The output of a node: what its driver must persist, send and apply."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from .configuration import NodeId
+from .messages import Entry, HardState, Message, SnapshotMetadata
+
+
+@dataclass(frozen=True, slots=True)
+class ReadState:
+    """The read with this context is linearizable once `index` has been applied."""
+
+    context: bytes
+    index: int
+
+
+@dataclass(slots=True, kw_only=True)
+class Ready:
+    """Work that has accumulated since the last Ready."""
+
+    hard_state: HardState | None
+    """To make durable, like `entries` and `snapshot`; None: unchanged."""
+    entries: Sequence[Entry]
+    snapshot: SnapshotMetadata | None
+    messages: Sequence[Message]
+    """May be sent immediately."""
+    messages_after_persist: Sequence[Message]
+    """May be sent once this Ready and all earlier ones are durable."""
+    committed: Sequence[Entry]
+    """Entries to apply."""
+    read_states: Sequence[ReadState]
+    leader: NodeId | None
+    """The new leader, `NOBODY` if there is none any more; None: unchanged."""
+
+    @property
+    def must_sync(self) -> bool:
+        """Whether there is anything to make durable."""
+        return bool(self.entries) or self.hard_state is not None or self.snapshot is not None
+
+
+@dataclass(slots=True)
+class Outbox:
+    """Output collected for the next Ready."""
+
+    messages: list[Message] = field(default_factory=list)
+    messages_after_persist: list[Message] = field(default_factory=list)
+    read_states: list[ReadState] = field(default_factory=list)
