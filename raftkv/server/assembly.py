@@ -11,12 +11,11 @@ from collections.abc import Coroutine
 from raftkv import errors
 from raftkv.pb import log_pb2, peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.raft import Config as RaftConfig
-from raftkv.raft import Entry, EntryKind, HardState, RaftNode, Role
+from raftkv.raft import Entry, EntryKind, HardState, RaftConfig, RaftNode, Role
 from raftkv.replica.driver.headers import HeaderEncoder
 from raftkv.replica.environment import Environment, ReplicaOptions
 from raftkv.replica.replica import Replica
-from raftkv.replica.requests.replacement import has_healthy_majority
+from raftkv.replica.requests.replacement import ReplacementRefused, has_healthy_majority
 from raftkv.replica.state.membership import Membership, added_voter
 from raftkv.replica.state.state_machine import applied_position
 from raftkv.server.api.messages import decode
@@ -149,7 +148,7 @@ async def answer_rejoin(identity: Identity, replica: Replica, request: bytes) ->
         raise errors.ClusterIDMismatch
     try:
         member = await replica.api.member_changes.replace(wanted)
-    except Refused as refused:
+    except ReplacementRefused as refused:
         return peer_pb2.RejoinResponse(outcome=refused.outcome, reason=str(refused)).SerializeToString()
     return peer_pb2.RejoinResponse(
         outcome=peer_pb2.RejoinResponse.REPLACED, member_id=member, known=known_members(identity, replica)

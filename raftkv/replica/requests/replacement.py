@@ -36,7 +36,7 @@ def choose(node: RaftNode, membership: Membership, request: RejoinRequest) -> No
     """Return the member that a caller may replace now. `node` leads, and has applied all membership changes.
 
     Raises:
-        Refused: there is none.
+        ReplacementRefused: there is none.
     """
     old = _place(membership, request)
     _check_silent(node, old, membership.lineage(old).attempts)

@@ -69,7 +69,7 @@ class SystemHost:
         clock: Callable[[], float],
         collect_garbage: Callable[[], None],
     ) -> None:
-        """`clock` and `collect_garbage` are those of `Member`."""
+        """`clock` and `collect_garbage` are those of `MemberServer`."""
         self._config = config
         self._scope = scope
         self._client_port = client_port

@@ -18,8 +18,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from raftkv.pb import peer_pb2
-from raftkv.raft import Config as RaftConfig
-from raftkv.raft import LostEntries, Message, NodeId
+from raftkv.raft import LostEntries, Message, NodeId, RaftConfig
 from raftkv.replica.environment import Environment
 from raftkv.replica.integrity.vote_exchange import PEER_VOTE
 from raftkv.replica.replica import Replica
@@ -42,8 +41,7 @@ from raftkv.server.datadir.identity import DataLost, Identity
 from raftkv.server.datadir.known_peers import KnownPeers
 from raftkv.server.datadir.quarantine import DIFFERED, Kept
 from raftkv.server.datadir.volume import DataVolume
-from raftkv.server.member.host import Listening, Remember
-from raftkv.server.member.host import Network as PeerNetwork
+from raftkv.server.member.host import Listening, Network, Remember
 from raftkv.server.member.lifecycle import MemberLifecycle
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
@@ -611,7 +609,7 @@ class Process:
         store: Store,
         membership: Membership,
         remember: Remember,
-    ) -> tuple[Replica, PeerNetwork]:
+    ) -> tuple[Replica, Network]:
         config, drawn = self._config, self.machine.options
         self.identity = identity
         self.wal = ObservedWal(wal, contents)

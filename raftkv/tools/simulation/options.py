@@ -215,7 +215,9 @@ def draw(
         **{name: choose(name, choices) for name, choices in CHOICES.items()},
     )
     for name, (_, small) in LIMITS.items():
-        if (value := choose(name, (*small, None))) is not None:
+        # The label seeds the choice, so changing it would change the run of every recorded seed.
+        label = "PIECE_BYTES" if name == "CHUNK_BYTES" else name
+        if (value := choose(label, (*small, None))) is not None:
             options.limits[name] = value
     if rate is not None:
         options.rate = rate
