@@ -31,19 +31,19 @@ from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.driver.ticker import Ticker
 from raftkv.replica.driver.watches import Watches
 from raftkv.replica.environment import Environment, ReplicaOptions
-from raftkv.replica.integrity.borrowing import Borrower
 from raftkv.replica.integrity.consistency import Comparisons
 from raftkv.replica.integrity.repairs import Repairs
 from raftkv.replica.integrity.scrubber import Scanner
 from raftkv.replica.integrity.state_hashes import StateHashes
+from raftkv.replica.integrity.value_fetcher import Borrower
 from raftkv.replica.integrity.vote_exchange import VoteExchange
 from raftkv.replica.persistence.alarm_owners import AlarmOwners
 from raftkv.replica.persistence.compaction import CompactionTask
 from raftkv.replica.persistence.flush import Flusher
+from raftkv.replica.persistence.low_space import Shortage
 from raftkv.replica.persistence.maintenance import Maintenance
 from raftkv.replica.persistence.quota import Quota
 from raftkv.replica.persistence.reclaimer import Reclaimer
-from raftkv.replica.persistence.shortage import Shortage
 from raftkv.replica.persistence.snapshot_files import SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots, OutgoingSnapshots, receiver_beside
 from raftkv.replica.requests.authentication import Authenticator

@@ -13,10 +13,10 @@ import pytest
 
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.protocol.status import StatusError
-from raftkv.replica.integrity.borrowing import Borrower
 from raftkv.replica.integrity.consistency import Comparisons
 from raftkv.replica.integrity.repairs import Repairs
 from raftkv.replica.integrity.scrubber import RESULT_SECONDS, Scanner
+from raftkv.replica.integrity.value_fetcher import Borrower
 from raftkv.replica.state.alarms import CORRUPT
 from raftkv.server.datadir.identity import Identity
 from raftkv.server.datadir.known_peers import KnownPeers, write_known_peers

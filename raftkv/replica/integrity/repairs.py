@@ -16,8 +16,8 @@ from raftkv.raft import InstallSnapshot, NodeId, Role, SnapshotMetadata
 from raftkv.replica.integrity.consistency import Comparison, Comparisons
 from raftkv.replica.integrity.state_hashes import StateHashes
 from raftkv.replica.persistence.flush import Flusher
-from raftkv.replica.persistence.room import Room
 from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM, OutgoingSnapshots
+from raftkv.replica.persistence.space_check import Room
 from raftkv.replica.runtime.protocols import RaftView
 from raftkv.replica.state.state_machine import ReplicatedState
 from raftkv.store.engine import StoreDamaged
@@ -162,7 +162,7 @@ class Repairs:
         return [member for member in found.digests if member not in found.damaged]
 
     async def read_value(self, to: NodeId, wanted: peer_pb2.ValueRequest) -> peer_pb2.StoredValue:
-        """Return a value for a member whose own copy is damaged (`raftkv.replica.integrity.borrowing`).
+        """Return a value for a member whose own copy is damaged (`raftkv.replica.integrity.value_fetcher`).
 
         Raises:
             StatusError: `to` was removed, or this member has no intact copy.

@@ -17,8 +17,8 @@ from typing import TypeVar
 
 from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import InstallSnapshot, NodeId
-from raftkv.replica.persistence.room import Room
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver, StoreCopy
+from raftkv.replica.persistence.space_check import Room
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.timings import TransferTimings
 from raftkv.store.engine import DamagedValue, StoreDamaged, UnsupportedFormat

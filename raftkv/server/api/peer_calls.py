@@ -5,9 +5,9 @@ from collections.abc import Callable
 from raftkv import errors
 from raftkv.pb import peer_pb2, rpc_pb2
 from raftkv.replica.api import ReplicaApi
-from raftkv.replica.integrity.borrowing import PEER_READ_VALUE
 from raftkv.replica.integrity.consistency import PEER_HASH_STATE
 from raftkv.replica.integrity.repairs import PEER_SEND_STORE, Repairs
+from raftkv.replica.integrity.value_fetcher import PEER_READ_VALUE
 from raftkv.replica.requests.leases import PEER_RENEW, PEER_TIME_TO_LIVE
 from raftkv.replica.requests.member_changes import PEER_CHANGE
 from raftkv.server.api.messages import decode

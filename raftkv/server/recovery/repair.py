@@ -25,9 +25,9 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import ConflictingHistories, EntryKind, InstallSnapshot, NodeId, SnapshotMetadata
 from raftkv.replica.integrity.consistency import CALL_SECONDS
 from raftkv.replica.integrity.repairs import PEER_SEND_STORE
-from raftkv.replica.persistence.room import Room
 from raftkv.replica.persistence.snapshot_files import LoadedStore, SnapshotReceiver
 from raftkv.replica.persistence.snapshot_transfer import IncomingSnapshots
+from raftkv.replica.persistence.space_check import Room
 from raftkv.replica.runtime.background import Blocking, in_thread
 from raftkv.replica.runtime.failures import removal
 from raftkv.replica.runtime.protocols import Volume

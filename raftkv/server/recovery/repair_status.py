@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 
-from raftkv.replica.persistence.room import Room
+from raftkv.replica.persistence.space_check import Room
 from raftkv.server.datadir.quarantine import DAMAGED, DIFFERED, LOST, Kept
 from raftkv.server.gateway.metrics import counter, gauge, missing_space
 

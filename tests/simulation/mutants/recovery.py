@@ -10,10 +10,10 @@ from raftkv.raft import InstallSnapshot
 from raftkv.raft.progress import Progress
 from raftkv.replica.driver import applier
 from raftkv.replica.integrity import state_hashes
-from raftkv.replica.integrity.borrowing import Borrower
 from raftkv.replica.integrity.repairs import Repairs
 from raftkv.replica.integrity.scrubber import Scanner
 from raftkv.replica.integrity.state_hashes import StateHashes
+from raftkv.replica.integrity.value_fetcher import Borrower
 from raftkv.replica.persistence.snapshot_files import StoreCopy
 from raftkv.replica.persistence.snapshot_transfer import REPAIR_TERM
 from raftkv.replica.requests import replacement

@@ -5,7 +5,7 @@ from typing import Any
 from unittest.mock import patch
 
 from raftkv.replica.persistence.alarm_owners import AlarmOwners
-from raftkv.replica.persistence.room import Room
+from raftkv.replica.persistence.space_check import Room
 from raftkv.server.datadir.quarantine import Kept
 from tests.simulation.mutants.registry import replaces
 

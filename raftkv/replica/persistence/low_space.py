@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 from raftkv.raft import RaftNode
 from raftkv.replica.persistence.quota import CLEAR_MARGIN, Quota
-from raftkv.replica.persistence.room import HEADROOM, Room, shortage_text
+from raftkv.replica.persistence.space_check import HEADROOM, Room, shortage_text
 from raftkv.replica.runtime.background import Blocking
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.protocols import Volume
