@@ -1,8 +1,10 @@
-"""Builds the components of a replica and connects them: the one place that knows who receives what.
+"""Builds the components of a replica and connects them. No other module knows which component receives what.
 
-Each component is complete when it is passed to the next, so the order below is that of the dependencies. Calls in the
-other direction go through subscriptions, such as that of the Ready loop to the `Wakeup`. docs/decisions/0019 lists
-them.
+`connect` builds them in stages, about one for each subpackage. `driver/` takes three, because it both serves the other
+subpackages and calls them. Each stage returns a record of the components that later stages need.
+
+A component is complete before it is passed to another. Calls in the other direction go through subscriptions, such as
+that of the Ready loop to the `Wakeup`. docs/decisions/0019 lists them.
 """
 
 import asyncio
@@ -55,12 +57,13 @@ from raftkv.replica.requests.status import MemberStatus
 from raftkv.replica.runtime.background import BackgroundJobs
 from raftkv.replica.runtime.disk_monitor import DiskMonitor
 from raftkv.replica.runtime.fail_stop import FailStop
+from raftkv.replica.runtime.protocols import RunJob
 from raftkv.replica.runtime.read_scheduler import ReadScheduler
 from raftkv.replica.runtime.timings import SlowRequestLog, Timings
 from raftkv.replica.runtime.wakeup import Wakeup
 from raftkv.replica.state.membership import Membership
 from raftkv.replica.state.state_machine import ReplicatedState
-from raftkv.store.auth.tokens import SimpleTokens
+from raftkv.store.auth.tokens import JwtTokens, SimpleTokens
 from raftkv.store.engine import Backend
 from raftkv.store.lease import Lessor
 from raftkv.store.mvcc import Store
@@ -117,128 +120,291 @@ def connect(
     environment: Environment,
     options: ReplicaOptions,
 ) -> Components:
-    """Build all components around a Raft node and the log and store that it was restarted from. Nothing runs yet."""
-    loop, rng, clock, timeout = asyncio.get_running_loop(), environment.rng, environment.clock, options.request_seconds
+    """Build all components of a replica. Nothing runs until `Replica.start`.
 
-    # Shared by all
+    Args:
+        node: the Raft node, restarted from `wal` and `store`.
+        wal: the write-ahead log.
+        store: the keys, and the tables of all other replicated state.
+        membership: the members, loaded from `store`.
+        headers: encodes the headers of this member's responses.
+        environment: the network, threads, clock and randomness.
+        options: timeouts and limits.
+    """
+    runtime = _build_runtime(node, environment, options)
+    inputs = _build_inputs(runtime, membership)
+    core = _build_core(runtime, inputs, store, membership, headers)
+    requests = _build_requests(runtime, inputs, core, headers)
+    persistence = _build_persistence(runtime, inputs, core, requests, wal)
+    appliers = _build_appliers(runtime, inputs, core, requests, persistence)
+    integrity = _build_integrity(runtime, inputs, core, requests, persistence)
+    ticker = _build_loops(runtime, inputs, core, requests, persistence, appliers.applier)
+
+    api = ReplicaApi(
+        consensus=core.consensus,
+        state=core.state,
+        status=requests.status,
+        reader=requests.reader,
+        scheduler=runtime.scheduler,
+        quota=persistence.quota,
+        hub=appliers.hub,
+        authenticator=requests.authenticator,
+        leases=requests.leases,
+        leadership=inputs.leadership,
+        member_changes=requests.member_changes,
+        maintenance=persistence.maintenance,
+    )
+    return Components(
+        api=api,
+        feed=Feed(
+            node,
+            core.state,
+            propose=core.consensus.propose,
+            linearizable=core.consensus.linearizable,
+            flushed=persistence.flusher.flushed,
+            jobs=runtime.jobs,
+        ),
+        node=node,
+        state=core.state,
+        fail_stop=runtime.fail_stop,
+        wakeup=runtime.wakeup,
+        jobs=runtime.jobs,
+        timings=runtime.timings,
+        slow_requests=runtime.slow_requests,
+        disk=runtime.disk,
+        shortage=persistence.shortage,
+        availability=requests.availability,
+        proposals=inputs.proposals,
+        reads=inputs.reads,
+        conf_changes=inputs.conf_changes,
+        inbox=inputs.inbox,
+        compaction=persistence.compaction,
+        applier=appliers.applier,
+        watches=appliers.watches,
+        flusher=persistence.flusher,
+        reclaimer=persistence.reclaimer,
+        installer=appliers.installer,
+        outgoing=persistence.outgoing,
+        incoming=appliers.incoming,
+        scanner=requests.scanner,
+        comparisons=integrity.comparisons,
+        repairs=integrity.repairs,
+        votes=VoteExchange(node, runtime.fail_stop, runtime.wakeup),
+        ticker=ticker,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class _Runtime:
+    node: RaftNode
+    environment: Environment
+    options: ReplicaOptions
+    fail_stop: FailStop
+    wakeup: Wakeup
+    jobs: BackgroundJobs
+    read_job: RunJob
+    timings: Timings
+    slow_requests: SlowRequestLog
+    disk: DiskMonitor
+    scheduler: ReadScheduler
+
+
+def _build_runtime(node: RaftNode, environment: Environment, options: ReplicaOptions) -> _Runtime:
+    """Build `runtime/`, which all other components share."""
     fail_stop = FailStop(node.id)
     wakeup = Wakeup(fail_stop)
     jobs = BackgroundJobs(fail_stop)
     read_job = partial(jobs.run, environment.read_threads)
     timings = Timings()
-    slow_requests = SlowRequestLog(clock, options.slow_request_seconds)
+    slow_requests = SlowRequestLog(environment.clock, options.slow_request_seconds)
     disk = DiskMonitor(election_ticks=options.election_ticks, tick_seconds=options.tick_seconds)
-
-    # Calls that wait for Raft
-    leadership = Leadership(node, wakeup.set, timeout_seconds=timeout, election_ticks=options.election_ticks)
-    proposals = Proposals(
-        loop, node.id, rng, timings, timeout_seconds=timeout, max_pending_bytes=options.max_pending_bytes
-    )
-    reads = LinearizableReads(node, rng, slow_requests, timings, timeout, wakeup.set)
     scheduler = ReadScheduler(options.read_budget, read_job)
-    conf_changes = ConfChanges(
-        node, membership, set_addresses=environment.set_addresses, on_removed=fail_stop.set_removed
+    return _Runtime(
+        node, environment, options, fail_stop, wakeup, jobs, read_job, timings, slow_requests, disk, scheduler
     )
-    inbox = Inbox(node, leadership, fail_stop, wakeup)
 
-    # The replicated state
-    tokens = SimpleTokens(TOKEN_TTL_SECONDS, loop.time) if options.tokens is None else options.tokens
+
+@dataclass(frozen=True, slots=True)
+class _Inputs:
+    leadership: Leadership
+    proposals: Proposals
+    reads: LinearizableReads
+    conf_changes: ConfChanges
+    inbox: Inbox
+
+
+def _build_inputs(runtime: _Runtime, membership: Membership) -> _Inputs:
+    """Build the components of `driver/` that hold the inputs of Raft, and the calls that wait for their results."""
+    node, environment, options = runtime.node, runtime.environment, runtime.options
+    leadership = Leadership(
+        node, runtime.wakeup.set, timeout_seconds=options.request_seconds, election_ticks=options.election_ticks
+    )
+    proposals = Proposals(
+        asyncio.get_running_loop(),
+        node.id,
+        environment.rng,
+        runtime.timings,
+        timeout_seconds=options.request_seconds,
+        max_pending_bytes=options.max_pending_bytes,
+    )
+    reads = LinearizableReads(
+        node, environment.rng, runtime.slow_requests, runtime.timings, options.request_seconds, runtime.wakeup.set
+    )
+    conf_changes = ConfChanges(
+        node, membership, set_addresses=environment.set_addresses, on_removed=runtime.fail_stop.set_removed
+    )
+    inbox = Inbox(node, leadership, runtime.fail_stop, runtime.wakeup)
+    return _Inputs(leadership, proposals, reads, conf_changes, inbox)
+
+
+@dataclass(frozen=True, slots=True)
+class _Core:
+    tokens: SimpleTokens | JwtTokens
+    lessor: Lessor
+    state: ReplicatedState
+    consensus: Consensus
+
+
+def _build_core(
+    runtime: _Runtime, inputs: _Inputs, store: Store, membership: Membership, headers: HeaderEncoder
+) -> _Core:
+    """Build `state/`, and `Consensus`, through which later components propose changes to that state."""
+    node, environment, options = runtime.node, runtime.environment, runtime.options
+    tokens = (
+        SimpleTokens(TOKEN_TTL_SECONDS, asyncio.get_running_loop().time) if options.tokens is None else options.tokens
+    )
     # A lease runs from its renewal, so it needs the clock that advances within an event loop iteration.
-    lessor = Lessor(clock=clock, slack_seconds=options.election_seconds)
+    lessor = Lessor(clock=environment.clock, slack_seconds=options.election_seconds)
     state = ReplicatedState(
         store,
         membership,
-        Responder(proposals, headers, scheduler=scheduler, on_damage=fail_stop.fail, timings=timings, clock=clock),
+        Responder(
+            inputs.proposals,
+            headers,
+            scheduler=runtime.scheduler,
+            on_damage=runtime.fail_stop.fail,
+            timings=runtime.timings,
+            clock=environment.clock,
+        ),
         tokens=tokens if isinstance(tokens, SimpleTokens) else None,
         lease_observer=lessor,
-        on_conf_change=conf_changes.applied,
+        on_conf_change=inputs.conf_changes.applied,
     )
-    status = MemberStatus(node, store, headers, conf_changes, disk, fail_stop)
-    consensus = Consensus(node, state, proposals, reads, fail_stop, wakeup)
-    propose, linearizable = consensus.propose, consensus.linearizable
+    consensus = Consensus(node, state, inputs.proposals, inputs.reads, runtime.fail_stop, runtime.wakeup)
+    return _Core(tokens, lessor, state, consensus)
 
-    # Requests
-    reader = KeyReader(state, consensus, status, scheduler, timings=timings, slow_requests=slow_requests, clock=clock)
-    unsynced = Wakeup(fail_stop)
-    hub = WatchHub(
-        store,
-        status.header,
-        on_unsynced=unsynced.set,
-        rng=random.Random(rng.getrandbits(64)),
-        clock=clock,
-        fragment_bytes=options.watch_fragment_bytes,
-        max_bytes=options.max_watch_bytes,
+
+@dataclass(frozen=True, slots=True)
+class _Requests:
+    status: MemberStatus
+    reader: KeyReader
+    authenticator: Authenticator
+    leases: LeaseManager
+    scanner: Scanner
+    member_changes: MemberChanges
+    availability: Availability
+
+
+def _build_requests(runtime: _Runtime, inputs: _Inputs, core: _Core, headers: HeaderEncoder) -> _Requests:
+    """Build `requests/`, and the scrubber, with which a membership change checks the store."""
+    node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
+    status = MemberStatus(node, state.store, headers, inputs.conf_changes, runtime.disk, runtime.fail_stop)
+    reader = KeyReader(
+        state,
+        core.consensus,
+        status,
+        runtime.scheduler,
+        timings=runtime.timings,
+        slow_requests=runtime.slow_requests,
+        clock=environment.clock,
     )
-    watches = Watches(hub, unsynced, run_job=read_job, fail_stop=fail_stop, budget=options.watch_budget)
     authenticator = Authenticator(
         state.auth,
-        tokens,
-        propose=propose,
-        linearizable=linearizable,
+        core.tokens,
+        propose=core.consensus.propose,
+        linearizable=core.consensus.linearizable,
         threads=environment.auth_threads,
         bcrypt_cost=options.bcrypt_cost,
     )
     leases = LeaseManager(
         node,
         state.leases,
-        lessor,
-        propose=propose,
-        linearizable=linearizable,
+        core.lessor,
+        propose=core.consensus.propose,
+        linearizable=core.consensus.linearizable,
         call_peer=environment.call_peer,
-        scheduler=scheduler,
+        scheduler=runtime.scheduler,
         between_entries=state.between_entries,
-        counts=store.counts,
-        rng=rng,
+        counts=state.store.counts,
+        rng=environment.rng,
         election_seconds=options.election_seconds,
-        timeout_seconds=timeout,
+        timeout_seconds=options.request_seconds,
     )
-    scanner = Scanner(store, jobs=jobs, thread=environment.background_thread)
+    scanner = Scanner(state.store, jobs=runtime.jobs, thread=environment.background_thread)
     member_changes = MemberChanges(
         node,
-        membership,
-        conf_changes,
-        linearizable=linearizable,
-        transfer_leadership=leadership.transfer_leadership,
-        wake=wakeup.set,
+        state.membership,
+        inputs.conf_changes,
+        linearizable=core.consensus.linearizable,
+        transfer_leadership=inputs.leadership.transfer_leadership,
+        wake=runtime.wakeup.set,
         call_peer=environment.call_peer,
         is_connected=environment.is_connected,
-        is_damaged=lambda: store.backend.damage is not None,
+        is_damaged=lambda: state.store.backend.damage is not None,
         scan=scanner.scan_now,
-        rng=rng,
-        timeout_seconds=timeout,
+        rng=environment.rng,
+        timeout_seconds=options.request_seconds,
         strict=options.strict_reconfig_check,
         max_learners=options.max_learners,
     )
-    alarm_owners = AlarmOwners(node, state.alarms, propose=propose)
+    availability = Availability(node, runtime.disk, lambda: state.index)
+    return _Requests(status, reader, authenticator, leases, scanner, member_changes, availability)
+
+
+@dataclass(frozen=True, slots=True)
+class _Persistence:
+    alarm_owners: AlarmOwners
+    quota: Quota
+    shortage: Shortage
+    compaction: CompactionTask
+    outgoing: OutgoingSnapshots
+    writer: LogWriter
+    flusher: Flusher
+    reclaimer: Reclaimer
+    maintenance: Maintenance
+
+
+def _build_persistence(runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, wal: Log) -> _Persistence:
+    """Build `persistence/`, and the log writer, which compacts the log after a flush."""
+    node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
+    alarm_owners = AlarmOwners(node, state.alarms, propose=core.consensus.propose)
     quota = Quota(
         node,
-        store,
+        state.store,
         state.alarms,
-        propose=propose,
+        propose=core.consensus.propose,
         may_raise=alarm_owners.may_raise,
         max_bytes=options.quota_bytes,
         volume=environment.volume,
-        jobs=jobs,
+        jobs=runtime.jobs,
         thread=environment.wal_thread,
-        fail_stop=fail_stop,
+        fail_stop=runtime.fail_stop,
     )
-
-    # The disk
     shortage = Shortage(
         node,
-        store,
+        state.store,
         quota,
-        disk,
+        runtime.disk,
         volume=environment.volume,
-        confirm=member_changes.confirm_majority,
+        confirm=requests.member_changes.confirm_majority,
         thread=environment.background_thread,
     )
-    compaction = CompactionTask(store, timings, clock=clock, fail=fail_stop.fail)
+    compaction = CompactionTask(state.store, runtime.timings, clock=environment.clock, fail=runtime.fail_stop.fail)
     outgoing = OutgoingSnapshots(
-        store,
+        state.store,
         match_indexes=node.match_indexes,
         send=environment.send_snapshot,
-        report=inbox.snapshot_sent,
+        report=inputs.inbox.snapshot_sent,
         borrow=Borrower(node, environment.call_peer).borrow,
         thread=environment.background_thread,
     )
@@ -248,191 +414,203 @@ def connect(
         wal,
         retention,
         send=environment.send,
-        jobs=jobs,
+        jobs=runtime.jobs,
         thread=environment.wal_thread,
         reclaim_thread=environment.reclaim_thread,
-        fail_stop=fail_stop,
-        wakeup=wakeup,
-        timer=disk.log,
-        clock=clock,
-        on_synced=slow_requests.synced,
-        on_compacted=membership.compact,
+        fail_stop=runtime.fail_stop,
+        wakeup=runtime.wakeup,
+        timer=runtime.disk.log,
+        clock=environment.clock,
+        on_synced=runtime.slow_requests.synced,
+        on_compacted=state.membership.compact,
     )
     flusher = Flusher(
         state,
         on_flushed=lambda index: writer.compact(index, disk_full=quota.disk_full, sending=outgoing.holding(index)),
-        jobs=jobs,
+        jobs=runtime.jobs,
         thread=environment.flush_thread,
-        fail_stop=fail_stop,
-        disk=disk,
+        fail_stop=runtime.fail_stop,
+        disk=runtime.disk,
     )
     reclaimer = Reclaimer(
-        store,
+        state.store,
         flusher,
         fits=quota.fits,
-        jobs=jobs,
+        jobs=runtime.jobs,
         thread=environment.reclaim_thread,
         flush_thread=environment.flush_thread,
-        fail_stop=fail_stop,
-        timings=timings,
+        fail_stop=runtime.fail_stop,
+        timings=runtime.timings,
     )
     maintenance = Maintenance(
         state,
         reclaimer,
-        fail_stop=fail_stop,
+        fail_stop=runtime.fail_stop,
         wait_for_compaction=compaction.wait,
-        jobs=jobs,
+        jobs=runtime.jobs,
         thread=environment.background_thread,
-        timings=timings,
-        clock=clock,
+        timings=runtime.timings,
+        clock=environment.clock,
     )
+    return _Persistence(alarm_owners, quota, shortage, compaction, outgoing, writer, flusher, reclaimer, maintenance)
 
-    # Changes of the state: entries and snapshots
+
+@dataclass(frozen=True, slots=True)
+class _Appliers:
+    hub: WatchHub
+    watches: Watches
+    applier: Applier
+    installer: SnapshotInstaller
+    incoming: IncomingSnapshots
+
+
+def _build_appliers(
+    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, persistence: _Persistence
+) -> _Appliers:
+    """Build the components of `driver/` that change the state, by applying entries or by installing a snapshot."""
+    node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
+    unsynced = Wakeup(runtime.fail_stop)
+    hub = WatchHub(
+        state.store,
+        requests.status.header,
+        on_unsynced=unsynced.set,
+        rng=random.Random(environment.rng.getrandbits(64)),
+        clock=environment.clock,
+        fragment_bytes=options.watch_fragment_bytes,
+        max_bytes=options.max_watch_bytes,
+    )
+    watches = Watches(hub, unsynced, run_job=runtime.read_job, fail_stop=runtime.fail_stop, budget=options.watch_budget)
     applier = Applier(
         node,
         state,
         budget=options.apply_budget,
         watches=watches,
-        run_job=read_job,
-        held_back=flusher.falls_behind,
-        reads=reads,
-        proposals=proposals,
-        quota=quota,
-        slow_requests=slow_requests,
-        start_compaction=compaction.start,
-        on_puts=scheduler.wrote,
-        on_term=leases.observe,
-        fail_stop=fail_stop,
-        wakeup=wakeup,
-        clock=clock,
+        run_job=runtime.read_job,
+        held_back=persistence.flusher.falls_behind,
+        reads=inputs.reads,
+        proposals=inputs.proposals,
+        quota=persistence.quota,
+        slow_requests=runtime.slow_requests,
+        start_compaction=persistence.compaction.start,
+        on_puts=runtime.scheduler.wrote,
+        on_term=requests.leases.observe,
+        fail_stop=runtime.fail_stop,
+        wakeup=runtime.wakeup,
+        clock=environment.clock,
     )
 
     def restored(previous: Backend) -> None:
         applier.discard()
-        conf_changes.refresh()
+        inputs.conf_changes.refresh()
         watches.store_replaced()
-        proposals.entries_skipped(leadership.timeout_error)
-        reads.applied(state.index)
-        reclaimer.remove(previous)
-        compaction.start()
+        inputs.proposals.entries_skipped(inputs.leadership.timeout_error)
+        inputs.reads.applied(state.index)
+        persistence.reclaimer.remove(previous)
+        persistence.compaction.start()
 
     installer = SnapshotInstaller(
-        state, writer, offer=inbox.offer_snapshot, on_received=environment.on_snapshot_received, on_restored=restored
+        state,
+        persistence.writer,
+        offer=inputs.inbox.offer_snapshot,
+        on_received=environment.on_snapshot_received,
+        on_restored=restored,
     )
 
     def accept(message: InstallSnapshot) -> SnapshotReceiver:
-        alarm_owners.doubt()
-        return receiver_beside(store, message)
+        persistence.alarm_owners.doubt()
+        return receiver_beside(state.store, message)
 
     incoming = IncomingSnapshots(
         accept=accept,
         install=installer.install,
-        room=shortage.for_snapshot,
+        room=persistence.shortage.for_snapshot,
         thread=environment.background_thread,
-        fail=fail_stop.fail,
+        fail=runtime.fail_stop.fail,
     )
+    return _Appliers(hub, watches, applier, installer, incoming)
 
-    availability = Availability(node, disk, lambda: state.index)
 
-    # Damage
-    hashes = StateHashes(state, maintenance, propose)
+@dataclass(frozen=True, slots=True)
+class _Integrity:
+    comparisons: Comparisons
+    repairs: Repairs
+
+
+def _build_integrity(
+    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, persistence: _Persistence
+) -> _Integrity:
+    """Build `integrity/`, which compares the state with other members and starts repairs."""
+    node, state, environment = runtime.node, core.state, runtime.environment
+    hashes = StateHashes(state, persistence.maintenance, core.consensus.propose)
     comparisons = Comparisons(
         node,
         state.alarms,
         hashes,
-        is_damaged=lambda: store.backend.damage is not None,
-        wait_for_leader=leadership.wait,
+        is_damaged=lambda: state.store.backend.damage is not None,
+        wait_for_leader=inputs.leadership.wait,
         call_peer=environment.call_peer,
-        propose=propose,
-        fail=fail_stop.fail,
+        propose=core.consensus.propose,
+        fail=runtime.fail_stop.fail,
     )
     repairs = Repairs(
         node,
         state,
         hashes,
         comparisons,
-        lasting_damage=scanner.lasting_damage,
-        flusher=flusher,
-        outgoing=outgoing,
-        room=shortage.for_repair,
-        prepare_to_leave=partial(availability.leave, leadership.transfer_leadership, proposals),
-        stay=availability.stay,
-        transfer_leadership=leadership.transfer_leadership,
-        in_thread=maintenance.in_thread,
-        fail=fail_stop.fail,
+        lasting_damage=requests.scanner.lasting_damage,
+        flusher=persistence.flusher,
+        outgoing=persistence.outgoing,
+        room=persistence.shortage.for_repair,
+        prepare_to_leave=partial(requests.availability.leave, inputs.leadership.transfer_leadership, inputs.proposals),
+        stay=requests.availability.stay,
+        transfer_leadership=inputs.leadership.transfer_leadership,
+        in_thread=persistence.maintenance.in_thread,
+        fail=runtime.fail_stop.fail,
     )
+    return _Integrity(comparisons, repairs)
 
-    # What drives them
+
+def _build_loops(
+    runtime: _Runtime, inputs: _Inputs, core: _Core, requests: _Requests, persistence: _Persistence, applier: Applier
+) -> Ticker:
+    """Build the rest of `driver/`: the ticker and the Ready loop, which call all other components."""
+    node, state, environment, options = runtime.node, core.state, runtime.environment, runtime.options
     ticker = Ticker(
         node,
-        disk,
+        runtime.disk,
         # An outage ends watches with an error after which clients resume them, before `leadership` ends them for good.
-        (reads, availability, leadership, leases, alarm_owners, quota, shortage, flusher, reclaimer, RecoveryLog(node)),
+        (
+            inputs.reads,
+            requests.availability,
+            inputs.leadership,
+            requests.leases,
+            persistence.alarm_owners,
+            persistence.quota,
+            persistence.shortage,
+            persistence.flusher,
+            persistence.reclaimer,
+            RecoveryLog(node),
+        ),
         stalled_leader=StalledLeaderPolicy(node),
         tick_seconds=options.tick_seconds,
-        rng=rng,
-        proposals=proposals,
-        timeout_error=leadership.timeout_error,
-        update_addresses=conf_changes.update_addresses,
-        fail_stop=fail_stop,
-        wakeup=wakeup,
+        rng=environment.rng,
+        proposals=inputs.proposals,
+        timeout_error=inputs.leadership.timeout_error,
+        update_addresses=inputs.conf_changes.update_addresses,
+        fail_stop=runtime.fail_stop,
+        wakeup=runtime.wakeup,
     )
     ready_loop = ReadyLoop(
         node,
         state,
-        proposals=proposals,
-        reads=reads,
-        writer=writer,
+        proposals=inputs.proposals,
+        reads=inputs.reads,
+        writer=persistence.writer,
         applier=applier,
-        leadership=leadership,
+        leadership=inputs.leadership,
         send=environment.send,
         is_connected=environment.is_connected,
-        on_not_leading=outgoing.stop,
+        on_not_leading=persistence.outgoing.stop,
     )
-    wakeup.subscribe(ready_loop.run)
-
-    api = ReplicaApi(
-        consensus=consensus,
-        state=state,
-        status=status,
-        reader=reader,
-        scheduler=scheduler,
-        quota=quota,
-        hub=hub,
-        authenticator=authenticator,
-        leases=leases,
-        leadership=leadership,
-        member_changes=member_changes,
-        maintenance=maintenance,
-    )
-    return Components(
-        api=api,
-        feed=Feed(node, state, propose=propose, linearizable=linearizable, flushed=flusher.flushed, jobs=jobs),
-        node=node,
-        state=state,
-        fail_stop=fail_stop,
-        wakeup=wakeup,
-        jobs=jobs,
-        timings=timings,
-        slow_requests=slow_requests,
-        disk=disk,
-        shortage=shortage,
-        availability=availability,
-        proposals=proposals,
-        reads=reads,
-        conf_changes=conf_changes,
-        inbox=inbox,
-        compaction=compaction,
-        applier=applier,
-        watches=watches,
-        flusher=flusher,
-        reclaimer=reclaimer,
-        installer=installer,
-        outgoing=outgoing,
-        incoming=incoming,
-        scanner=scanner,
-        comparisons=comparisons,
-        repairs=repairs,
-        votes=VoteExchange(node, fail_stop, wakeup),
-        ticker=ticker,
-    )
+    runtime.wakeup.subscribe(ready_loop.run)
+    return ticker
