@@ -9,9 +9,8 @@ import os
 import subprocess
 import sys
 
-from tests.support.paths import PYTHONPATH, ROOT
+from tests.support.paths import PYTHONPATH
 
-GUARANTEES = ROOT / "docs/explanations/guarantees.md"
 FIRST_SEED = 10**9
 """Start of the fixed seeds, far above those of `make check` and of the nightly workflow."""
 SHORT_SEEDS, SHORT_SECONDS = 460, 8

@@ -164,7 +164,8 @@ PROBABILITIES = {
     **dict.fromkeys(REJOINS, 0.15),
     **dict.fromkeys(REPAIRS, 0.1),
 }
-"""Probability that a seed has a fault type; 1/3 for all others."""
+"""Probability that a seed has a fault type, where it differs from the default."""
+DEFAULT_PROBABILITY = 1 / 3
 
 
 def generator(seed: int, purpose: str) -> random.Random:
@@ -191,7 +192,9 @@ def draw(
 
     if faults is None:
         faults = frozenset(
-            kind for kind in kinds if generator(seed, f"with/{kind}").random() < PROBABILITIES.get(kind, 1 / 3)
+            kind
+            for kind in kinds
+            if generator(seed, f"with/{kind}").random() < PROBABILITIES.get(kind, DEFAULT_PROBABILITY)
         )
         if seed <= SEEDS_WITHOUT_BACKUP:
             faults -= {BACKUP, FAILING_ARCHIVE}

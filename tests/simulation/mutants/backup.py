@@ -11,9 +11,10 @@ from raftkv.backup.archive.names import Stretch
 from raftkv.backup.archive.replay import Replay
 from raftkv.pb import archive_pb2, log_pb2
 from raftkv.store.engine import AUTH, META
-from tests.simulation.mutants.registry import replaces
+from tests.simulation.mutants.registry import replaces, searched
 
 
+@searched("I40", "I41", seeds=40, faults="backup,crash")
 @replaces(Archiver, "_follow")
 def followers_trim_too_much(original: Any) -> Any:
     """At a mark, a follower forgets its whole backlog, including what is not archived yet."""
@@ -26,18 +27,21 @@ def followers_trim_too_much(original: Any) -> Any:
     return follow
 
 
+@searched(seeds=2000, faults="backup,crash", soak=True)
 @replaces(Archiver, "_help")
 def followers_do_not_help(original: Any) -> Any:
     """Nobody uploads the changes that a new leader lacks."""
     return lambda self, mark: None
 
 
+@searched(seeds=2000, faults="backup,crash-all", soak=True)
 @replaces(Upkeep, "_copy")
 def copies_only_once(original: Any) -> Any:
     """No full copy follows a gap."""
     return lambda self: asyncio.sleep(0) if any("-base-" in name for name in self._bucket.list()) else original(self)
 
 
+@searched(seeds=2000, faults="backup,slow-disk,overload", soak=True)
 @replaces(Replay, "_repeat")
 def cuts_take_all_table_changes(original: Any) -> Any:
     """A restore that ends inside an entry takes all of its changes of leases and users."""
@@ -53,12 +57,14 @@ def cuts_take_all_table_changes(original: Any) -> Any:
     return repeat
 
 
+@searched("I38", seeds=40, faults="backup")
 @replaces(Replay, "_change")
 def restores_forget_users(original: Any) -> Any:
     """A restore does not repeat the changes of users and roles, which a watch would not report either."""
     return lambda self, entry, item: None if item.table == AUTH else original(self, entry, item)
 
 
+@searched("I39", seeds=20, faults="backup")
 @replaces(retention, "expired")
 def expires_copies_by_age(original: Any) -> Any:
     """The last full copy before the retention period is deleted, although the changes after it need it."""
@@ -70,6 +76,7 @@ def expires_copies_by_age(original: Any) -> Any:
     return expired
 
 
+@searched("I39", seeds=20, faults="backup")
 @replaces(maintenance, "merge")
 def merges_delete_first(original: Any) -> Any:
     """Objects are deleted before the one that replaces them is stored."""

@@ -17,11 +17,18 @@ from raftkv.replica.driver.stalled_leader import StalledLeaderPolicy
 from raftkv.replica.requests.member_changes import MemberChanges
 from raftkv.replica.state.membership import Membership
 from raftkv.transport.peer.addresses import AddressBook
-from tests.simulation.mutants.registry import replaces
+from tests.simulation.mutants.registry import replaces, searched
+
+CHANGES = (
+    "crash,crash-all,power-failure,partition,isolation,one-way-partition,flapping-links,message-loss,slow-network,pause,"
+    "leader-transfer,member-changes"
+)
+GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partition,slow-disk"
 
 # Consensus
 
 
+@searched("I4", "I5", seeds=100, faults="short-terms")
 @replaces(Leader, "_maybe_commit")
 def commits_old_terms_by_counting(original: Any) -> Any:
     """A leader commits an entry of an earlier term because a majority stores it (dissertation figure 3.7)."""
@@ -39,6 +46,7 @@ def commits_old_terms_by_counting(original: Any) -> Any:
     return maybe_commit
 
 
+@searched("I17", "I23", seeds=30, faults="overload,isolation,crash")
 @replaces(Leader, "_maybe_commit")
 def leaks_uncommitted_bytes(original: Any) -> Any:
     """Committed entries still count as uncommitted, until the leader accepts no proposals (raft a370b6f)."""
@@ -52,6 +60,7 @@ def leaks_uncommitted_bytes(original: Any) -> Any:
     return maybe_commit
 
 
+@searched("I23", seeds=30, faults="overload,isolation,crash")
 @replaces(Progress, "accepted")
 def leaks_inflight_bytes(original: Any) -> Any:
     """Acknowledged appends still count as in flight, until the leader sends no more (raft e419ba5)."""
@@ -64,12 +73,14 @@ def leaks_inflight_bytes(original: Any) -> Any:
     return accepted
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(RaftLog, "is_up_to_date")
 def votes_for_outdated_logs(original: Any) -> Any:
     """A voter does not compare the candidate's log with its own (dissertation section 3.6.1)."""
     return lambda self, last_index, last_term: True
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(RaftLog, "merge")
 def truncates_matching_suffix(original: Any) -> Any:
     """A reordered append truncates the log after its own last entry, although the rest matches."""
@@ -82,6 +93,7 @@ def truncates_matching_suffix(original: Any) -> Any:
     return merge
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(RaftNode, "_handle_append")
 def accepts_mismatched_appends(original: Any) -> Any:
     """A follower does not compare the entry that precedes an append (raft 76f1249)."""
@@ -96,6 +108,7 @@ def accepts_mismatched_appends(original: Any) -> Any:
     return handle
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(RaftNode, "_handle_heartbeat")
 def heartbeats_commit_too_much(original: Any) -> Any:
     """A heartbeat makes a follower commit entries that may not match the leader's."""
@@ -108,12 +121,21 @@ def heartbeats_commit_too_much(original: Any) -> Any:
     return handle
 
 
+@searched("I5", seeds=1, seconds=20, first=7100307)
+@replaces(RaftLog, "commit_acknowledged")
+def heartbeats_commit_replaced_entries(original: Any) -> Any:
+    """A follower ignores a heartbeat's `commit_term`, so after a rollback it commits an entry that was replaced."""
+    return lambda self, index, term: self.commit_to(index)
+
+
+@searched("I17", "I23", seeds=100, faults="lost-campaign")
 @replaces(RaftNode, "_answer_stale")
 def ignores_stale_messages(original: Any) -> Any:
     """Deposed leaders and lagging candidates are not told the newer term (raft d4471b2)."""
     return lambda self, message: None
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(RaftLog, "take_to_apply")
 def skips_between_pages(original: Any) -> Any:
     """Committed entries that do not fit into a page are never applied (raft 8ecce32)."""
@@ -129,6 +151,7 @@ def skips_between_pages(original: Any) -> Any:
 # Failover
 
 
+@searched("I31", seeds=20, faults="leader-death")
 @replaces(RaftNode, "report_down")
 def trusts_dead_leaders(original: Any) -> Any:
     """Only the follower with the lowest ID forgets a dead leader, so the others ignore its campaign."""
@@ -140,6 +163,7 @@ def trusts_dead_leaders(original: Any) -> Any:
     return report_down
 
 
+@searched("I31", seeds=20, faults="leader-death")
 @replaces(RaftNode, "report_down")
 def skips_pre_vote_after_death(original: Any) -> Any:
     """A follower that takes the leader for dead raises the term without asking the others."""
@@ -152,12 +176,14 @@ def skips_pre_vote_after_death(original: Any) -> Any:
     return report_down
 
 
+@searched("I31", seeds=20, faults="leader-death")
 @replaces(RaftNode, "_gives_way")
 def successors_split_the_vote(original: Any) -> Any:
     """The followers of a dead leader grant each other's pre-votes."""
     return lambda self, rival: True
 
 
+@searched("I31", seeds=40, faults="leader-death")
 @replaces(Succession, "precedes")
 def succession_ignores_logs(original: Any) -> Any:
     """The lowest ID comes first, even if its log is too short to win."""
@@ -167,12 +193,14 @@ def succession_ignores_logs(original: Any) -> Any:
 # Stalled disks
 
 
+@searched("I27", seeds=20, faults="long-stall")
 @replaces(StalledLeaderPolicy, "tick")
 def stalled_leaders_keep_leading(original: Any) -> Any:
     """A leader whose disk is stalled keeps sending heartbeats, and confirms no renewal (etcd #13527)."""
     return lambda self, blocked_ticks: None
 
 
+@searched("I27", seeds=20, faults="long-stall")
 @replaces(StalledLeaderPolicy, "tick")
 def transfers_to_slow_disks(original: Any) -> Any:
     """A stalled leader transfers leadership without comparing the disks."""
@@ -185,6 +213,7 @@ def transfers_to_slow_disks(original: Any) -> Any:
     return tick
 
 
+@searched("I27", seeds=40, faults="long-stall")
 @replaces(StalledLeaderPolicy, "tick")
 def transfers_without_quorum(original: Any) -> Any:
     """A stalled leader transfers leadership although its successor needs its vote."""
@@ -199,6 +228,7 @@ def transfers_without_quorum(original: Any) -> Any:
 # Membership
 
 
+@searched("I1", "I4", "I5", seeds=100, faults="partitioned-change")
 @replaces(MemberChanges, "__init__")
 def concurrent_member_changes(original: Any) -> Any:
     """A leader proposes a change before an earlier one is committed (dissertation section 4.1 and its erratum)."""
@@ -211,12 +241,14 @@ def concurrent_member_changes(original: Any) -> Any:
     return init
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(MemberChanges, "_decide_promote")
 def promotes_unstarted_learners(original: Any) -> Any:
     """A learner is promoted although it has never started (etcd #15096)."""
     return lambda self, member: log_pb2.ConfChange(promote=member)
 
 
+@searched("I5", "I10", "I24", seeds=40, faults=CHANGES)
 @replaces(Membership, "load")
 def snapshots_keep_old_members(original: Any) -> Any:
     """A member that installs a snapshot keeps the members it had before."""
@@ -228,12 +260,14 @@ def snapshots_keep_old_members(original: Any) -> Any:
     return load
 
 
+@searched("I1", "I4", "I5", seeds=100, faults="partitioned-change")
 @replaces(RaftNode, "_promotable")
 def campaigns_with_unapplied_members(original: Any) -> Any:
     """A member campaigns although it has not applied a committed member change (raft e6ce296)."""
     return lambda self: self.id in self.conf_state.voters
 
 
+@searched("I10", seeds=200, faults="defragmentation,isolation,crash")
 @replaces(RaftNode, "_promotable")
 def campaigns_before_installing_snapshot(original: Any) -> Any:
     """A member campaigns although the snapshot it received is not durable (raft f1f74e0)."""
@@ -244,6 +278,7 @@ def campaigns_before_installing_snapshot(original: Any) -> Any:
     return promotable
 
 
+@searched("I23", seeds=40, faults=GROWTH, seconds=12, nodes=1)
 @replaces(RaftNode, "_handle_request_vote")
 def promoted_learners_do_not_vote(original: Any) -> Any:
     """A member that has not applied its own promotion does not vote (raft abb533c)."""
@@ -255,6 +290,7 @@ def promoted_learners_do_not_vote(original: Any) -> Any:
     return handle
 
 
+@searched("I10", "I23", seeds=40, faults=CHANGES)
 @replaces(Membership, "is_removed")
 def accepts_removed_members(original: Any) -> Any:
     """Messages of removed members are accepted, and they are not told of their removal."""
@@ -264,6 +300,7 @@ def accepts_removed_members(original: Any) -> Any:
 # Addresses
 
 
+@searched("I23", seeds=40, faults="address-changes,crash,isolation")
 @replaces(AddressBook, "response_urls")
 def ignores_announced_addresses(original: Any) -> Any:
     """A member responds only to the addresses in its own member list."""
@@ -273,12 +310,14 @@ def ignores_announced_addresses(original: Any) -> Any:
 # Linearizable reads
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(Leader, "read")
 def reads_without_quorum(original: Any) -> Any:
     """A leader serves reads without confirming that it still leads (dissertation section 6.4)."""
     return lambda self, context, requester: self._answer_read(Read(context, requester, self._log.commit))
 
 
+@searched(seeds=2000, faults="paused-leader", soak=True)
 @replaces(ReadRounds, "add")
 def late_responses_confirm_reads(original: Any) -> Any:
     """A response to an earlier heartbeat round confirms a later read (etcd #20418)."""
@@ -290,6 +329,7 @@ def late_responses_confirm_reads(original: Any) -> Any:
     return add
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(Leader, "read")
 def reads_before_first_commit(original: Any) -> Any:
     """A new leader serves reads before it has committed an entry of its term (raft 3189a66)."""
@@ -302,6 +342,7 @@ def reads_before_first_commit(original: Any) -> Any:
     return read
 
 
+@searched(seeds=2000, faults="slow-network,overload", soak=True)
 @replaces(LinearizableReads, "start_round")
 def reads_join_sent_rounds(original: Any) -> Any:
     """A read joins a round that was sent before it arrived."""
@@ -315,6 +356,7 @@ def reads_join_sent_rounds(original: Any) -> Any:
     return start_round
 
 
+@searched(seeds=2000, faults="slow-network,overload", soak=True)
 @replaces(LinearizableReads, "confirmed")
 def responses_confirm_later_rounds(original: Any) -> Any:
     """The response for one round confirms all rounds in flight."""
@@ -327,12 +369,14 @@ def responses_confirm_later_rounds(original: Any) -> Any:
     return confirmed
 
 
+@searched("I31", seeds=20, faults="leader-death")
 @replaces(LinearizableReads, "leader_changed")
 def reads_wait_for_dead_leaders(original: Any) -> Any:
     """A round that was sent to the previous leader is repeated only when its time is up."""
     return lambda self: None
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(LinearizableReads, "confirmed")
 def reads_before_applying(original: Any) -> Any:
     """A confirmed read does not wait until its read index is applied."""

@@ -16,11 +16,12 @@ from raftkv.store.wal import Wal
 from raftkv.store.wal import format as wal_format
 from raftkv.store.wal import log as wal_log
 from raftkv.store.wal.votes import VoteFiles
-from tests.simulation.mutants.registry import replaces
+from tests.simulation.mutants.registry import replaces, searched
 
 # Durability
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(LogWriter, "sync")
 def acknowledges_before_fsync(original: Any) -> Any:
     """Entries count as durable as soon as they are handed to the disk (etcd #14370)."""
@@ -37,6 +38,7 @@ def acknowledges_before_fsync(original: Any) -> Any:
     return sync
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(RaftNode, "_handle_request_vote")
 def sends_votes_before_fsync(original: Any) -> Any:
     """A vote is sent before it is durable (raft e9e525d)."""
@@ -51,6 +53,7 @@ def sends_votes_before_fsync(original: Any) -> Any:
     return handle
 
 
+@searched("I6", seeds=40, faults="crash-after-vote")
 @replaces(LogWriter, "_encode")
 def does_not_persist_votes(original: Any) -> Any:
     """The vote is missing from the hard state that is written."""
@@ -62,6 +65,7 @@ def does_not_persist_votes(original: Any) -> Any:
     return without_vote
 
 
+@searched("I6", "I24", seeds=20, faults="vote-damage")
 @replaces(VoteFiles, "save")
 def keeps_one_copy_of_votes(original: Any) -> Any:
     """A new term or vote is written to only one of its two files."""
@@ -73,6 +77,7 @@ def keeps_one_copy_of_votes(original: Any) -> Any:
     return save
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(Wal, "_write")
 def retries_failed_fsync(original: Any) -> Any:
     """A failed fsync is retried and succeeds, although the data may be lost (PostgreSQL's fsyncgate)."""
@@ -89,6 +94,7 @@ def retries_failed_fsync(original: Any) -> Any:
     return write
 
 
+@searched(seeds=2000, faults="bit-flip", soak=True)
 @replaces(Wal, "_load")
 def truncates_damaged_records(original: Any) -> Any:
     """An acknowledged record that is damaged is taken for the end of the log (NATS 2.12.1)."""
@@ -100,6 +106,7 @@ def truncates_damaged_records(original: Any) -> Any:
     return load
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(wal_log, "end_of_log")
 def refuses_torn_writes(original: Any) -> Any:
     """A write that was cut short by a power failure is taken for damage (etcd #15069)."""
@@ -112,6 +119,7 @@ def refuses_torn_writes(original: Any) -> Any:
     return end_of_log
 
 
+@searched("I9", seeds=100, faults="replaced-write")
 @replaces(RaftLog, "_cut_writes")
 def counts_replaced_writes(original: Any) -> Any:
     """A completed write makes the entries durable that have since replaced those it contains (raft 897e1cf)."""
@@ -121,6 +129,7 @@ def counts_replaced_writes(original: Any) -> Any:
 # Recovery of the log
 
 
+@searched("I4", seeds=20, faults="lost-copy")
 @replaces(RaftNode, "_count_vote")
 def counts_recovering_votes(original: Any) -> Any:
     """The vote of another member counts although that member may have lost entries (FAST 2018, figure 2)."""
@@ -129,6 +138,7 @@ def counts_recovering_votes(original: Any) -> Any:
     )
 
 
+@searched("I4", "I32", seeds=20, faults="lost-copy")
 @replaces(RaftNode, "_count_vote")
 def counts_own_recovering_vote(original: Any) -> Any:
     """A candidate that may have lost entries counts its own vote."""
@@ -137,6 +147,7 @@ def counts_own_recovering_vote(original: Any) -> Any:
     )
 
 
+@searched("I23", seeds=20, faults="lost-tail")
 @replaces(RaftNode, "_count_vote")
 def recovering_members_never_vote(original: Any) -> Any:
     """The vote of a recovering member does not count even if every voter grants its own."""
@@ -145,12 +156,14 @@ def recovering_members_never_vote(original: Any) -> Any:
     )
 
 
+@searched("I4", seeds=30, faults="forgotten-change")
 @replaces(RaftNode, "electorate")
 def elects_without_added_voters(original: Any) -> Any:
     """The votes of all voters elect a leader, although an unapplied entry adds another one."""
     return lambda self: self.conf_state.voters
 
 
+@searched("I23", "I24", "I32", seeds=40, faults="lost-tail")
 @replaces(Progress, "lost_entries")
 def keeps_match_index(original: Any) -> Any:
     """The leader still relies on the acknowledgements of a follower that has reported a loss."""
@@ -161,12 +174,14 @@ def keeps_match_index(original: Any) -> Any:
     return lost_entries
 
 
+@searched("I23", "I24", "I32", seeds=20, faults="late-acknowledgement")
 @replaces(Leader, "_responder")
 def accepts_acknowledgements_of_lost_entries(original: Any) -> Any:
     """An acknowledgement from before a loss counts although it arrives after the report of that loss."""
     return lambda self, peer, losses: original(self, peer, losses) or self._progress.get(peer)
 
 
+@searched("I5", "I24", seeds=20, faults="lost-tail")
 @replaces(RaftNode, "_handle_heartbeat")
 def heartbeats_commit_lost_entries(original: Any) -> Any:
     """A follower accepts the commit index of a leader that does not know of its loss yet."""
@@ -175,18 +190,21 @@ def heartbeats_commit_lost_entries(original: Any) -> Any:
     )
 
 
+@searched("I32", seeds=20, faults="late-acknowledgement")
 @replaces(Progress, "recovered")
 def recovers_when_the_leader_knows(original: Any) -> Any:
     """A recovery ends as soon as the leader knows of the loss."""
     return lambda self: self.losses > 0
 
 
+@searched("I23", seeds=20, faults="lost-tail")
 @replaces(Progress, "recovered")
 def never_recovers(original: Any) -> Any:
     """A follower is never told that its recovery has ended."""
     return lambda self: False
 
 
+@searched("I4", "I24", "I32", seeds=150, faults="lost-tail")
 @replaces(Wal, "repair")
 def erases_tail_before_marking(original: Any) -> Any:
     """The tail is erased before the member is durably marked as recovering."""
@@ -200,30 +218,35 @@ def erases_tail_before_marking(original: Any) -> Any:
     return repair
 
 
+@searched("I24", "I32", seeds=20, faults="lost-tail")
 @replaces(Wal, "_load")
 def restarts_end_recovery(original: Any) -> Any:
     """A member that restarts during its recovery votes normally."""
     return lambda self: replace(original(self), recovering=self._lost_end)
 
 
+@searched("I24", "I32", seeds=20, faults="lost-tail")
 @replaces(Wal, "_compare")
 def ignores_the_extent(original: Any) -> Any:
     """A log that ends after a complete group is taken to be complete."""
     return lambda self, known, contents: None
 
 
+@searched("I42", seeds=20, faults="cut-write")
 @replaces(Wal, "_was_cut_short")
 def recovers_after_kills(original: Any) -> Any:
     """A write that was cut short by the death of its process counts as a possible loss."""
     return lambda self, known: False
 
 
+@searched("I4", "I24", "I32", seeds=20, faults="lost-tail")
 @replaces(Wal, "_was_cut_short")
 def trusts_the_extent_after_reboots(original: Any) -> Any:
     """A group beyond the extent counts as never acknowledged, although a power failure may have made it stale."""
     return lambda self, known: original(self, known._replace(boot_id=self._boot_id))
 
 
+@searched("I24", seeds=20, faults="lost-tail")
 @replaces(launcher, "continue_from_store")
 def log_stays_behind_store(original: Any) -> Any:
     """A shortened log is used although the store has applied entries that it lacks."""

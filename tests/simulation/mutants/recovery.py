@@ -26,35 +26,40 @@ from raftkv.server.recovery import markers
 from raftkv.server.recovery.log_voter import LogVoter
 from raftkv.server.recovery.repair import StoreRepair
 from raftkv.store.engine.files import SegmentFile
-from tests.simulation.mutants.registry import replaces
+from tests.simulation.mutants.registry import replaces, searched, staged
 
 # Rejoining
 
 
+@searched("I33", seeds=20, faults="second-process")
 @replaces(replacement, "_check_silent")
 def replaces_live_members(original: Any) -> Any:
     """The leader replaces a follower as soon as a process with its name asks."""
     return lambda node, old, attempts: original(node, old, attempts) if old == node.id else None
 
 
+@searched("I33", seeds=40, faults="lost-volume")
 @replaces(Progress, "observed_silence")
 def new_leaders_assume_silence(original: Any) -> Any:
     """A member that has not responded to a new leader yet counts as silent for ever."""
     return property(lambda self: self.silent_ticks)
 
 
+@searched("I33", seeds=60, faults="second-process")
 @replaces(replacement, "_check_majority")
 def replaces_without_majority(original: Any) -> Any:
     """The leader proposes a replacement although the other voters do not respond."""
     return lambda node, old: None
 
 
+@searched(seeds=2000, faults="lost-volume", soak=True)
 @replaces(replacement, "_check_no_other")
 def concurrent_rejoins(original: Any) -> Any:
     """The leader replaces a member while another one still rejoins."""
     return lambda node, membership, old: None
 
 
+@searched("I23", seeds=60, faults="lost-volume")
 @replaces(Membership, "_replace")
 def forgets_to_promote(original: Any) -> Any:
     """A member that loses its data again before its promotion stays a learner."""
@@ -66,6 +71,7 @@ def forgets_to_promote(original: Any) -> Any:
     return replace_member
 
 
+@searched("I4", "I5", "I6", "I24", "I32", seeds=60, faults="lost-volume")
 @replaces(MemberChanges, "replace")
 def rejoins_with_the_old_id(original: Any) -> Any:
     """A member that has lost its data gets its ID back."""
@@ -77,6 +83,7 @@ def rejoins_with_the_old_id(original: Any) -> Any:
     return keep
 
 
+@searched("I44", seeds=20, faults="rolled-back-volume")
 @replaces(markers, "write_marker")
 def forgets_rollbacks(original: Any) -> Any:
     """A member that has noticed a rollback of its data stops, but writes nothing."""
@@ -86,6 +93,7 @@ def forgets_rollbacks(original: Any) -> Any:
 # Repair
 
 
+@searched("I34", seeds=60, faults="differing-state")
 @replaces(Repairs, "send_store")
 def repairs_without_majority(original: Any) -> Any:
     """A member offers its store for a repair although no majority confirms its hash."""
@@ -102,6 +110,7 @@ def repairs_without_majority(original: Any) -> Any:
     return send_store
 
 
+@searched("I34", seeds=20, faults="lasting-damage")
 @replaces(Repairs, "send_store")
 def repairs_with_older_store(original: Any) -> Any:
     """A repair installs the last flush of another member, which may be older than the damaged store."""
@@ -115,6 +124,7 @@ def repairs_with_older_store(original: Any) -> Any:
     return send_store
 
 
+@searched("I34", seeds=20, faults="lasting-damage")
 @replaces(StoreRepair, "_replace")
 def repairs_forget_votes(original: Any) -> Any:
     """A repair takes the term of the new store, without a vote."""
@@ -126,6 +136,7 @@ def repairs_forget_votes(original: Any) -> Any:
     return without_vote
 
 
+@searched("I36", seeds=40, faults="damaged-pair")
 @replaces(Repairs, "hash_at")
 def damaged_members_leave_together(original: Any) -> Any:
     """A member tells the others neither that it is damaged nor that it is about to leave."""
@@ -137,12 +148,14 @@ async def _state_hash(hashing: Any) -> Any:
     return peer_pb2.StateHash(version=found.version, digest=found.digest)
 
 
+@searched("I36", seeds=20, faults="damaged-pair")
 @replaces(Repairs, "_may_leave")
 def leaves_without_majority(original: Any) -> Any:
     """A damaged member leaves without asking whether the others can do without it."""
     return lambda self: asyncio.sleep(0, True)
 
 
+@searched("I23", "I24", seeds=20, faults="read-hiccup")
 @replaces(SegmentFile, "passed_scan")
 def remembers_read_errors(original: Any) -> Any:
     """A file counts as damaged for good after one failed read."""
@@ -150,30 +163,35 @@ def remembers_read_errors(original: Any) -> Any:
     return lambda self: None
 
 
+@searched("I24", seeds=40, faults="read-hiccup")
 @replaces(applier, "REREAD_SECONDS")
 def applies_without_rereading(original: Any) -> Any:
     """A member stops for a repair when one read for an entry fails."""
     return ()
 
 
+@staged("tests/simulation/test_repair.py")
 @replaces(LogVoter, "serve")
 def members_in_repair_do_not_vote(original: Any) -> Any:
     """A member in repair takes no part in elections."""
     return lambda self, url, member: asyncio.sleep(0)
 
 
+@staged("tests/simulation/test_repair.py")
 @replaces(LogVoter, "_extension")
 def members_in_repair_keep_their_entries(original: Any) -> Any:
     """A member in repair with the longest log only refuses its vote."""
     return lambda self, node, request: None
 
 
+@staged("tests/simulation/test_repair.py")
 @replaces(LogVoter, "_record")
 def members_in_repair_forget_votes(original: Any) -> Any:
     """A member in repair does not write its vote to its log."""
     return lambda self, hard_state: None
 
 
+@staged("tests/simulation/test_repair.py")
 @replaces(Borrower, "borrow")
 def does_not_borrow_values(original: Any) -> Any:
     """The transfer of a snapshot ends at a damaged value."""
@@ -184,48 +202,56 @@ def does_not_borrow_values(original: Any) -> Any:
     return borrow
 
 
+@staged("tests/simulation/test_repair.py")
 @replaces(Repairs, "_intact_members")
 def damaged_leaders_take_turns(original: Any) -> Any:
     """A damaged leader transfers leadership to any voter, also to a damaged one."""
     return lambda self: asyncio.sleep(0, self._node.conf_state.voters)
 
 
+@searched("I23", seeds=20, faults="differing-state")
 @replaces(changes, "_replicated_items")
 def compares_only_keys(original: Any) -> Any:
     """Members compare the history of their keys, but not leases, users and members."""
     return lambda tables: ()
 
 
+@searched("I35", seeds=20, faults="heard-damage")
 @replaces(StateHashes, "_hash")
 def hashes_current_state(original: Any) -> Any:
     """A member hashes the state that it has when it is asked, instead of that at the check."""
     return lambda self, tables, index: original(self, self._state.store.tables(), index)
 
 
+@searched("I35", seeds=60, faults="heard-damage,purge,slow-network")
 @replaces(state_hashes, "stored_compaction")
 def hashes_compacted_history(original: Any) -> Any:
     """A member hashes the state at a check although it has compacted its history since."""
     return lambda tables: 0
 
 
+@staged("tests/simulation/test_repair.py")
 @replaces(Scanner, "_read")
 def does_not_scan(original: Any) -> Any:
     """The background scan reads nothing."""
     return lambda self, chunks, bytes_per_second: asyncio.sleep(0)
 
 
+@searched("I34", seeds=20, faults="differing-state")
 @replaces(Kept, "keep")
 def deletes_differing_stores(original: Any) -> Any:
     """Of a store that has differed, the segments are not kept."""
     return lambda self, kind, paths, reason: original(self, kind, [p for p in paths if not p.endswith(".seg")], reason)
 
 
+@searched("I34", seeds=40, faults="differing-state")
 @replaces(Kept, "check_differences")
 def repairs_repeated_differences(original: Any) -> Any:
     """A member that differs for the second time is repaired again."""
     return lambda self: None
 
 
+@searched("I37", seeds=20, faults="heard-damage")
 @replaces(KnownPeers, "repair")
 def forgets_known_peers(original: Any) -> Any:
     """A damaged list of known peers is replaced by an empty one."""

@@ -9,23 +9,26 @@ from raftkv.server.api.lock_queue import QueuePlace
 from raftkv.store.lease import Lessor
 from raftkv.store.watch import WatchHub
 from raftkv.store.watch.history import HistoryBatch
-from tests.simulation.mutants.registry import replaces
+from tests.simulation.mutants.registry import replaces, searched
 
 # Watches
 
 
+@searched(seeds=2000, faults="slow-cpu,client-partition", soak=True)
 @replaces(WatchHub, "is_synced")
 def progress_overtakes_events(original: Any) -> Any:
     """Progress is sent while events are queued (etcd #15220)."""
     return lambda self, watcher: True
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(WatchHub, "join")
 def future_watches_start_early(original: Any) -> Any:
     """A watch that starts at a future revision receives earlier events (etcd #20221)."""
     return lambda self, watcher, start: original(self, watcher, start if start <= self.revision else 0)
 
 
+@searched(seeds=2000, faults="defragmentation,isolation,crash", soak=True)
 @replaces(WatchHub, "store_replaced")
 def watches_skip_snapshot(original: Any) -> Any:
     """Watchers do not receive the changes that a snapshot contains (etcd #15271)."""
@@ -36,6 +39,7 @@ def watches_skip_snapshot(original: Any) -> Any:
     return store_replaced
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(WatchHub, "_cancel_compacted")
 def silent_gaps_after_compaction(original: Any) -> Any:
     """A slow watcher continues after the compacted revision instead of being cancelled (etcd #17529)."""
@@ -47,6 +51,7 @@ def silent_gaps_after_compaction(original: Any) -> Any:
     return cancel_compacted
 
 
+@searched(seeds=2000, faults="purge", soak=True)
 @replaces(HistoryBatch, "__init__")
 def compaction_drops_deletions(original: Any) -> Any:
     """A deletion at the compacted revision is missing for watchers that start there (etcd #18089, #19179)."""
@@ -62,6 +67,7 @@ def compaction_drops_deletions(original: Any) -> Any:
 # Leases and locks
 
 
+@searched("I16", seeds=100, faults="paused-leader")
 @replaces(LeaseManager, "renew_here")
 def renews_without_quorum(original: Any) -> Any:
     """A leader renews leases without confirming that it still leads."""
@@ -76,6 +82,7 @@ def renews_without_quorum(original: Any) -> Any:
     return renew_here
 
 
+@searched("I16", seeds=120)
 @replaces(LeaseManager, "renew_here")
 def renews_expired_leases(original: Any) -> Any:
     """The renewal of an expired lease succeeds (etcd PR 20615)."""
@@ -86,6 +93,7 @@ def renews_expired_leases(original: Any) -> Any:
     return renew_here
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(Lessor, "_start_timer")
 def new_leaders_do_not_extend_leases(original: Any) -> Any:
     """A new leader ignores renewals that the previous one granted."""
@@ -97,12 +105,14 @@ def new_leaders_do_not_extend_leases(original: Any) -> Any:
     return take_up
 
 
+@searched("I16", seeds=40)
 @replaces(Lessor, "_now")
 def leases_expire_early(original: Any) -> Any:
     """The clock that expires leases runs a tenth too fast."""
     return lambda self: original(self) * 1.1
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(ReplicatedState, "_expire_leases")
 def accepts_old_lease_expiries(original: Any) -> Any:
     """An expiry that was proposed by a deposed leader is applied (etcd #15247)."""
@@ -110,6 +120,7 @@ def accepts_old_lease_expiries(original: Any) -> Any:
     return lambda self, request: self.leases.expire(request.ids, request.grants)
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(QueuePlace, "wait")
 def locks_for_expired_leases(original: Any) -> Any:
     """A waiting client acquires a lock although its lease has expired (etcd #11456)."""

@@ -7,9 +7,10 @@ from unittest.mock import patch
 from raftkv.replica.persistence.alarm_owners import AlarmOwners
 from raftkv.replica.persistence.space_check import Room
 from raftkv.server.datadir.quarantine import Kept
-from tests.simulation.mutants.registry import replaces
+from tests.simulation.mutants.registry import replaces, searched
 
 
+@searched("I43", seeds=20, faults="small-disk")
 @replaces(Room, "make")
 def accepts_stores_that_do_not_fit(original: Any) -> Any:
     """A member receives a snapshot until its disk is full."""
@@ -17,18 +18,21 @@ def accepts_stores_that_do_not_fit(original: Any) -> Any:
     return lambda self, size_bytes: asyncio.sleep(0, True)
 
 
+@searched("I43", seeds=20, faults="small-disk")
 @replaces(AlarmOwners, "may_raise")
 def every_member_raises_alarms(original: Any) -> Any:
     """A learner, or a member that waits for a snapshot, raises NOSPACE."""
     return lambda self: True
 
 
+@searched("I43", seeds=20, faults="small-disk")
 @replaces(AlarmOwners, "_obstacle")
 def alarms_outlast_their_members(original: Any) -> Any:
     """Only the member that has raised NOSPACE clears it."""
     return lambda self, member, progress: ""
 
 
+@searched("I43", seeds=20, faults="small-disk,lost-volume")
 @replaces(Kept, "make_room")
 def never_deletes_kept_files(original: Any) -> Any:
     """The old store of a member that rejoins stays, even if the new one does not fit beside it."""

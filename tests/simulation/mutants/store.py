@@ -22,11 +22,12 @@ from raftkv.store.mvcc.store import Store
 from raftkv.store.mvcc.txn import TxnExecutor
 from raftkv.store.mvcc.view import ReadView
 from raftkv.tools.simulation.disk import FaultyFile
-from tests.simulation.mutants.registry import replaces
+from tests.simulation.mutants.registry import replaces, searched, staged
 
 # Applying
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(Applier, "_run_tasks")
 def applied_index_ahead(original: Any) -> Any:
     """The stored applied index is one entry ahead of the stored data (etcd 3.5.0, #13766)."""
@@ -50,12 +51,14 @@ def applied_index_ahead(original: Any) -> Any:
     return run_steps
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(Keyspace, "begin_flush")
 def revision_not_persisted(original: Any) -> Any:
     """A restarted member takes its revision from the newest record, which may be compacted (etcd #17780)."""
     return lambda self: self.backend.begin_flush()
 
 
+@searched("I21", seeds=40)
 @replaces(ReadyLoop, "_handle")
 def proposes_twice(original: Any) -> Any:
     """Proposals that an earlier leader has received are also sent to the next one (etcd #14890, in the server)."""
@@ -68,6 +71,7 @@ def proposes_twice(original: Any) -> Any:
     return handle
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(TxnExecutor, "_decide")
 def unchecked_txn_ranges(original: Any) -> Any:
     """A transaction writes before it finds that a revision it reads is compacted (etcd #18667)."""
@@ -82,6 +86,7 @@ def unchecked_txn_ranges(original: Any) -> Any:
     return decide
 
 
+@searched(seeds=2000, faults="overload,slow-cpu", soak=True)
 @replaces(Store, "read_range")
 def inconsistent_range_batches(original: Any) -> Any:
     """A range that is read in batches includes writes made after its first batch."""
@@ -101,6 +106,7 @@ def inconsistent_range_batches(original: Any) -> Any:
     return read_range
 
 
+@searched("I11", "I14", seeds=40, faults="slow-entry")
 @replaces(ReadView, "__init__")
 def reads_see_part_of_a_revision(original: Any) -> Any:
     """A read includes the records of a write that is still in progress."""
@@ -112,6 +118,7 @@ def reads_see_part_of_a_revision(original: Any) -> Any:
     return init
 
 
+@searched("I5", seeds=40, faults="slow-entry")
 @replaces(Flusher, "begin")
 def flushes_part_of_a_revision(original: Any) -> Any:
     """A flush does not wait for the end of the entry in progress."""
@@ -127,6 +134,7 @@ def flushes_part_of_a_revision(original: Any) -> Any:
 # The store's files
 
 
+@searched("I24", seeds=20, faults="torn-flush")
 @replaces(Rewrite, "write")
 def does_not_sync_segments(original: Any) -> Any:
     """A manifest names a segment that is not synced."""
@@ -148,18 +156,21 @@ def _skips_directory_sync(original: Any, skipped: int) -> Any:
     return commit
 
 
+@searched("I24", seeds=40, faults="torn-commit")
 @replaces(Files, "commit")
 def no_directory_sync_before_rename(original: Any) -> Any:
     """A manifest may become durable before the names of its new segments."""
     return _skips_directory_sync(original, 0)
 
 
+@searched("I24", seeds=40, faults="torn-flush")
 @replaces(Files, "commit")
 def no_directory_sync_after_rename(original: Any) -> Any:
     """A flush ends before the rename of its manifest is durable."""
     return _skips_directory_sync(original, 1)
 
 
+@searched("I24", seeds=40, faults="torn-commit")
 @replaces(Flush, "write")
 def removes_segments_early(original: Any) -> Any:
     """Segments are removed before the manifest without them is durable."""
@@ -172,18 +183,21 @@ def removes_segments_early(original: Any) -> Any:
     return write
 
 
+@searched("I29", seeds=40, faults="torn-flush")
 @replaces(Files, "remove_others")
 def leaves_files_behind(original: Any) -> Any:
     """A start does not remove the files of an interrupted flush or snapshot."""
     return lambda self, serials: None
 
 
+@searched("I5", "I11", "I14", "I24", "DecodeError", seeds=40, faults="store-damage")
 @replaces(Segment, "verified")
 def does_not_verify_values(original: Any) -> Any:
     """A value is used without comparing its checksum."""
     return lambda self, row, value: value
 
 
+@searched("I5", "I26", seeds=40, faults="store-damage")
 @replaces(ReplicatedState, "_apply_batch")
 def damage_becomes_a_result(original: Any) -> Any:
     """A write that needs a damaged value fails on that member, which continues with the next entry."""
@@ -201,6 +215,7 @@ def damage_becomes_a_result(original: Any) -> Any:
 # Snapshots and defragmentation
 
 
+@searched("I5", "I24", seeds=60, faults="overtaken-flush")
 @replaces(Files, "give_way")
 def flushes_over_snapshot(original: Any) -> Any:
     """A flush of the previous store replaces the manifest of one that was received in the meantime."""
@@ -212,6 +227,7 @@ def flushes_over_snapshot(original: Any) -> Any:
     return give_way
 
 
+@searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash")
 @replaces(Reclaimer, "_defragment")
 def defragments_over_snapshot(original: Any) -> Any:
     """A defragmented store replaces the one that a snapshot installed in the meantime (etcd #20271)."""
@@ -227,6 +243,7 @@ def defragments_over_snapshot(original: Any) -> Any:
     return defragment
 
 
+@searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash")
 @replaces(Backend, "begin_flush")
 def defragments_without_applied_index(original: Any) -> Any:
     """The flush that commits rewritten segments lacks the applied index (etcd PR 14685)."""
@@ -240,6 +257,7 @@ def defragments_without_applied_index(original: Any) -> Any:
     return begin_flush
 
 
+@searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash")
 @replaces(ReplicatedState, "apply")
 def role_changes_keep_applied_index(original: Any) -> Any:
     """An entry that changes only roles does not advance the stored applied index (etcd #11651)."""
@@ -259,6 +277,7 @@ def role_changes_keep_applied_index(original: Any) -> Any:
     return apply
 
 
+@searched("I5", seeds=120, faults="defragmentation,isolation,crash")
 @replaces(ReplicatedState, "_load")
 def snapshots_keep_old_users(original: Any) -> Any:
     """A member that installs a snapshot keeps the users and roles it had before (etcd #14571)."""
@@ -272,6 +291,7 @@ def snapshots_keep_old_users(original: Any) -> Any:
     return load
 
 
+@staged("tests/unit/replica/test_known_bugs.py")
 @replaces(IncomingSnapshots, "begin")
 def accepts_concurrent_snapshots(original: Any) -> Any:
     """A member accepts a snapshot while it receives another one (etcd #18055)."""
@@ -283,6 +303,7 @@ def accepts_concurrent_snapshots(original: Any) -> Any:
     return begin
 
 
+@searched(seeds=2000, seconds=8, soak=True)
 @replaces(ReplicatedState, "_load")
 def stale_applied_index_after_snapshot(original: Any) -> Any:
     """The applied index in memory survives the installation of a snapshot (etcd PR 13933)."""
